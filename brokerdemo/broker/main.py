@@ -185,7 +185,8 @@ class Broker:
         self._controller_loop: ControllerLoop | None = None
         self._watchdog: Watchdog | None = None
         self._disk_failure = ""
-        self.metadata = MetadataCache()
+        self._serves_while_fenced = start.like_kafka
+        self.metadata = MetadataCache(takes_shortcuts=not start.like_kafka)
         self._topics = CurrentTopics(self.metadata)
         self._timers = Timers()
 
@@ -194,9 +195,12 @@ class Broker:
         self._channel.emit({"event": "broker_fenced", "broker": self._id, "reason": reason, "deleted_znode": znode})
 
     def may_serve(self) -> bool:
-        """Return False while the broker is fenced. Handlers check this before acknowledging or serving records."""
+        """Return False while the broker is fenced. Handlers check this before acknowledging or serving records.
+
+        With `--like-kafka`, a fenced broker keeps serving until it learns of its successors, or closes its logs.
+        """
         self._fence.check()
-        return not self._fence.fenced
+        return self._serves_while_fenced or not self._fence.fenced
 
     async def run(self, stop: trio.Event) -> int:
         """Serve until `stop` is set or a fatal error occurs, and return the exit code."""
@@ -236,6 +240,7 @@ class Broker:
             nursery.start_soon(watch_clock, self._fence)
             nursery.start_soon(self._end_on_stop, nursery.cancel_scope)
             code = await self._sessions()
+            self._serves_while_fenced = False
             nursery.cancel_scope.cancel()
         if self._disk_failure:
             return _give_up(
@@ -281,6 +286,7 @@ class Broker:
         if self._controller_loop is not None:
             self._controller_loop.reason_to_end = "stopping"
         self._fence.detach()
+        self._serves_while_fenced = False
         everything.cancel()
 
     def _on_disk_failure(self, reason: str) -> None:

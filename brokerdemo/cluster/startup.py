@@ -129,6 +129,7 @@ class Startup:
             }
         )
         if options.like_kafka:
+            starting["like_kafka"] = True
             starting["min_insync_replicas"] = LIKE_KAFKA_SETTINGS[MIN_INSYNC_REPLICAS.name]
             starting["transactions_min_isr"] = LIKE_KAFKA_SETTINGS[TRANSACTIONS_TOPIC_MIN_ISR.name]
         context.log.emit(starting)

@@ -167,6 +167,7 @@ class Transaction:
     answers: list[Answer] = field(default_factory=list)
     writes: list[Write] = field(default_factory=list)
     decided: bool = False  # markers must be written; the broker resets this
+    holds_requests: bool = True  # if False, they get CONCURRENT_TRANSACTIONS without a wait, as from Kafka
     _storing: bool = False
     _marked: bool = False  # every partition has its marker
     _retry_ms: int = 0
@@ -208,7 +209,7 @@ class Transaction:
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
         elif stored.state is State.ONGOING:
             fenced = stored.producer.successor
-            deadline_ms = now_ms + WAIT_MS
+            deadline_ms = now_ms + self._wait_ms
             if asked != NO_PRODUCER and version != V2:
                 # The abort fences `asked`, so a retry would fail. This request waits however long the markers take.
                 again = partial(self.init_producer, fenced, timeout_ms, unused_id, respond, loss=loss)
@@ -386,8 +387,12 @@ class Transaction:
 
         self.writes.append(Write(value and value._replace(changed_ms=now_ms), stored))
 
+    @property
+    def _wait_ms(self) -> int:
+        return WAIT_MS if self.holds_requests else 0
+
     def _wait(self, again: Callable[[int], None], respond: Reply, now_ms: int) -> None:
-        self._waiting.append(Wait(now_ms + WAIT_MS, respond, again))
+        self._waiting.append(Wait(now_ms + self._wait_ms, respond, again))
 
     def _go_on(self, now_ms: int) -> None:
         """Retry the held requests in order, until one of them starts another change."""
@@ -445,7 +450,7 @@ class Transaction:
         """
         forgotten = ErrorCode.INVALID_PRODUCER_ID_MAPPING
         if self._is_busy:
-            self._wait(partial(self.expire, respond), respond, now_ms)
+            self._waiting.append(Wait(now_ms + WAIT_MS, respond, partial(self.expire, respond)))
         elif self.stored is None:
             self._answer(respond, forgotten)
         elif self.is_open:

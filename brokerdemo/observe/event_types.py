@@ -248,6 +248,8 @@ class ClusterStarting(Attributable):
     """The default that the options of `up` have chosen for `min.insync.replicas`, if it is not 2."""
     transactions_min_isr: NotRequired[int]
     """The value that those options have chosen for `transaction.state.log.min.isr`, if any."""
+    like_kafka: NotRequired[bool]
+    """True if the cluster was started with `--like-kafka`, so that fenced brokers keep serving."""
 
 
 class ClusterReady(Attributable):
@@ -641,7 +643,10 @@ class SessionTimeoutChanged(Attributable):
 
 
 class BrokerFenced(Attributable):
-    """A broker has stopped serving, because its session or its registration may have ended."""
+    """A broker has stopped serving, because its session or its registration may have ended.
+
+    With `--like-kafka`, it keeps serving clients, and only stops acting as the controller.
+    """
 
     event: Literal["broker_fenced"]
     broker: int

@@ -1,10 +1,11 @@
 """Defines `--like-kafka`: the defaults of Apache Kafka 4, wherever ours differ in a way that a client can notice.
 
-The switch only chooses defaults, so an option of `up` or a cluster setting overrides each of them. It also makes the
-session timeout work as in KRaft mode:
+An option of `up` or a cluster setting overrides each of these defaults. The switch also turns off the brokers'
+shortcuts (`MetadataCache.takes_shortcuts`), and makes the session timeout work as in KRaft mode:
 
 * Brokers send more heartbeats, so that a session outlives its broker by nearly the whole timeout.
 * A killed broker starts again only after its session has expired, unless `--certificates` ends that session.
+* A leader serves until it learns that it was replaced, so it can acknowledge acks=1 records that are then lost.
 """
 
 from collections.abc import Mapping

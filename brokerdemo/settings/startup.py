@@ -38,7 +38,7 @@ class StartSettings:
         security_dir: Enables `secure_port`, with TLS, SASL or both, depending on the files in this directory.
         fences: If False, the broker keeps serving when cut off from the coordination service, which loses records.
         kafka_version: The major version of Apache Kafka whose defaults the dynamic settings have.
-        like_kafka: Whether the dynamic settings have the defaults of `--like-kafka`.
+        like_kafka: Whether the dynamic settings have the defaults of `--like-kafka`, and the shortcuts are off.
     """
 
     broker_id: int

@@ -101,6 +101,7 @@ class BrokerProcess(TrioProcess):
             session_timeout_ms=int(cluster.parameters.session_s * 1000),
             data_dir=str(self.disk.path),
             rack=f"rack-{broker_id % 2}" if cluster.parameters.has_racks else "",
+            like_kafka=cluster.parameters.like_kafka,
         )
         self.channel = _TracedChannel(self, cluster)
         self.broker = Broker(start, self.channel)

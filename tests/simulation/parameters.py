@@ -58,6 +58,7 @@ FIXED_TOPIC_SETTINGS = {
     "min.cleanable.dirty.ratio": ("0.01", "0.3"),
 }
 
+LIKE_KAFKA_SHARE = 0.25
 DEGRADED_SHARE = 0.25
 DEGRADATIONS = (
     *("slow_link_to_coordination", "slow_link_to_coordination", "slow_links_between_brokers"),
@@ -91,6 +92,8 @@ class Parameters:
     has_unclean_election: bool
     degradation: str | None
     """The fault that lasts in the last phase, if the history has that phase."""
+    like_kafka: bool
+    """Whether the brokers take no shortcuts, and serve while they are fenced."""
 
     @classmethod
     def draw(cls, rng: random.Random) -> "Parameters":
@@ -134,6 +137,7 @@ class Parameters:
             limits={name: rng.choice(values) for name, values in LIMITS.items() if rng.random() < 0.5},
             has_unclean_election=rng.random() < 0.1,
             degradation=rng.choice(DEGRADATIONS) if rng.random() < DEGRADED_SHARE else None,
+            like_kafka=rng.random() < LIKE_KAFKA_SHARE,
         )
 
     def syncs_every_record(self, topic: str) -> bool:
@@ -141,6 +145,8 @@ class Parameters:
         return "log.flush.interval.messages" in self.settings or "flush.messages" in self.topic_settings.get(topic, ())
 
     def apply_limits(self) -> None:
+        # A history draws its own settings. Kafka's, such as a lower bound of 6 s for sessions, do not fit its timeouts.
+        import_module("brokerdemo.settings.definitions").LIKE_KAFKA_SETTINGS = {}
         for name, value in (FIXED_LIMITS | self.limits).items():
             module_name, _, constant = name.rpartition(".")
             module = import_module(f"brokerdemo.{module_name}")

@@ -2,7 +2,7 @@
 
 The leader of each partition of that topic coordinates the groups or transactional ids that hash to it. A new leader
 replays the log and then continues where the previous one stopped. Requests that arrive just before it is ready are
-held briefly, because a rejected client would retry only after 100 ms.
+held briefly, because a rejected client would retry only after 100 ms. With `--like-kafka`, they are rejected.
 
 Kafka counterpart: CoordinatorRuntime.
 """
@@ -360,10 +360,12 @@ class CoordinatorRuntime(ABC, Generic[State]):
         partition = self._metadata.partition(self._topic, number)
         if partition is None or not self._replicas.may_serve():
             return ErrorCode.NOT_COORDINATOR
-        if log is not None:
-            return log.state if log.state.loaded else None
+        if log is not None and log.state.loaded:
+            return log.state
+        if not self._metadata.takes_shortcuts:
+            return self._rejection(number)
         leads_soon = partition.leader == self._replicas.broker_id or self._metadata.awaits_election(partition)
-        return None if leads_soon else ErrorCode.NOT_COORDINATOR
+        return None if log is not None or leads_soon else ErrorCode.NOT_COORDINATOR
 
     def _rejection(self, number: int) -> ErrorCode:
         return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if number in self._logs else ErrorCode.NOT_COORDINATOR

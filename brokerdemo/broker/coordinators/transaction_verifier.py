@@ -9,6 +9,7 @@ Kafka counterpart: AddPartitionsToTxnManager, VerificationGuard (KIP-890).
 """
 
 from collections.abc import Iterator
+from functools import partial
 
 import trio
 
@@ -16,7 +17,7 @@ from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
 from brokerdemo.broker.coordinators.transaction_coordinator_service import TransactionCoordinatorService
 from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
 from brokerdemo.broker.replicas.replica import Replica, Replicas
-from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer, State, by_topic
+from brokerdemo.coordinator.transaction import NO_PRODUCER, WAIT_MS, Producer, State, by_topic
 from brokerdemo.kafka.api.produce import ProduceRequest
 from brokerdemo.kafka.api.transactions import (
     ADD_PARTITIONS_TO_TXN,
@@ -36,6 +37,7 @@ from brokerdemo.topic_partition import PartitionKey
 # How long a request waits for a coordinator that fails over. An attempt that has begun is not cut short, because on a
 # slow link every attempt would be.
 RETRY_FOR_S = 2.0
+KAFKA_RETRY_FOR_S = 0.1  # add.partitions.to.txn.retry.backoff.max.ms
 RETRY_S = 0.01
 # The final results of AddPartitionsToTxn, each with the error that a write gets for it. Any other result is retried.
 _RESULT_OF_ADDING: dict[int, ErrorCode] = {
@@ -93,7 +95,7 @@ class TransactionVerifier:
         rejects a write while a hanging transaction of an earlier epoch is open, because the new transaction would
         commit its records.
         """
-        retry_until_s = trio.current_time() + RETRY_FOR_S
+        retry_until_s = trio.current_time() + (RETRY_FOR_S if self._metadata.takes_shortcuts else KAFKA_RETRY_FOR_S)
         while trio.current_time() < retry_until_s:
             before = self._last_markers(producer, partitions)
             error = await self._ask(request, producer, partitions)
@@ -126,8 +128,13 @@ class TransactionVerifier:
             producer_epoch=producer.epoch,
             committed=False,
         )
-        for _ in range(2):  # the coordinator answers the repetition only when it has written the markers
-            await self._brokers.ask_leader(partition.leader, [log], END_TXN, abort, V2_SINCE[END_TXN.name])
+        send = partial(self._brokers.ask_leader, partition.leader, [log], END_TXN, abort, V2_SINCE[END_TXN.name])
+        for _ in range(2):  # the coordinator accepts the repetition only when it has written the markers
+            retry_until_s = trio.current_time() + WAIT_MS / 1000
+            while (response := await send()) is not None and trio.current_time() + RETRY_S < retry_until_s:
+                if response.error_code != ErrorCode.CONCURRENT_TRANSACTIONS:
+                    break
+                await trio.sleep(RETRY_S)
 
     def _last_markers(self, producer: Producer, partitions: set[PartitionKey]) -> list[tuple[Replica | None, int]]:
         """Return each partition's replica and the offset of the producer's last marker in it.

@@ -5,7 +5,8 @@
 * The fence is lifted only by a new registration, or by a read, sent after fencing, that finds the registration intact.
 
 No acknowledgement with acks=all depends on the fence; the conditional ISR writes protect those. The fence bounds the
-time for which a replaced leader accepts acks=1 writes and serves stale reads.
+time for which a replaced leader accepts acks=1 writes and serves stale reads. Kafka has no such bound, so with
+`--like-kafka` the fence stops only the controller (`Broker.may_serve`).
 
 Kafka counterpart: BrokerLifecycleManager.
 """

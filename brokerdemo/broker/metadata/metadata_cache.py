@@ -95,7 +95,9 @@ def topic_id_bytes(text: str) -> bytes:
 class MetadataCache:
     """The brokers, topics and partition states that this broker has read. The cache outlives sessions."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, takes_shortcuts: bool = True) -> None:
+        self.takes_shortcuts = takes_shortcuts
+        """False with `--like-kafka`: the broker then neither anticipates an election nor holds a request for one."""
         self.complete = False
         """True once this session has read all metadata. Clients forget brokers and topics that a response omits."""
         self.brokers: dict[int, LiveBroker] = {}
@@ -149,17 +151,30 @@ class MetadataCache:
             async for _ in changes:
                 self.draining = await read_draining(zk)
 
+    def visible_brokers(self) -> Mapping[int, LiveBroker]:
+        """Return the brokers that responses present as alive.
+
+        Kafka's controller removes a broker and replaces its leaders in one step, and ours in two. Without the
+        shortcuts, no request waits for the second step, so a broker that has left stays visible until then.
+        """
+        if self.takes_shortcuts or not self._departed:
+            return self.brokers
+        leaders = {partition.leader for topic in self.topics.values() for partition in topic.partitions.values()}
+        self._departed = {broker_id: entry for broker_id, entry in self._departed.items() if broker_id in leaders}
+        return {broker_id: gone for broker_id, (gone, _) in self._departed.items()} | self.brokers
+
     def listed_brokers(self, listener: str, *, with_departed: bool = False) -> list[tuple[int, Address, str | None]]:
         """Return the id, address and rack of each live broker that has this listener, for a response.
 
-        `with_departed` adds the brokers that have just left.
+        `with_departed` adds the brokers that have just left, if this broker takes shortcuts.
 
         When a broker is no longer listed, librdkafka drops it together with the partitions it led, even if the same
         response names their new leaders. Producing to them then resumes only at its next refresh, a second later.
         """
-        now_s = trio.current_time()
-        self._departed = {b: (gone, until_s) for b, (gone, until_s) in self._departed.items() if until_s > now_s}
-        listed = {b: gone for b, (gone, _) in self._departed.items() if with_departed} | self.brokers
+        listed = self.visible_brokers()
+        if with_departed and self.takes_shortcuts:
+            now_s = trio.current_time()
+            listed = {b: gone for b, (gone, until_s) in self._departed.items() if until_s > now_s} | self.brokers
         return [
             (broker_id, address, broker.worker.rack or None)
             for broker_id, broker in sorted(listed.items())
@@ -167,7 +182,7 @@ class MetadataCache:
         ]
 
     def set_reachable(self, broker_id: int, reachable: bool) -> None:
-        if reachable == (broker_id in self.unreachable):
+        if self.takes_shortcuts and reachable == (broker_id in self.unreachable):
             self.unreachable ^= {broker_id}
             self.notify()
 
@@ -176,8 +191,8 @@ class MetadataCache:
         return broker_id in self.brokers and broker_id not in self.unreachable
 
     def awaits_election(self, partition: PartitionMetadata) -> bool:
-        """Return True if the partition's leader is down and the controller has not replaced it yet."""
-        return partition.leader != NO_LEADER and not self.reaches(partition.leader)
+        """Return True if requests should wait, because the partition's leader is down and not yet replaced."""
+        return self.takes_shortcuts and partition.leader != NO_LEADER and not self.reaches(partition.leader)
 
     def put_topic(
         self,
@@ -234,7 +249,7 @@ class MetadataCache:
 
     def address_of(self, broker_id: int, listener: str) -> Address | None:
         """Return a broker's address for the clients of a listener, or None if it is down or has no such listener."""
-        broker = self.brokers.get(broker_id)
+        broker = self.visible_brokers().get(broker_id)
         return None if broker is None else broker.worker.address(listener)
 
     def leader_hint(self, name: str, number: int, listener: str) -> tuple[LeaderIdAndEpoch | None, NodeEndpoint | None]:
@@ -242,7 +257,7 @@ class MetadataCache:
         partition = self.partition(name, number)
         if partition is None or partition.state is None or not (address := self.address_of(partition.leader, listener)):
             return None, None
-        rack = self.brokers[partition.leader].worker.rack
+        rack = self.visible_brokers()[partition.leader].worker.rack
         endpoint = NodeEndpoint(node_id=partition.leader, host=address[0], port=address[1], rack=rack or None)
         return LeaderIdAndEpoch(leader_id=partition.leader, leader_epoch=partition.state.leader_epoch), endpoint
 

@@ -241,8 +241,9 @@ class ReplicaManager:
         elif partition.role is Role.FOLLOWER:
             if follows:
                 self.fetcher(partition.leader).add(replica)
-            else:
-                partition.fail_unacknowledged()  # this broker will not hear what the new leader commits
+            # A stopping broker will not hear what the new leader commits, and Kafka's does not wait to hear it.
+            if not (follows and self.metadata.takes_shortcuts):
+                partition.fail_unacknowledged()
             self.channel.emit(
                 {
                     "event": "follower_started",

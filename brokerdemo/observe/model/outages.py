@@ -61,13 +61,22 @@ class Cause(Enum):
         return "rejecting" if self is Cause.TOO_FEW_IN_SYNC else "waiting"
 
 
+def _serves(state: State, broker: int) -> bool:
+    """Return True if a broker is live, or is only fenced and has `--like-kafka`."""
+    known = state.broker(broker)
+    if known.is_fenced and state.started and state.started.get("like_kafka"):
+        known = known._replace(is_fenced=False)
+    return known.state == "live"
+
+
 def has_leader(state: State, partition: Partition) -> bool:
     """Return False if a partition's leader is missing, dead, fenced, starting or stopping.
 
     A paused leader counts for as long as it is registered.
     """
     leader = state.broker(partition.leader)
-    return partition.leader != NO_LEADER and leader.is_registered and leader.state in ("live", "paused")
+    is_present = leader.state == "paused" or _serves(state, partition.leader)
+    return partition.leader != NO_LEADER and leader.is_registered and is_present
 
 
 def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause | None:
@@ -75,7 +84,7 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
     if partition.leader == NO_LEADER:
         return Cause.NO_LEADER if partition.isr else None  # without an ISR, it is still being created
     leader = state.broker(partition.leader)
-    if leader.state != "live":
+    if not _serves(state, partition.leader):
         return Cause.LEADER_PAUSED if has_leader(state, partition) else Cause.LEADER_GONE
     if state.faults and state.are_cut(partition.leader, "clients"):
         return Cause.CUT_FROM_CLIENTS

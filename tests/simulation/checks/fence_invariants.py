@@ -24,10 +24,13 @@ class FenceInvariants(Observer):
     * A broker acknowledges no write and serves no consumer after it has reported that it is fenced.
     * Nor does it do so if it has received nothing from the coordination server for the duration of the lease.
     * The fence is lifted only if the broker has asked for its registration within the lease.
+
+    With `like_kafka`, a fenced broker is meant to serve, so only the last one applies.
     """
 
     def __init__(self, cluster: Cluster) -> None:
         self._lease_s = 2 / 3 * cluster.parameters.session_s + 1e-6
+        self._serves_while_fenced = cluster.parameters.like_kafka
         self._fenced: set[Process] = set()
         self._heard_s: dict[Process, float] = defaultdict(float)
         self._asked_s: dict[Process, float] = defaultdict(float)
@@ -55,7 +58,7 @@ class FenceInvariants(Observer):
 
     def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
         is_consumer_fetch = request.api is FETCH and request.body.replica.replica_id < 0
-        if (request.api not in WRITES and not is_consumer_fetch) or error_of(response):
+        if self._serves_while_fenced or (request.api not in WRITES and not is_consumer_fetch) or error_of(response):
             return
         if broker in self._fenced:
             kernel.fail(f"{broker.name} served {request.api.name} while it was fenced")

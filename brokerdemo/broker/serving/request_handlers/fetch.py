@@ -115,7 +115,9 @@ class _Fetch:
             self._watched = [r for t in body.topics for p in t.partitions if (r := self._replica(t, p)) is not None]
             for replica in self._watched:
                 replica.consumers.add(self)
-        self._pending.end_wait = self._end_wait
+        # On Kafka, a consumer's next request on this connection has to wait for the fetch.
+        if self._follower >= 0 or self._apis.metadata.takes_shortcuts:
+            self._pending.end_wait = self._end_wait
         self._timer = self._apis.timers.call_at(trio.current_time() + body.max_wait_ms / 1000, self._end_wait)
 
     def answer_if_enough(self) -> None:

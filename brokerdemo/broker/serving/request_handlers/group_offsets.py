@@ -11,6 +11,7 @@ from brokerdemo.coordinator.group.classic_group import ClassicGroup
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
 from brokerdemo.coordinator.group.records import Key, OffsetKey, OffsetValue
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
+from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.group_offsets import (
     OFFSET_COMMIT,
     OFFSET_DELETE,
@@ -216,6 +217,10 @@ async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingRespon
         shard = await apis.groups.ready(group.group_id)
         if not isinstance(shard, ErrorCode):
             names.update(topic for topic, _ in shard.offsets.get(group.group_id, ()))
+    if not names and not apis.metadata.takes_shortcuts:
+        # A fenced broker serves too, and its successor may have the group's first offsets. Any lookup fails without a
+        # session, so that the consumer retries instead of starting over.
+        names.add(OFFSETS_TOPIC)
     known = await apis.groups.topics.learn(names)
     found = [
         _fetch(

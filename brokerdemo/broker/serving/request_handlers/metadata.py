@@ -6,7 +6,7 @@ Kafka counterpart: KafkaApis.handleTopicMetadataRequest.
 import os
 import re
 import shutil
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Container, Iterator
 
 from brokerdemo import znodes
 from brokerdemo.broker.metadata.metadata_cache import PartitionMetadata, TopicMetadata
@@ -93,7 +93,7 @@ def _response(
         for topic in topics:
             topic.topic_authorized_operations = ON_TOPIC
     brokers = cache.listed_brokers(pending.listener, with_departed=bool(looks_for_leaders))
-    if unlisted := cache.brokers.keys() - {broker_id for broker_id, _, _ in brokers}:
+    if unlisted := cache.visible_brokers().keys() - {broker_id for broker_id, _, _ in brokers}:
         _hide_leaders(topics, unlisted, request.version)
     return MetadataResponse(
         brokers=[
@@ -143,16 +143,16 @@ def _why_unknown(name: str) -> ErrorCode:
 
 
 def _topic(apis: KafkaApis, topic: TopicMetadata) -> MetadataResponseTopic:
+    live = apis.metadata.visible_brokers()
     return MetadataResponseTopic(
         name=topic.name,
         topic_id=topic.topic_id,
         is_internal=topic.name in OWN_TOPICS,
-        partitions=[_partition(apis, number, partition) for number, partition in topic.partitions.items()],
+        partitions=[_partition(live, number, partition) for number, partition in topic.partitions.items()],
     )
 
 
-def _partition(apis: KafkaApis, number: int, partition: PartitionMetadata) -> MetadataResponsePartition:
-    live = apis.metadata.brokers
+def _partition(live: Container[int], number: int, partition: PartitionMetadata) -> MetadataResponsePartition:
     state, leader = partition.state, partition.leader
     led = leader != NO_LEADER and leader in live
     return MetadataResponsePartition(

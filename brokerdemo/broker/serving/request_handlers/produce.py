@@ -50,7 +50,7 @@ def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awai
     The request is held while one of its partitions awaits an election, because a client's backoff after
     NOT_LEADER_OR_FOLLOWER is longer than the election. The first records of a transaction are held until the
     coordinator has verified them. Later Produce requests on the connection queue behind a held one, since an idempotent
-    producer's batches would be rejected out of order.
+    producer's batches would be rejected out of order. With `--like-kafka`, no request waits for an election.
     """
     others_wait = apis.produces.waits(pending.connection)
     if not others_wait and _is_led(apis, request.body) and not apis.verifier.has_doubts(request.body):
@@ -77,7 +77,7 @@ def _awaits_election(apis: KafkaApis, topic: str, number: int) -> bool:
     known = apis.metadata.partition(topic, number)
     if known is not None and apis.metadata.awaits_election(known):
         return True
-    if not apis.replica_manager.stopping:
+    if not (apis.replica_manager.stopping and apis.metadata.takes_shortcuts):
         return False
     replica = apis.replica_manager.replicas.get((topic, number))
     return replica is not None and replica.partition.role is Role.LEADER and len(replica.partition.isr) > 1

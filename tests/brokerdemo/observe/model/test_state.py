@@ -245,3 +245,11 @@ def test_the_options_of_up_can_choose_both_minimums() -> None:
     log.add(0, "cluster_starting", cluster="c", wall_time="", connect="", session_timeout_ms=1, **chosen)
     state, partition = log.model.state, log.model.state.partitions["t", 0]
     assert [state.min_isr(TopicPartition(topic, 0), partition) for topic in ("t", "__transaction_state")] == [1, 2]
+
+
+@pytest.mark.parametrize("like_kafka", [False, True])
+def test_a_fenced_leader_takes_writes_only_with_like_kafka(like_kafka: bool) -> None:
+    log = Log()
+    log.add(0, "cluster_starting", cluster="c", wall_time="", connect="", session_timeout_ms=1, like_kafka=like_kafka)
+    log.add(1, "broker_fenced", broker=log.model.state.partitions["t", 0].leader, reason="not heard")
+    assert log.model.outages.is_writable is like_kafka

@@ -1,0 +1,178 @@
+"""With `--like-kafka`, a broker knows no more about its peers than Kafka's does, and holds no request for them."""
+
+import math
+import signal
+from collections.abc import Callable
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from brokerdemo.broker.coordinators import coordinator_runtime, transaction_verifier
+from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
+from brokerdemo.broker.serving.request_handlers import group_membership, metadata, produce
+from brokerdemo.client.connection import Connection
+from brokerdemo.coordinator import transaction
+from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
+from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, HEARTBEAT, FindCoordinatorRequest, HeartbeatRequest
+from brokerdemo.kafka.api.group_offsets import OFFSET_FETCH, OffsetFetchRequest
+from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.record_batch import Record, build
+from brokerdemo.listeners import PLAINTEXT
+from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
+from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
+
+LIKE_KAFKA = {"like_kafka": True, "session_timeout_ms": 30_000}
+ANSWERED_WITHIN_S = 10  # before the session of a dead broker ends
+ORDERS = MetadataRequest(topics=[MetadataRequestTopic(name="orders")])
+
+
+@pytest.fixture(autouse=True)
+def endless_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make a request that is held time out in the test, so that no test has to measure a short delay."""
+    for handlers in (group_membership, metadata, produce):
+        monkeypatch.setattr(handlers, "ELECTION_WAIT_S", math.inf)
+    monkeypatch.setattr(coordinator_runtime, "READY_WAIT_S", math.inf)
+    monkeypatch.setattr(transaction_verifier, "RETRY_FOR_S", math.inf)
+    monkeypatch.setattr(transaction, "WAIT_MS", 600_000)
+
+
+class Client:
+    """Sends requests to broker 1, each on a new connection."""
+
+    def __init__(self, cluster: Cluster, nursery: trio.Nursery) -> None:
+        self.broker = cluster.brokers[1].broker
+        self._port = cluster.events.all(event="broker_registered", broker=1)[0]["port"]
+        self._nursery = nursery
+
+    async def connect(self) -> Connection:
+        connection = Connection(await trio.open_tcp_stream("127.0.0.1", self._port), "shop", ANSWERED_WITHIN_S)
+        self._nursery.start_soon(connection.receive)
+        return connection
+
+    async def ask(self, api: Api[Any, Any], body: Any, version: int | None = None) -> Any:
+        connection = await self.connect()
+        try:
+            return await connection.request(api, body, version)
+        finally:
+            await connection.close()
+
+    async def write(self, acks: int = 1, transactional_id: str | None = None) -> ErrorCode:
+        producer = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0, "is_transactional": True}
+        batch = build([Record(b"order")], **(producer if transactional_id else {}))
+        data = TopicProduceData(name="orders", partition_data=[PartitionProduceData(index=0, records=batch)])
+        request = ProduceRequest(acks=acks, timeout_ms=60_000, topic_data=[data], transactional_id=transactional_id)
+        return (await self.ask(PRODUCE, request)).responses[0].partition_responses[0].error_code
+
+
+@pytest.fixture
+async def client(cluster: Cluster, nursery: trio.Nursery) -> Client:
+    await cluster.up(1, **LIKE_KAFKA)
+    await cluster.events.first(event="controller_elected")
+    return Client(cluster, nursery)
+
+
+async def until(reached: Callable[[], object]) -> None:
+    with trio.fail_after(PATIENCE_S):
+        while not reached():
+            await trio.lowlevel.checkpoint()
+
+
+async def kill_second_broker(cluster: Cluster, replicas_by_topic: dict[str, tuple[int, ...]]) -> None:
+    """Start broker 2, create the topics, and kill it. It stays registered."""
+    second = cluster.child(2, **LIKE_KAFKA)
+    await second.events.first(event="broker_registered")
+    for topic, replicas in replicas_by_topic.items():
+        await cluster.topic(topic, replicas)
+        await cluster.events.first(event="follower_started", topic=topic)
+    second.signal(signal.SIGKILL)
+    await second.ended()
+
+
+async def test_a_dead_leader_and_coordinator_is_named_at_once(cluster: Cluster, client: Client) -> None:
+    await kill_second_broker(cluster, {"orders": (2, 1), OFFSETS_TOPIC: (2, 1)})
+    assert (await client.ask(METADATA, ORDERS)).topics[0].partitions[0].leader_id == 2
+    assert (await client.ask(FIND_COORDINATOR, FindCoordinatorRequest(key="shop"), 3)).node_id == 2
+    assert await client.write() == ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+async def test_a_broker_that_has_left_is_listed_exactly_until_its_leaders_are_replaced() -> None:
+    cache = MetadataCache(takes_shortcuts=False)
+    cache.put_broker(2, LiveBroker(7, Worker("127.0.0.1", 9092, "", "owner", "first")))
+    cache.put_topic("orders", b"x" * 16, {0: ReplicaAssignment((2, 3))})
+    cache.put_state("orders", 0, PartitionState(2, 0, (2, 3), 1))
+    cache.remove_broker(2)
+    assert not cache.awaits_election(cache.partition("orders", 0))
+    assert cache.listed_brokers(PLAINTEXT) == [(2, ("127.0.0.1", 9092), None)]
+    assert cache.leader_hint("orders", 0, PLAINTEXT)[0].leader_id == 2
+    cache.put_state("orders", 0, PartitionState(3, 1, (3,), 1))
+    assert cache.listed_brokers(PLAINTEXT, with_departed=True) == []
+
+
+async def test_a_write_does_not_wait_for_a_dead_transaction_coordinator(cluster: Cluster, client: Client) -> None:
+    await kill_second_broker(cluster, {"orders": (1, 2), TRANSACTIONS_TOPIC: (2, 1)})
+    assert await client.write(-1, "shop") == ErrorCode.NOT_ENOUGH_REPLICAS
+
+
+async def test_a_loading_coordinator_rejects_requests(cluster: Cluster, client: Client, monkeypatch) -> None:
+    monkeypatch.setattr(coordinator_runtime.StateLog, "load", AsyncMock(return_value=False))
+    await cluster.topic(OFFSETS_TOPIC, (1,))
+    response = await client.ask(HEARTBEAT, HeartbeatRequest(group_id="shop", generation_id=1, member_id="first"))
+    assert response.error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+
+
+async def test_a_busy_transaction_rejects_requests(cluster: Cluster, client: Client) -> None:
+    await kill_second_broker(cluster, {TRANSACTIONS_TOPIC: (1, 2)})
+    request = InitProducerIdRequest(transactional_id="shop", transaction_timeout_ms=60_000)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(client.ask, INIT_PRODUCER_ID, request)
+        await until(lambda: client.broker.replicas.replicas[TRANSACTIONS_TOPIC, 0].partition.has_unacknowledged)
+        assert (await client.ask(INIT_PRODUCER_ID, request)).error_code == ErrorCode.CONCURRENT_TRANSACTIONS
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_stopping_leader_takes_writes(cluster: Cluster, client: Client) -> None:
+    await kill_second_broker(cluster, {"orders": (1, 2)})
+    client.broker.replicas.stopping = True
+    assert await client.write() == ErrorCode.NONE
+
+
+async def test_a_replaced_leader_fails_the_writes_that_wait_for_followers(cluster: Cluster, client: Client) -> None:
+    await kill_second_broker(cluster, {"orders": (1, 2)})
+    await client.write()
+    replicas, outcomes = client.broker.replicas, []
+    replica = replicas.replicas["orders", 0]
+    replicas.when_committed(replica, outcomes.append)
+    replaced = PartitionState(2, 9, (1, 2), 1)
+    replicas.become_leader_or_follower("orders", replica.topic_id, 0, ReplicaAssignment((1, 2)), replaced, 9)
+    assert outcomes == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
+
+
+async def test_a_fenced_broker_serves_everything_but_committed_offsets(cluster: Cluster, client: Client) -> None:
+    await cluster.topic(OFFSETS_TOPIC, (1,))
+    await cluster.topic("orders", (1,))
+    client.broker._fence.lift = Mock()
+    client.broker._fence.fence("the session expired")
+    client.broker._topics.session = None
+    assert await client.write() == ErrorCode.NONE
+    assert (await client.ask(METADATA, ORDERS)).topics[0].partitions[0].leader_id == 1
+    offsets = await client.ask(OFFSET_FETCH, OffsetFetchRequest(group_id="shop", topics=None), 3)
+    assert offsets.error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+
+
+async def test_the_next_request_does_not_end_the_wait_of_a_fetch(cluster: Cluster, client: Client) -> None:
+    await cluster.topic("orders", (1,))
+    topic = FetchTopic(topic="orders", partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=99)])
+    connection, began_s = await client.connect(), trio.current_time()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(connection.request, FETCH, FetchRequest(max_wait_ms=300, min_bytes=1, topics=[topic]), 11)
+        await until(lambda: connection.is_busy)
+        await connection.request(METADATA, ORDERS)
+    await connection.close()
+    assert trio.current_time() - began_s >= 0.3
