@@ -40,7 +40,7 @@ CLIENT = {"log_level": 0, "topic.metadata.refresh.interval.ms": 500, "socket.tim
 """With its defaults, librdkafka would wait for a paused broker for a minute, whatever the cluster does."""
 
 Act = Callable[[str, int | str], object]
-"""Applies `kill`, `stop`, `pause`, `resume` or `start` to a broker id, or to `coordination`."""
+"""Applies `kill`, `stop`, `pause`, `resume`, `start` or `restart` to a broker id, or to `coordination`."""
 
 
 @dataclass(frozen=True)
@@ -79,6 +79,7 @@ EXPERIMENTS = {
 def _ours(up_options: Sequence[str]) -> Iterator[tuple[str, Act]]:
     name = f"differences-{os.getpid()}"
     commands = {"kill": "kill --no-wait", "stop": "kill --signal TERM", "pause": "pause --no-wait", "start": "restart"}
+    commands["restart"] = "restart --down-for 5s"  # about as long as a broker of Kafka takes to start
 
     def call(*words: object) -> bytes:
         command = [sys.executable, "-m", "brokerdemo", "--cluster", name, *map(str, words)]
@@ -103,7 +104,12 @@ def _kafka(version: str, separate_controller: bool) -> Iterator[tuple[str, Act]]
     )
     with cluster as kafka:
         processes = {"coordination": kafka.zookeeper, **kafka.nodes}
-        yield kafka.bootstrap, lambda action, target: getattr(processes[target], action)()
+
+        def act(action: str, target: int | str) -> None:
+            for method in ("stop", "start") if action == "restart" else (action,):
+                getattr(processes[target], method)()
+
+        yield kafka.bootstrap, act
 
 
 def cluster_of(system: str, *, separate_controller: bool = False) -> AbstractContextManager[tuple[str, Act]]:

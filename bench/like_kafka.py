@@ -1,16 +1,17 @@
-"""Compares the verdicts on small services after a kill, a pause and a shutdown, on Apache Kafka 4.3 and here.
+"""Compares the verdicts on small services after a kill, a pause, a shutdown and a rolling restart, on Kafka and here.
 
-    python -m bench.like_kafka [FAULT ...] [--on 4.3 like-kafka ours] [--services NAME ...]
+    python -m bench.like_kafka [FAULT ...] [--on 4.3 4.3 like-kafka ours] [--services NAME ...]
 
 Each fault gets a new cluster of three brokers, on which all services run side by side. A service passes if it does not
-fail, and each of its orders reaches its output topic. A system that is named twice after --on runs twice, which shows
-how well it agrees with itself. docs/differences.md has the results.
+fail, and each of its orders reaches its output topic. A system that is named twice after --on runs twice. The first
+system is the reference: the others should have the failures that occur in all its runs, and none that occurs in none.
+docs/differences.md has the results.
 """
 
 import argparse
 import itertools
+import random
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,14 +22,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 import trio
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from bench import differences, kafka_peer
+from bench import differences, relays
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, partition_of
 from coordination.testing import apache
 
-FAULTS = ("kill", "pause", "stop")
+FAULTS = ("kill", "pause", "stop", "rolling")
 SYSTEMS = ("4.3", "like-kafka", "ours")
 ORDER_INTERVAL_S = 0.1
 WARM_UP_ORDERS = (1, 30)
@@ -36,8 +37,8 @@ WARM_UP_ORDERS = (1, 30)
 ORDERS_AFTER_FAULT = 250
 PAUSE_S = 20
 READY_WITHIN_S = 120
-DELIVERED_WITHIN_S = 90
-"""Counted from the fault. It is longer than the clients' default timeouts for a request and for a group's session."""
+DELIVERED_WITHIN_S = 65
+"""Counted from the last order. It is longer than the clients' default timeouts for a request and for a session."""
 
 
 class Service(NamedTuple):
@@ -49,6 +50,8 @@ class Service(NamedTuple):
 
 
 _SOURCE = Service(("output",))
+_RELAY = Service(("output",), reads_topic=True)
+_CAREFUL_RELAY = Service(("input", "output", "coordinator"), reads_topic=True)
 SERVICES = {
     # These have a limit that is longer than a quick failover, and shorter than some of Kafka's.
     "confluent_delivery_5s": _SOURCE,
@@ -60,6 +63,18 @@ SERVICES = {
     "aiokafka_wait_for_4s": _SOURCE,
     "java_delivery_6s": _SOURCE,
     "java_commit_5s": Service(("coordinator",), reads_topic=True),
+    "franz_deadline_5s_relay": _RELAY,
+    # These count their retries, most of them by default.
+    "sarama_defaults": _SOURCE,
+    "sarama_20_retries": _SOURCE,
+    "sarama_async": _SOURCE,
+    "sarama_relay": _RELAY,
+    "kafka_go_defaults": _SOURCE,
+    "kafka_go_acks_all": _SOURCE,
+    "kafka_go_relay": _RELAY,
+    "kafkajs_defaults": _SOURCE,
+    "kafkajs_3_retries": _SOURCE,
+    "kafkajs_relay": _RELAY,
     # These have no such limit.
     "confluent_defaults": _SOURCE,
     "confluent_relay": Service(("input", "output", "coordinator"), reads_topic=True),
@@ -70,6 +85,12 @@ SERVICES = {
     "java_defaults": _SOURCE,
     "java_transaction": Service(("output", "coordinator"), coordinator_topic=TRANSACTIONS_TOPIC),
     "java_consumer_protocol": Service(("input", "coordinator"), reads_topic=True),
+    "franz_defaults": _SOURCE,
+    "franz_relay": _RELAY,
+    "franz_careful_relay": _CAREFUL_RELAY,
+    "sarama_careful_relay": _CAREFUL_RELAY,
+    "kafka_go_careful_relay": _CAREFUL_RELAY,
+    "kafkajs_careful_relay": _CAREFUL_RELAY,
 }
 Verdicts = dict[str, str]
 """For each service, why it has failed, or an empty string if it has passed."""
@@ -162,22 +183,41 @@ def _identity(admin: AdminClient, name: str, affected: int) -> str:
 
 @contextmanager
 def _started(name: str, arguments: Sequence[str], directory: Path) -> Iterator[Running]:
-    command = [sys.executable, "-m", "bench.relays.services"]
-    if name.startswith("java"):
-        class_path = f"{kafka_peer.class_path(kafka_peer.KRAFT_VERSION)}:{directory}"
-        if not (directory / "Services.class").exists():
-            source = Path(__file__).with_name("relays") / "Services.java"
-            subprocess.run(["javac", "-cp", class_path, "-d", directory, source], check=True)
-        command = ["java", *apache.QUICK_JVM, "-cp", class_path, "Services"]
+    command = [*relays.command_of(name), *arguments]
     log = directory / f"{name}.log"
     with (
         log.open("wb") as output,
-        subprocess.Popen([*command, name, *arguments], bufsize=0, stdin=subprocess.PIPE, stderr=output) as process,
+        subprocess.Popen(command, bufsize=0, stdin=subprocess.PIPE, stdout=output, stderr=output) as process,
     ):
         try:
             yield Running(name, process, log)
         finally:
             process.kill()
+
+
+def _wait_until_in_sync(admin: AdminClient) -> None:
+    deadline_s = time.monotonic() + READY_WITHIN_S
+    while time.monotonic() < deadline_s:
+        time.sleep(1)
+        with suppress(KafkaException):
+            topics = admin.list_topics(timeout=5).topics.values()
+            if all(len(one.isrs) == len(one.replicas) for topic in topics for one in topic.partitions.values()):
+                return
+    raise TimeoutError(f"a restarted broker is not in sync after {READY_WITHIN_S} s")
+
+
+def _inject(fault: str, act: differences.Act, admin: AdminClient, brokers: Sequence[int]) -> None:
+    """Apply a fault to the first of the brokers, or restart all of them in turn."""
+    time.sleep(random.uniform(0, ORDER_INTERVAL_S))  # otherwise a signal would always meet a request in flight
+    if fault == "rolling":
+        for broker in brokers:
+            act("restart", broker)
+            _wait_until_in_sync(admin)
+        return
+    act(fault, brokers[0])
+    if fault == "pause":
+        time.sleep(PAUSE_S)
+        act("resume", brokers[0])
 
 
 def judge(system: str, fault: str, names: Sequence[str]) -> Verdicts:
@@ -205,15 +245,25 @@ def judge(system: str, fault: str, names: Sequence[str]) -> Verdicts:
             raise RuntimeError(f"services have failed before the fault: {failed}")
 
         pool = stack.enter_context(ThreadPoolExecutor())  # the orders continue while a broker shuts down
-        began_s, injected = time.monotonic(), pool.submit(act, fault, affected)
-        is_paused = fault == "pause"
-        for _ in range(ORDERS_AFTER_FAULT):
+        injected = pool.submit(_inject, fault, act, admin, [affected, other, controller])
+        while shop.orders < sum(WARM_UP_ORDERS) + ORDERS_AFTER_FAULT or not injected.done():
             shop.order()
-            if is_paused and time.monotonic() > began_s + PAUSE_S:
-                is_paused, injected = False, pool.submit(act, "resume", affected)
         injected.result()
-        shop.wait_for_outputs(began_s + DELIVERED_WITHIN_S)
+        shop.wait_for_outputs(time.monotonic() + DELIVERED_WITHIN_S)
         return shop.verdicts()
+
+
+def summary(systems: Sequence[str], rows: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Compare each run with those of the first system. `rows` has each case's verdicts, in the order of `systems`."""
+    failures = [{case for case, verdicts in rows.items() if verdicts[column]} for column in range(len(systems))]
+    references = [failed for system, failed in zip(systems, failures, strict=True) if system == systems[0]]
+    always, ever = set.intersection(*references), set.union(*references)
+    yield f"{systems[0]}: of {len(rows)} cases, {len(always)} fail in every run, and {len(ever - always)} only in some"
+    for system, failed in zip(systems, failures, strict=True):
+        if system != systems[0]:
+            yield f"{system}: {len(failed & always)} of those {len(always)} fail; false alarms: {len(failed - ever)}"
+            yield from (f"  missed: {case}" for case in sorted(always - failed))
+            yield from (f"  false alarm: {case}" for case in sorted(failed - ever))
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -228,14 +278,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     if needs_java and (why := apache.why_unavailable()):
         parser.error(why)
     print(f"| fault | service | {' | '.join(options.on)} |\n{'|---' * (len(options.on) + 2)}|")
-    rows: list[list[bool]] = []
+    rows: dict[str, list[str]] = {}
     for fault in options.faults or FAULTS:
         runs = [judge(system, fault, options.services) for system in options.on]
         for name in options.services:
-            rows.append([not verdicts[name] for verdicts in runs])
+            rows[f"{fault} {name}"] = [verdicts[name] for verdicts in runs]
             print(f"| {fault} | {name} | {' | '.join(verdicts[name] or 'passes' for verdicts in runs)} |", flush=True)
-    for column, system in enumerate(options.on[1:], 1):
-        print(f"{system} agrees with {options.on[0]} in {sum(row[column] == row[0] for row in rows)} of {len(rows)}")
+    print(*summary(options.on, rows), sep="\n")
     return 0
 
 

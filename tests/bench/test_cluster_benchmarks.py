@@ -33,9 +33,20 @@ def test_differences(capsys: pytest.CaptureFixture[str]) -> None:
 def test_like_kafka(capsys: pytest.CaptureFixture[str]) -> None:
     services = ["--services", "confluent_delivery_5s", "confluent_defaults"]
     assert like_kafka.main(["kill", "--on", "ours", "like-kafka", *services]) == 0
-    *_, impatient, patient, _agreement = capsys.readouterr().out.splitlines()
+    impatient, patient = capsys.readouterr().out.splitlines()[2:4]
     assert impatient.startswith("| kill | confluent_delivery_5s | passes | RuntimeError")
     assert patient == "| kill | confluent_defaults | passes | passes |"
+
+
+def test_like_kafka_counts_only_the_failures_on_which_the_runs_of_kafka_agree() -> None:
+    rows = {"found": "xxx", "missed": "xx ", "sometimes": " xx", "rare": "x  ", "alarm": "  x", "healthy": "   "}
+    verdicts = {case: [mark.strip() for mark in marks] for case, marks in rows.items()}
+    assert list(like_kafka.summary(["4.3", "4.3", "like-kafka"], verdicts)) == [
+        "4.3: of 6 cases, 2 fail in every run, and 2 only in some",
+        "like-kafka: 1 of those 2 fail; false alarms: 1",
+        "  missed: missed",
+        "  false alarm: alarm",
+    ]
 
 
 def test_idle(capsys: pytest.CaptureFixture[str]) -> None:
