@@ -46,6 +46,12 @@ LIKE_KAFKA_SETTINGS: Final[Mapping[str, int | bool]] = {
 }
 """The defaults of the cluster settings."""
 
+SHUTDOWN_DELAY_S: Final = 2.0
+"""How long a stopping broker still responds after it has handed over its partitions.
+
+Kafka's broker gets the permission to exit with a later heartbeat, so this is `broker.heartbeat.interval.ms`.
+"""
+
 # A client needs more than one session timeout to follow a failover. When a coordinator hangs, for example, the Java
 # client first waits 30 s for its response.
 _PATIENCE_IN_SESSION_TIMEOUTS: Final = 7

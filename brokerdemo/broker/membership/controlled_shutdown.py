@@ -13,6 +13,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.settings.like_kafka import SHUTDOWN_DELAY_S
 
 # How long a stopping broker waits for the controller to elect other leaders.
 HAND_OVER_S = 2.0
@@ -26,9 +27,9 @@ async def hand_over(zk: "coordination.Client | None", replicas: ReplicaManager) 
     led = replicas.leads
     if zk is None or not led:
         return
-    # New requests are held from now on. Accepted ones are still acknowledged while the controller plans.
+    # With the shortcuts, new requests are now held. Accepted ones are still acknowledged while the controller plans.
     replicas.stopping = True
-    with trio.move_on_after(HAND_OVER_S):
+    with trio.move_on_after(HAND_OVER_S) as timeout:
         try:
             await zk.create(znodes.stopping_path(replicas.broker_id), b"", ephemeral=True)
             handed_over = False
@@ -36,9 +37,14 @@ async def hand_over(zk: "coordination.Client | None", replicas: ReplicaManager) 
                 # Brokers that are also stopping cannot take over.
                 stopping = {znodes.parse_id(name) for name in await zk.children(znodes.STOPPING)}
                 handed_over = await replicas.metadata.until(partial(_leads_alone, replicas, stopping), HAND_OVER_LOOK_S)
-            if replicas.leads != led:
+            if replicas.leads == led:
+                return
+            if replicas.metadata.takes_shortcuts:
                 # A client that only sees its connection close may take a second to look for the new leader.
                 await trio.sleep(TELL_CLIENTS_S)
+            else:
+                timeout.deadline += SHUTDOWN_DELAY_S
+                await trio.sleep(SHUTDOWN_DELAY_S)
         except coordination.CoordinationError as error:
             replicas.channel.log("info", "hand_over_given_up", reason=str(error))
 

@@ -51,6 +51,7 @@ from brokerdemo.observe.events import in_display_order, some
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements.conditions import would_block
 from brokerdemo.observe.statements.wording import say
+from brokerdemo.settings.like_kafka import SHUTDOWN_DELAY_S
 
 SHARE_SCHEDULED_WITHIN_MS = 500
 # How long `restart` keeps its locks while it waits for the brokers to get in sync. Restarts normally run one after the
@@ -343,7 +344,8 @@ async def _for_each(step: Callable[[T], Awaitable[None]], items: Iterable[T]) ->
 
 
 async def _stop(context: ClusterContext, brokers: list[LocalBroker], request: Request) -> None:
-    await context.brokers.stop(brokers, grace_s=GRACE_S, on_stopped=lambda name: request.step("stopped", name))
+    grace_s = GRACE_S + (SHUTDOWN_DELAY_S if context.options.like_kafka else 0)
+    await context.brokers.stop(brokers, grace_s=grace_s, on_stopped=lambda name: request.step("stopped", name))
 
 
 async def _remove_data(context: ClusterContext, brokers: list[LocalBroker], command: str) -> list[GivenUp]:

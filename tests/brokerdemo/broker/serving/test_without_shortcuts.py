@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from brokerdemo.broker.coordinators import coordinator_runtime, transaction_verifier
+from brokerdemo.broker.membership.controlled_shutdown import hand_over
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.serving.request_handlers import group_membership, metadata, produce
 from brokerdemo.client.connection import Connection
@@ -176,3 +177,15 @@ async def test_the_next_request_does_not_end_the_wait_of_a_fetch(cluster: Cluste
         await connection.request(METADATA, ORDERS)
     await connection.close()
     assert trio.current_time() - began_s >= 0.3
+
+
+@pytest.mark.parametrize(("takes_shortcuts", "stays_s"), [(True, 0.3), (False, 2)])
+async def test_how_long_a_stopping_broker_stays(autojump_clock, takes_shortcuts: bool, stays_s: float) -> None:
+    replicas = Mock(broker_id=1, leads=[("orders", 0)], metadata=MetadataCache(takes_shortcuts=takes_shortcuts))
+
+    async def elect(*_: object, **__: object) -> None:
+        await trio.sleep(1)
+        replicas.leads = []
+
+    await hand_over(Mock(create=elect, children=AsyncMock(return_value=["1"])), replicas)
+    assert trio.current_time() == pytest.approx(1 + stays_s)
