@@ -74,6 +74,7 @@ SANS_IO = (
     "brokerdemo.client.partitions",
     "brokerdemo.client.producer",
     "brokerdemo.judge",
+    "brokerdemo.certify.ledger",
     "brokerdemo.observe.model",
     "brokerdemo.external.guards",
     "brokerdemo.external.quorum",

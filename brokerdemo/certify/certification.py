@@ -1,600 +1,85 @@
-"""Runs a certification: starts a cluster and the user's program, and injects one fault after another.
+"""Runs a certification on a new cluster, on an external one, or on the cluster of a test."""
 
-The program is started once and keeps running through all faults, as a service does. If it exits or hangs, it is
-restarted for the next fault. At the end it receives SIGTERM.
-"""
-
-import json
 import os
-import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
-from functools import partial
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
-import trio
-
-from brokerdemo.certify import faults
-from brokerdemo.certify.faults import (
-    FAULTS,
-    KILL_PROGRAM,
-    OUTAGES,
-    REPAIRED_AFTER_S,
-    SECOND_INSTANCE,
-    STOP_PROGRAM,
-    WITHIN,
-    Used,
-    separate_output_leader,
-)
+from brokerdemo.certify.counted_run import CountedRun
 from brokerdemo.certify.faults import TITLES as TITLES
-from brokerdemo.certify.outcome import CHECK
+from brokerdemo.certify.options import CertifyOptions as CertifyOptions
 from brokerdemo.certify.outcome import Outcome as Outcome
-from brokerdemo.client.admin import connected
+from brokerdemo.certify.run import OUTPUT as OUTPUT
+from brokerdemo.certify.run import Run
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code, cause
-from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.clients.request_log_reader import RequestLogs
+from brokerdemo.external import drill_report, notices
+from brokerdemo.external.commands import PATIENCE_MS
+from brokerdemo.external.supervisor import Needs, supervised
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from brokerdemo.harness.observation.waiting import NotInTime
-from brokerdemo.harness.programs.feed import Feed
-from brokerdemo.harness.programs.program import (
-    BOOTSTRAP,
-    BOOTSTRAP_VARIABLE,
-    STOP_WITHIN_S,
-    STOPPED,
-    client_access,
-    run_check,
-)
+from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.programs.program import Program as Program
-from brokerdemo.harness.programs.program_output import PORT_IN_USE
-from brokerdemo.judge.advice import Event, advise, portability_warnings
-from brokerdemo.judge.expectations import Expectation
-from brokerdemo.judge.known_bugs import stalled_transaction
-from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_full_buffer, advise_on_outage
-from brokerdemo.judge.reads import Group, Member
-from brokerdemo.kafka.api.produce import ACKS_ALL
+from brokerdemo.harness.programs.run_variables import RunVariables
+from brokerdemo.judge.matching import UnknownFieldError
 from brokerdemo.settings.like_kafka import patience_ms
 from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
-OUTPUT = "output.txt"
-SECOND_OUTPUT = "output-second-instance.txt"
-WARM_UP_S_MIN, WARM_UP_S_MAX = 1.0, 15.0
-"""Bounds of the warm-up, which lasts until a producer has written three times and a consumer has committed once."""
-WITHIN_S = 60.0
-NEW_LEADER_S = 6.0
-"""How long to wait for the program to write to a leader that was moved, before that leader is paused."""
-ASSIGNED_WITHIN_S = 15.0
-DRAINED_NS = 6 * NS_PER_S
-"""A program that has made no progress for this long after the feed has ended is done. It exceeds an auto-commit."""
-SECOND_WORKS_S = 3.0
-"""How long a second instance runs if it never commits, which happens if it is assigned no partition."""
+Notify = Callable[[Outcome], None]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CertifyOptions:
-    """The options of `brokerdemo certify`. The first topic receives `feed_per_s` records per second."""
-
-    command: str
-    brokers: int
-    topics: tuple[TopicSpec, ...]
-    feed_per_s: int
-    faults: tuple[str, ...]
-    within_ms: int | None
-    """How long the program may stall after a fault.
-
-    None means `WITHIN_S`, plus the time for which the brokers may wait for an instance that exited abruptly.
-    """
-    expect: tuple[Expectation, ...]
-    feed: Feed = field(default_factory=Feed)
-    stop_within_ms: int = round(STOP_WITHIN_S * 1000)
-    check: str = ""
-    """A command that verifies the program's effects after the last fault."""
-    is_script: bool = False
-    """True if the program may exit with code 0 at any time."""
-    listeners: UpOptions = field(default_factory=UpOptions)
-    """The addresses, TLS, SASL and behaviour of the brokers, such as `like_kafka`."""
-
-
-def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome], None]) -> list[Outcome]:
+def certify(options: CertifyOptions, directory: Path, notify: Notify) -> list[Outcome]:
     """Run the program through the faults, and call `notify` with the outcome of each.
 
     The program's output, its requests and the cluster's events are saved in `directory`. Raises ClusterError with
     `Code.USAGE` if the program cannot be started or an expectation is wrong, and with `Code.SCENARIO_BROKEN` if the
-    program neither writes nor reads.
+    program does not work without a fault.
     """
     name = f"certify-{os.getpid()}"
+    client = AsyncControlClient(state_dir.layout(name).socket_path)
+    if options.external:
+        cluster = Cluster(client, patience_ms=PATIENCE_MS, client_settings=options.external.client_settings)
+        with supervised(options.external, Needs(brokers=max(one.rf for one in options.topics)), name, 0, _print_drill):
+            return certify_on(cluster, options, directory, notify, RunVariables())
     up = replace(
         options.listeners, name=name, brokers=options.brokers, topics=options.topics, base_port=0, certifies=True
     )
-    certification = _Certification(options, directory, name)
-    directory.mkdir(parents=True, exist_ok=True)
     with fresh_cluster(up):
-        try:
-            return trio.run(certification.run, notify)
-        except BaseExceptionGroup as group:  # raised by the feed's nursery
-            raise cause(group) or first_leaf(group) from None
+        cluster = Cluster(client, patience_ms=patience_ms(up.session_timeout_ms))
+        return certify_on(cluster, options, directory, notify, RunVariables())
 
 
-class _Certification:
-    """One run of a program through its faults, on a cluster that is already up."""
+def certify_on(
+    cluster: Cluster, options: CertifyOptions, directory: Path, notify: Notify, variables: RunVariables
+) -> list[Outcome]:
+    """Do what `certify` does, on a running cluster. Unless that is external, it must have the topics already."""
+    directory.mkdir(parents=True, exist_ok=True)
+    if options.external:
+        run_in_real_time(_create_topics, cluster, options)
+    run = (CountedRun if options.is_counted else Run)(cluster, options, directory, variables)
+    try:
+        return run_in_real_time(run.run, notify)
+    except BaseExceptionGroup as group:
+        if isinstance(error := first_leaf(group), UnknownFieldError):
+            raise ClusterError(Code.USAGE, str(error), "", "correct --id-field, or leave it out") from None
+        raise cause(group) or error from None
 
-    def __init__(self, options: CertifyOptions, directory: Path, name: str) -> None:
-        self._options = options
-        self._within_s = WITHIN_S if options.within_ms is None else options.within_ms / 1000
-        self._stop_within_s = options.stop_within_ms / 1000
-        self._directory = directory
-        client = AsyncControlClient(state_dir.layout(name).socket_path)
-        self._cluster = Cluster(client, patience_ms=patience_ms(options.listeners.session_timeout_ms))
-        self._started_ns = 0
-        """When the program was last started."""
-        self._exited_ns: int | None = None
-        """When the program exited during the current fault of a broker, if it has."""
-        self._reported_bytes = 0
-        """How much the program had printed at the end of the previous fault."""
-        self._needs_start = True
-        """True if the program must be started before the next fault."""
-        self._feeding = trio.CancelScope()
-        self._is_short = False
-        """True if the program exited during the warm-up. Faults are then injected as soon as it starts to work."""
 
-    async def run(self, notify: Callable[[Outcome], None]) -> list[Outcome]:
-        """Feed the program, take it through the faults and the check, and stop it."""
-        options, cluster = self._options, self._cluster
-        await cluster.steady(within=WITHIN)
-        copy = self._directory / "requests.ndjson"
-        self._logs = RequestLogs(cluster, options.expect, start_ns=time.monotonic_ns(), copy=copy)
-        self._history = self._logs.history
-        self._check_access = client_access(cluster)
-        bootstrap, environment = client_access(cluster, is_under_test=True)
-        self._instance = partial(Program, options.command, bootstrap, environment=environment)
-        self._program = self._instance(self._directory / OUTPUT)
-        async with trio.open_nursery() as nursery:
-            if options.feed_per_s:
-                nursery.start_soon(self._feed)
-            try:
-                outcomes = await self._try_faults_and_check(notify)
-            finally:
-                with trio.CancelScope(shield=True):
-                    await self._program.stop(min(self._stop_within_s, STOP_WITHIN_S / 3))
-            nursery.cancel_scope.cancel()
-        return outcomes
-
-    async def _try_faults_and_check(self, notify: Callable[[Outcome], None]) -> list[Outcome]:
-        """Return the outcome of each fault and then of `--check`. A program that fails to start ends the series."""
-        outcomes: list[Outcome] = []
-        for name in self._options.faults:
-            outcome, is_started = await self._try_fault(name, is_first=not outcomes)
-            if is_started and self._has_finished_too_early(outcome):
-                outcome, is_started = await self._try_fault(name, is_first=False)
-            outcomes.append(outcome)
-            notify(outcome)
-            if not is_started:
-                return outcomes
-        if self._options.check:
-            outcomes.append(await self._check())
-            notify(outcomes[-1])
-        return outcomes
-
-    async def _try_fault(self, name: str, *, is_first: bool) -> tuple[Outcome, bool]:
-        """Start the program if necessary, and inject a fault. Return the outcome, and whether the program started."""
-        outcome = Outcome(name)
-        if is_started := await self._start(outcome, is_first=is_first):
-            await self._go_through(outcome)
-        return outcome, is_started
-
-    def _has_finished_too_early(self, outcome: Outcome) -> bool:
-        """Return True if a script was done before the fault could affect it, so that a new start may be judged.
-
-        Example: a script needs five seconds, and writes its last record 0.2 s before the second fault.
-        """
-        return bool(outcome.not_judged) and not outcome.failed and self._may_end and self._program.exit_code == 0
-
-    @property
-    def _within_takeover_s(self) -> float:
-        """How long a new instance may stall. The brokers may first wait for the session of the previous one."""
-        return self._within_s + self._history.takeover_ns / NS_PER_S
-
-    async def _feed(self) -> None:
-        """Write to the first topic until the check or the end of the certification cancels it."""
-        options = self._options
-        with self._feeding:
-            addresses = parse_bootstrap(self._cluster.bootstrap)
-            await options.feed.write(addresses, options.topics[0].name, per_s=options.feed_per_s)
-
-    async def _check(self) -> Outcome:
-        """End the feed, let the program finish its input, stop it, and run the user's check."""
-        self._feeding.cancel()
-        if self._options.feed_per_s:
-            await self._drain_input()
-        await self._program.stop(self._stop_within_s)
-        bootstrap, environment = self._check_access
-        check = Program(self._options.check, bootstrap, self._directory / "check.txt", environment=environment)
-        return Outcome(CHECK, check_failure=await run_check(check), last_output=self._program.excerpt(since=0))
-
-    async def _drain_input(self) -> None:
-        """Wait until the program has fallen idle. Start it first if it has ended, as it has after `stop_program`."""
-        history, since_ns = self._history, time.monotonic_ns()
-        if not self._program.runs():
-            history.started(since_ns)
-            await self._program.start()
-            await self._until(lambda: history.positions, self._within_takeover_s)  # until its first fetch
-        await self._until(lambda: time.monotonic_ns() - max(since_ns, history.advanced_ns) > DRAINED_NS, self._within_s)
-
-    async def _until(self, holds: Callable[[], object], within_s: float) -> bool:
-        """Read the request logs until a condition holds. Return False on a timeout or if the program exits first."""
-        with trio.move_on_after(within_s):
-            while self._program.runs():
-                await self._logs.look()
-                if holds():
-                    return True
-        self._logs.read()
-        return False
-
-    # --- the start
-
-    async def _start(self, outcome: Outcome, *, is_first: bool) -> bool:
-        """Start the program if it is not running, and wait for its warm-up. Return False if it fails to start.
-
-        A program that does nothing at its very first start is a mistake in the command, and raises ClusterError.
-        """
-        history, program = self._history, self._program
-        # A script that has finished, even during its warm-up, is started again, so that the fault finds it at work.
-        while self._needs_start or (self._may_end and program.exit_code == 0):
-            self._started_ns, self._needs_start = time.monotonic_ns(), False
-            history.started(self._started_ns)
-            await program.start()
-            await self._until(lambda: history.progress_ns > self._started_ns, self._within_takeover_s)
-            if history.progress_ns < self._started_ns:
-                if is_first:
-                    raise self._did_nothing()
-                outcome.not_judged = f"after it was started again, {self._did_nothing().what}"
-                self._note_exit(outcome, " when it was started again")
-                return False
-            if self._is_short:
-                return True
-            await self._warm_up()
-            if program.exit_code:
-                self._note_exit(outcome, " before the fault began")
-                return False
-            self._is_short = not program.runs()
-        return True
-
-    async def _warm_up(self) -> None:
-        """Wait until the program has shown what it does regularly, which is what it must resume after a fault."""
-        earliest = trio.current_time() + WARM_UP_S_MIN
-
-        def is_warm() -> bool:
-            return trio.current_time() > earliest and self._history.is_warm(must_write=bool(self._options.expect))
-
-        await self._until(is_warm, WARM_UP_S_MAX)
-
-    @property
-    def _may_end(self) -> bool:
-        """True if exit code 0 means that the program has done its work: it has neither a group nor unread input."""
-        if self._is_short or self._options.is_script:
-            return True
-        reads = self._history.reads
-        is_group_member = any(group.members for group in reads.groups.values())
-        reads_endless_feed = self._options.feed_per_s > 0 and bool(reads.topics)
-        return not is_group_member and not reads_endless_feed
-
-    def _did_nothing(self) -> ClusterError:
-        """Return the error for a program that has neither written nor read since its start."""
-        code = self._program.exit_code
-        what = (
-            f"ended with exit code {code}" if code is not None else f"ran for {format_ms(round(self._within_s * 1000))}"
-        )
-        return ClusterError(
-            Code.SCENARIO_BROKEN,
-            f"the program {what} and neither wrote nor read a record",
-            self._program.excerpt() or "it printed nothing",
-            f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}, and records with --topic t --feed 100/s",
-        )
-
-    def _note_exit(self, outcome: Outcome, when: str = "") -> None:
-        """Store the program's exit code and output in `outcome`, and record an unexpected exit as a failure."""
-        code = outcome.exit_code = self._program.exit_code
-        if code:
-            outcome.ended = f"it crashed{when}: it ended with exit code {code}"
-        elif code == 0 and not self._may_end:
-            outcome.ended = f"it ended with exit code 0{when}, but a service must keep running (for a script: --script)"
-        if outcome.ended:
-            outcome.last_output = self._program.excerpt()
-
-    # --- one fault
-
-    async def _go_through(self, outcome: Outcome) -> None:
-        """Inject one fault, wait for the program to recover from it, and fill in its outcome."""
-        used = self._used()
-        if reason := self._reason_to_skip(outcome.fault, used):
-            outcome.skipped = reason
-            return
-        since = await self._cluster.now()
-        self._history.begin(time.monotonic_ns())
-        if not self._program.runs() and not self._may_end:
-            self._note_exit(outcome, " before the fault began")
-        elif outcome.fault == STOP_PROGRAM:
-            self._history.stopped_ns = time.monotonic_ns()
-            await self._stop(self._program, outcome, "it")
-            outcome.exit_code = self._program.exit_code
-        else:
-            await self._inject(outcome, used)
-            if outcome.skipped:  # only the attempt can show that a program cannot run twice
-                return
-            await self._await_recovery(outcome)
-        await self._judge(outcome, used, since)
-        if not outcome.last_output:
-            outcome.last_output = self._program.excerpt(since=self._reported_bytes)
-        self._reported_bytes = self._program.output_bytes
-        if self._only_warns(outcome.fault) and outcome.not_judged and not outcome.failed:
-            outcome.skipped = outcome.not_judged  # as an exit there is only a warning, so is a lack of evidence
-        await self._prepare_next_fault(outcome)
-
-    def _only_warns(self, fault: str) -> bool:
-        """Return whether nothing but a loss can fail the program in this fault."""
-        return fault in OUTAGES and not self._options.listeners.like_kafka
-
-    async def _await_recovery(self, outcome: Outcome) -> None:
-        """Wait until the program has resumed its work after a fault, and record it if it stalls or exits instead."""
-        within_s = self._within_s
-        if outcome.fault in (KILL_PROGRAM, SECOND_INSTANCE) and self._options.within_ms is None:
-            within_s = self._within_takeover_s  # an instance has ended, and `--within` sets no fixed limit
-        if not outcome.missing:  # it may already have stalled beside its second instance
-            outcome.missing, outcome.waited_s = await self._await_resumption(within_s), within_s
-        if not outcome.ended:
-            self._note_exit(outcome)
-        if outcome.fault in FAULTS and not self._program.runs():
-            if self._exited_ns is None:  # it has exited only after the broker's fault was healed
-                self._exited_ns = time.monotonic_ns()
-            if outcome.fault in OUTAGES:
-                # A write on whose failure the program has exited was not ignored, so it is no loss.
-                self._history.killed(self._exited_ns)
-
-    async def _prepare_next_fault(self, outcome: Outcome) -> None:
-        """Arrange for a restart if the program has stalled or exited."""
-        if outcome.missing:
-            await self._program.stop(1)  # or it would fail every later fault for the same reason
-            self._history.killed(time.monotonic_ns())
-        self._needs_start = not self._program.runs()
-        if outcome.fault in OUTAGES and self._needs_start:
-            await self._empty_groups()
-
-    async def _empty_groups(self) -> None:
-        """Remove the members that the program has left in its groups, to save the wait for their session timeouts."""
-        async with connected(parse_bootstrap(self._cluster.bootstrap)) as admin:
-            for group in self._history.group_ids:
-                await admin.remove_members(group)
-
-    def _reason_to_skip(self, fault: str, used: Used) -> str:
-        """Return why a fault does not apply to the program, or an empty string if it does."""
-        if fault == "kill_coordinator" and used.coordinator < 0:
-            return "it has no consumer group"
-        if fault == "output_outage" and used.weakest_write is None:
-            return "it writes no record"
-        if fault == "input_outage" and used.last_read is None:
-            return "it reads no record"
-        if fault == "coordinator_outage" and max(used.coordinator, used.transaction_coordinator) < 0:
-            return "it has neither a consumer group nor transactions"
-        if fault == SECOND_INSTANCE and not any(group.members for group in self._history.groups):
-            return "it is not a member of a consumer group"
-        if fault == SECOND_INSTANCE and (setting := self._history.reused_id(self._started_ns)):
-            return f"it cannot run twice: every start uses {setting}"
-        return ""
-
-    def _used(self) -> Used:
-        """Return the partitions and coordinators that the program has used so far."""
-        history = self._history
-        newest_first = history.writes.batches[::-1]
-        partition = newest_first[0].partition if newest_first else history.last_read
-        assert partition is not None, "the program counts as started only when it has written or read"
-        weak_writes = [batch for batch in newest_first if batch.acks != ACKS_ALL]
-        ends = (entry for entry in reversed(history.requests) if entry.api == "EndTxn" and not entry.error)
-        return Used(
-            partition=partition,
-            coordinator=max((group.coordinator for group in history.groups), default=-1),
-            weakest_write=next(iter(weak_writes or newest_first), None),
-            inputs=tuple(one for one in history.positions if one[0] != partition[0]),
-            last_read=history.last_read,
-            transaction_coordinator=next((entry.broker for entry in ends), -1),
-        )
-
-    async def _inject(self, outcome: Outcome, used: Used) -> None:
-        """Inject a fault into the program or the brokers, and return when it is over."""
-        if outcome.fault == KILL_PROGRAM:
-            await self._program.kill()
-            self._logs.read()
-            self._started_ns = time.monotonic_ns()
-            self._history.killed(self._started_ns)
-            await self._program.start()
-        elif outcome.fault == SECOND_INSTANCE:
-            second = self._instance(self._directory / SECOND_OUTPUT)
-            try:
-                await self._scale_out_and_in(second, outcome)
-            finally:
-                await second.kill()
-        else:
-            self._exited_ns = None
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._note_time_of_exit)
-                await self._inject_into_brokers(outcome, used)
-                nursery.cancel_scope.cancel()
-
-    async def _note_time_of_exit(self) -> None:
-        """Record when the program exits, because the advice depends on how long it lasted in an outage."""
-        await self._program.wait()
-        self._exited_ns = time.monotonic_ns()
-
-    async def _inject_into_brokers(self, outcome: Outcome, used: Used) -> None:
-        """Inject a fault of a broker, and heal it when the program has followed the failover or its time is up."""
-        try:
-            is_at_output = outcome.fault in ("pause_leader", "output_outage")
-            if is_at_output and await separate_output_leader(self._cluster, used):
-                moved_ns, writes = time.monotonic_ns(), self._history.writes
-                await self._until(lambda: writes.last_acked_ns.get(used.partition, 0) > moved_ns, NEW_LEADER_S)
-            async with FAULTS[outcome.fault](self._cluster, used):
-                await self._await_failover_of_clients(REPAIRED_AFTER_S.get(outcome.fault, 0))
-            await self._cluster.steady(within=WITHIN)
-        except NotInTime as late:
-            outcome.not_judged = f"the fault did not take effect: {str(late).splitlines()[0]}"
-            await self._cluster.heal()
-
-    async def _await_failover_of_clients(self, within_s: float) -> None:
-        """Wait until the program writes or fetches again, or exits. Its next commit may take much longer."""
-        history, since_ns = self._history, time.monotonic_ns()
-        await self._until(lambda: not history.unfinished_without_commits(since_ns, time.monotonic_ns()), within_s)
-
-    async def _await_resumption(self, within_s: float) -> list[str]:
-        """Wait until the program resumes its work or exits. If it does neither, return what it has not resumed."""
-        history, since_ns = self._history, time.monotonic_ns()
-        has_resumed = await self._until(lambda: not history.unfinished(since_ns, time.monotonic_ns()), within_s)
-        if has_resumed or not self._program.runs():
-            return []
-        return history.unfinished(since_ns, time.monotonic_ns())
-
-    async def _stop(self, program: Program, outcome: Outcome, who: str) -> None:
-        """Send SIGTERM to a program, and record a failure if it does not exit cleanly in time."""
-        if not await program.stop(self._stop_within_s):
-            within = format_ms(self._options.stop_within_ms)
-            outcome.ended = f"{who} had not ended {within} after SIGTERM, so certify killed it (--stop-within)"
-        elif program.exit_code not in STOPPED:
-            outcome.ended = f"{who} ended with exit code {program.exit_code} after SIGTERM"
-        else:
-            return
-        outcome.last_output = program.excerpt()
-
-    # --- the second instance
-
-    async def _scale_out_and_in(self, second: Program, outcome: Outcome) -> None:
-        """Start a second instance, check that the group goes on working, and stop that instance again."""
-        groups, started_ns = self._history.groups, time.monotonic_ns()
-        await second.start()
-        await self._await_second_at_work(second, started_ns)
-
-        if setting := self._history.reused_id(started_ns):
-            outcome.skipped = f"it cannot run twice: every instance uses {setting}"
-            await second.stop(self._stop_within_s)
-            await self._replace_fenced_instance()
-            return
-        if not self._program.runs():
-            outcome.not_judged = "it ended before the second instance had begun to work"
-        elif reason := self._reason_to_skip_second(second, groups, started_ns):
-            outcome.skipped = reason
-            await second.stop(self._stop_within_s)
-            return
-        elif second.runs():
-            outcome.missing, outcome.waited_s = await self._await_resumption(self._within_s), self._within_s
-
-        if second.runs():
-            await self._stop(second, outcome, "the second instance")
-        elif second.exit_code or not self._may_end:
-            outcome.ended = f"the second instance ended with exit code {second.exit_code} after it had joined the group"
-            outcome.last_output = second.excerpt()
-
-    async def _await_second_at_work(self, second: Program, started_ns: int) -> None:
-        """Wait until the second instance has joined, got its assignment and committed, or cannot do so any more."""
-        history = self._history
-
-        def new_members() -> list[Member]:
-            return list(history.members_since(started_ns).values())
-
-        async def until(holds: Callable[[], object], within_s: float) -> None:
-            await self._until(lambda: holds() or not second.runs() or history.reused_id(started_ns), within_s)
-
-        await until(new_members, self._within_s)
-        if new_members():
-            await until(lambda: any(member.assigned_ns for member in new_members()), ASSIGNED_WITHIN_S)
-            await until(lambda: any(member.has_committed for member in new_members()), SECOND_WORKS_S)
-
-    def _reason_to_skip_second(self, second: Program, groups: Sequence[Group], started_ns: int) -> str:
-        """Return why the second instance does not share the work of the first, whose groups are `groups`, or ""."""
-        # Example: the program has a fixed HTTP port. It may join its group before it fails to open that port.
-        has_joined_a_group = bool(self._history.members_since(started_ns))
-        if not second.runs() and (not has_joined_a_group or PORT_IN_USE.search(second.last_output(50))):
-            last_line = second.last_output(1) or "it printed nothing"
-            return f"it cannot run twice: the second instance ended with code {second.exit_code}: {last_line}"
-        # Example: each instance has a random `group.id`.
-        if not any(member.first_ns > started_ns for group in groups for member in group.members.values()):
-            return "the second instance did not join the group of the first"
-        return ""
-
-    async def _replace_fenced_instance(self) -> None:
-        """Stop the first instance, which the second has fenced by using its id, and arrange for a restart."""
-        await self._program.stop(self._stop_within_s)
-        self._logs.read()
-        self._history.killed(time.monotonic_ns())
-        self._needs_start = True
-
-    # --- the verdict on one fault
-
-    async def _judge(self, outcome: Outcome, used: Used, since: int) -> None:
-        """Add the findings and the advice for a fault. `since` is the cluster's last event before the fault."""
-        runs = self._program.runs()
-        try:
-            outcome.findings = await self._logs.findings(may_retry=lambda _: runs, runs=runs)
-        except ClusterError:
-            if not outcome.ended:  # a crash is reported even if it came before the output topic existed
-                raise
-        events = await self._cluster.events(since=since)
-        with (self._directory / "events.ndjson").open("a", encoding="utf-8") as file:
-            file.writelines(json.dumps(event) + "\n" for event in events)
-        self._add_advice(outcome, events)
-        if outcome.fault in FAULTS and (outcome.ended or outcome.missing):
-            self._explain_outage(outcome, events)
-        # A warning is evidence in itself, and after SIGTERM the program has nothing to resume.
-        if not outcome.not_judged and not outcome.outage_warning and outcome.fault != STOP_PROGRAM:
-            outcome.not_judged = self._lack_of_evidence(outcome.fault, used, events, runs=runs)
-
-    def _add_advice(self, outcome: Outcome, events: Sequence[Event]) -> None:
-        """Add the advice on the findings, a known bug that explains a stall, and the warnings about Apache Kafka."""
-        history = self._history
-        if outcome.ended and (on_buffer := advise_on_full_buffer(history, outcome.last_output)):
-            outcome.advice.append(on_buffer)
-            history.stopped_ns = time.monotonic_ns()  # its exit has ended its pending writes, and no timeout
-        outcome.advice += advise(outcome.findings, history, events)
-        outcome.client_bug = stalled_transaction(history) if outcome.missing else ""
-        outcome.warnings = portability_warnings(history)
-
-    def _lack_of_evidence(self, fault: str, used: Used, events: Sequence[Event], *, runs: bool) -> str:
-        """Return why a fault without a failure is still no pass, or an empty string."""
-        history = self._history
-        injected_ns = next((event["t_ns"] for event in events if event["event"] == "fault_injected"), history.fault_ns)
-        # Either the program has handled a record since the fault and its restart, or it had a routine to resume.
-        has_worked = history.has_worked_since(max(injected_ns, self._started_ns))
-        had_to_resume = runs and history.was_active
-        if not has_worked and not had_to_resume:
-            return "it did nothing regularly before the fault, and nothing after it"
-        # This fault loses any write with acks=0 or acks=1 that it hits, so surviving it was luck.
-        if fault == "kill_leader_ahead" and used.weakest_write and used.weakest_write.acks != ACKS_ALL:
-            return f"it writes with acks={used.weakest_write.acks}, but the fault hit no such write"
-        return ""
-
-    def _explain_outage(self, outcome: Outcome, events: Sequence[Event]) -> None:
-        """Add the setting that made the program exit or stall in an outage, and decide whether that is a failure."""
-        if (outage := self._outage(outcome.fault, events)) is None:
-            return
-        advice = None if outcome.client_bug else advise_on_outage(outage)
-        if advice and advice.setting not in (one.setting for one in outcome.advice):
-            outcome.advice.insert(0, advice)
-        if self._only_warns(outcome.fault) and not outcome.lost:
-            reaction = Reaction.EXITS if outcome.ended else Reaction.STALLS
-            outcome.outage_warning = OutageWarning(reaction, faults.OUTAGE_MS, advice.setting if advice else "")
-
-    def _outage(self, fault: str, events: Sequence[Event]) -> Outage | None:
-        """Return the slow failover that the program has met in a fault, or None if it has met none."""
-        if fault not in OUTAGES and self._options.listeners.certificates:
-            return None  # a death certificate ends the failover at once
-        kill = next((one for one in events if one["event"] == "fault_injected" and one["kind"] == "kill"), None)
-        loss = next((one for one in events if one["event"] == "registration_ended"), None)
-        if kill is None or loss is None:
-            return None
-        if self._exited_ns is not None and self._exited_ns < kill["t_ns"]:
-            return None  # the program had ended before the broker did
-        return Outage(
-            history=self._history, broker=kill["broker"], began_ns=kill["t_ns"], ended_ns=loss["t_ns"],
-            exited_ns=self._exited_ns, output=self._program.excerpt(since=self._reported_bytes),
+async def _create_topics(cluster: Cluster, options: CertifyOptions) -> None:
+    """Create the run's topics on an external cluster. Raise ClusterError if one exists, because it is not ours."""
+    existing = {topic["name"] for topic in (await cluster.refresh()).status["topics"]}
+    if taken := [topic.name for topic in options.topics if topic.name in existing]:
+        raise ClusterError(
+            Code.CONFLICT, f"the cluster already has the topic {', '.join(taken)}",
+            "certify writes only to topics that it has created, and deletes them afterwards",
+            f"point the service at new topics, such as certify-{taken[0]}, and name those",
         )  # fmt: skip
+    for topic in options.topics:
+        await cluster.create_topic(topic.name, partitions=topic.partitions, rf=topic.rf)
+
+
+def _print_drill(report: drill_report.DrillReport) -> None:
+    if report["stops"]:
+        notices.say("\n".join(drill_report.lines([report])))

@@ -5,17 +5,15 @@ the cluster serves clients again, so a program that does not resume its work fro
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from typing import TypeAlias
 
 import trio
 
-from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.observation.topic_reader import connected
+from brokerdemo.harness.observation.observer import DefaultTimeout
 from brokerdemo.harness.observation.view import Fault as InjectedFault
 from brokerdemo.judge.records import SentBatch
 from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
@@ -24,7 +22,9 @@ from brokerdemo.topic_partition import PartitionKey
 REJECTED_S = 3.0
 """How long `kill_two_brokers` leaves too few replicas for a write with `acks=all`."""
 OUTAGE_MS = KAFKA_OUTAGE_MS
-WITHIN = "60s"
+KAFKA_START = "5s"
+"""About how long a broker of Apache Kafka is down in a rolling restart."""
+WITHIN = DefaultTimeout("60s")
 """The timeout for each step of the cluster itself, such as a failover. It allows for an overloaded machine."""
 
 
@@ -44,6 +44,17 @@ class Used:
     """The partition from which the program last got a record, or None if it has read none."""
     transaction_coordinator: int = -1
     """The broker that ended the program's last transaction, or -1."""
+    is_output: bool = False
+    """True if the program writes to `partition`."""
+    down_for: str | None = None
+    """How long each broker stays down in a rolling restart."""
+    between_inputs: Callable[[], AbstractAsyncContextManager[None]] | None = None
+    """If outputs are counted, returns a block in which the program waits for its next input."""
+
+    @property
+    def any_coordinator(self) -> int:
+        """The coordinator of the program's group, or else of its transactions, or -1."""
+        return self.coordinator if self.coordinator >= 0 else self.transaction_coordinator
 
     @property
     def leader(self) -> str:
@@ -60,36 +71,6 @@ async def _dead(cluster: Cluster, kill: InjectedFault) -> AsyncIterator[None]:
     await cluster.recovered(kill, within=WITHIN)
     yield
     await cluster.restart(kill.target, within=WITHIN)
-
-
-async def separate_output_leader(cluster: Cluster, used: Used) -> bool:
-    """Move the leadership of the output partition off the group coordinator and the leader of the matching input.
-
-    If one broker has several of these roles and hangs, the program has nothing to write or cannot commit, so a bug in
-    its handling of slow writes stays hidden. Records with equal keys usually keep their partition number. Return
-    True if the leadership was moved.
-    """
-    view, (topic, number) = await cluster.refresh(), used.partition
-    if used.weakest_write is None:
-        return False  # the program has no output
-    matching_inputs = [(name, index) for name, index in used.inputs if index == number % len(view.topic(name))]
-    busy = {used.coordinator, *(view.leader(*partition) for partition in matching_inputs)}
-    successor = next((broker for broker in view.isr(topic, number) if broker not in busy), None)
-    if view.leader(topic, number) not in busy or successor is None:
-        return False
-    # An election prefers the first replica.
-    replicas = [successor, *(broker for broker in view.replicas(topic, number) if broker != successor)]
-    async with connected(parse_bootstrap(cluster.bootstrap)) as (connections, _):
-        admin = AdminClient(connections)
-
-        async def has_moved() -> bool:
-            await admin.elect([used.partition])
-            return (await cluster.refresh()).leader(topic, number) == successor
-
-        await admin.move({used.partition: replicas})
-        await cluster.until(has_moved, f"broker {successor} to lead {topic}/{number}", within=WITHIN)
-    await cluster.steady(within=WITHIN)
-    return True
 
 
 @asynccontextmanager
@@ -115,7 +96,9 @@ async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]
 @asynccontextmanager
 async def pause_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     """Pause a leader (SIGSTOP), so that it hangs with its connections open."""
-    async with cluster.paused(used.leader) as fault:
+    async with AsyncExitStack() as stack:
+        async with used.between_inputs() if used.between_inputs else nullcontext():
+            fault = await stack.enter_async_context(cluster.paused(used.leader))
         await cluster.recovered(fault, within=WITHIN)
         yield
 
@@ -142,7 +125,7 @@ async def kill_two_brokers(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 @asynccontextmanager
 async def rolling_restart(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     """Restart the brokers one at a time, as in an upgrade."""
-    await cluster.restart("all", rolling=True, within=WITHIN)
+    await cluster.restart("all", rolling=True, down_for=used.down_for, within=WITHIN)
     yield
 
 
@@ -156,10 +139,13 @@ async def kill_coordinator(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 @asynccontextmanager
 async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     """Kill the leader of an output, and replace it only after 10 s, as Apache Kafka does."""
-    # The broker dies with a batch in hand, because no request would show a record that expires in the client's queue.
-    write = cluster.on("Produce", topic=used.partition[0])
-    async with write.kill_broker(after=False, outage=f"{OUTAGE_MS}ms") as armed:
-        kill = await cluster.struck(armed, within="20s")
+    if used.between_inputs:
+        async with used.between_inputs():
+            kill = await _kill_for_outage(cluster, used.leader)
+    else:  # the broker dies with a batch in hand, because no request would show a record that expires in a queue
+        write = cluster.on("Produce", topic=used.partition[0])
+        async with write.kill_broker(after=False, outage=f"{OUTAGE_MS}ms") as armed:
+            kill = await cluster.struck(armed, within="20s")
     async with _dead(cluster, kill):
         yield
 
@@ -175,8 +161,7 @@ async def input_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 @asynccontextmanager
 async def coordinator_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     """Kill the coordinator of the program's group, or else of its transactions, and replace it only after 10 s."""
-    coordinator = used.coordinator if used.coordinator >= 0 else used.transaction_coordinator
-    async with _dead(cluster, await _kill_for_outage(cluster, coordinator)):
+    async with _dead(cluster, await _kill_for_outage(cluster, used.any_coordinator)):
         yield
 
 
@@ -207,6 +192,14 @@ REPAIRED_AFTER_S = {
 Most clients wait 30 s or more for an unresponsive broker. One long outage (`pause_leader`) shows what a program does
 when its own timeouts expire, so `cut_leader` can be short.
 """
+EXTERNAL_COMMANDS = {
+    **dict.fromkeys(("kill_leader", "kill_coordinator", *OUTAGES), ("kill", "restart")),
+    "pause_leader": ("pause", "resume"),
+    "rolling_restart": ("restart",),
+    "kill_program": (),
+    "stop_program": (),
+}
+"""The faults that an external cluster allows, with the user's commands that each needs."""
 KILL_PROGRAM, SECOND_INSTANCE, STOP_PROGRAM = "kill_program", "second_instance", "stop_program"
 TITLES = {
     **{name: " ".join((fault.__doc__ or "").split()) for name, fault in FAULTS.items()},

@@ -1,19 +1,23 @@
 """The result of one fault of a certification."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from brokerdemo.certify.ledger import Count, name_records
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.outages import OutageWarning, headline
 from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.observe.junit import Case
+from brokerdemo.plurals import plural
 
 CHECK = "check"
 """The name of the outcome of `--check`, which follows those of the faults."""
 _FAILURES = {
     "lost": "it lost records",
+    "twice": "it wrote duplicates",
     "stuck": "it did not resume its work",
     "crashed": "it did not run or end properly",
 }
@@ -49,10 +53,38 @@ class Outcome:
     advice: list[Advice] = field(default_factory=list)
     warnings: list[Advice] = field(default_factory=list)
     """The program's settings and requests so far that Apache Kafka would reject by default."""
+    count: Count | None = None
+    """The outputs of our input, if they were counted. The count then decides, and `findings` only explains it."""
+    backlog: list[TopicRecord] = field(default_factory=list)
+    """The inputs that had no output when the program had exited or stalled."""
+    fed_per_s: float | None = None
+    allows_duplicates: bool = True
+    allows_early_commits: bool = False
 
     @property
     def lost(self) -> int:
-        return self.findings.lost_records
+        if self.count is None:
+            return self.findings.lost_records
+        return len({*self.count.missing, *([] if self.allows_early_commits else self.findings.at_risk)})
+
+    @property
+    def duplicates(self) -> int:
+        """The number of repeated outputs. Without an expectation, only those of a producer's retries are seen."""
+        if self.count is not None:
+            return len(self.count.duplicates)
+        return max(len(self.findings.duplicates), self.findings.stored_twice)
+
+    @property
+    def longest_wait_ms(self) -> float | None:
+        if self.count is not None:
+            return self.count.longest_wait_ms
+        wait = self.findings.activity.longest_wait
+        return None if wait is None else wait.ms
+
+    @property
+    def matched(self) -> list[str]:
+        """How outputs were tied to their inputs."""
+        return self.count.matched if self.count else [str(comparison) for comparison in self.findings.comparisons]
 
     @property
     def evidence(self) -> Evidence:
@@ -61,6 +93,7 @@ class Outcome:
         return Evidence(
             is_triggered=not self.skipped, is_finished=not self.missing or is_excused, is_compared=not self.not_judged,
             lost=self.lost, has_crashed=bool(self.ended) and not is_excused, check_failed=bool(self.check_failure),
+            twice=0 if self.allows_duplicates else self.duplicates,
         )  # fmt: skip
 
     @property
@@ -90,12 +123,27 @@ class Outcome:
             notes.append(f"certify waited {self.waited_s:.0f} s for that; --within allows more time")
         if self.client_bug:
             notes.append(self.client_bug)
-        notes += self.findings.lines()
+        notes += [*self._on_outputs(), *self.findings.lines()]
         if self.failed or self.outage_warning:
             notes += [f"  | {line}" for line in self.last_output.splitlines()]
         if self.outage_warning:
             notes.append("no committed input or acknowledged write was lost; with --like-kafka this is a failure")
         return notes
+
+    def _on_outputs(self) -> Iterator[str]:
+        """Yield a line for each kind of input that does not have exactly its outputs."""
+        count = self.count
+        if self.backlog and (self.ended or self.missing):
+            waiting = f"{plural(len(self.backlog), 'input')} had no output until certify restarted it"
+            yield f"{waiting}: {name_records(self.backlog)}"
+        if count and count.missing:
+            yield f"{plural(len(count.missing), 'input')} never got an output: {name_records(count.missing)}"
+        if count and count.rejected:
+            yield f"it rejected {plural(count.rejected, 'more input')}"
+        if repeated := count.duplicates if count else self.findings.duplicates:
+            yield f"it wrote {plural(len(repeated), 'duplicate output')}: {name_records(repeated)}"
+        elif self.duplicates and not self.allows_duplicates:
+            yield f"its retries stored {plural(self.duplicates, 'record')} twice"
 
     def as_junit(self) -> Case:
         """Return the fault as a test case. JUnit has no warning, so a warning is skipped, as is a lack of evidence."""
@@ -126,6 +174,7 @@ class Outcome:
             "exit_code": self.exit_code,
             "notes": self.notes(),
             "advice": [advice._asdict() for advice in self.advice],
+            **(self.count.as_json() if self.count else {}),
         }
 
 

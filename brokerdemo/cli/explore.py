@@ -54,11 +54,9 @@ def explore(
     feed: Annotated[str, typer.Option("--feed", metavar="N", help="Write N records to the first topic.")] = "",
     feed_from: program_options.FeedFrom = "",
     key_delimiter: program_options.KeyDelimiter = "",
-    feed_command: Annotated[
-        str, typer.Option("--feed-command", metavar="COMMAND", help="Command that delivers the record on its stdin.")
-    ] = "",
+    feed_command: program_options.FeedCommand = "",
     id_field: program_options.IdField = "",
-    once: Annotated[bool, typer.Option("--once", help="Fail if a record is written twice.")] = False,
+    once: program_options.Once = False,
     ordered: Annotated[bool, typer.Option("--ordered", help="Fail if the outputs of a key change order.")] = False,
     odd_input: Annotated[
         bool, typer.Option("--odd-input", help="Also try null, unparsable and aborted input.")
@@ -141,7 +139,7 @@ def explore(
 
 
 def _warn_about_variables(exploration: "Exploration") -> None:
-    from brokerdemo.explore.run_variables import PORT_VARIABLE, RUN_VARIABLE
+    from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
 
     if os.environ.get("ZOOKEEPER_CONNECT"):
         screen.warn(

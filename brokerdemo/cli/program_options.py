@@ -40,6 +40,10 @@ FeedFrom = Annotated[
     str,
     typer.Option("--feed-from", metavar="PATH", help="Feed the lines of a file ({n} counts), or a folder's files."),
 ]
+FeedCommand = Annotated[
+    str, typer.Option("--feed-command", metavar="COMMAND", help="Command that delivers the record on its stdin.")
+]
+Once = Annotated[bool, typer.Option("--once", help="Fail if a record is written twice.")]
 KeyDelimiter = Annotated[
     str, typer.Option("-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at TEXT.")
 ]

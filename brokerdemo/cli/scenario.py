@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from brokerdemo.cli import screen
+from brokerdemo.cli import external_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, cleaning_up_first
 from brokerdemo.cli.up_settings import chosen_behaviour, command_line_option, parse_fields
@@ -152,47 +152,14 @@ def run(
             "--on", metavar="CLUSTER", help="Use this running cluster, and restore its settings and load afterwards."
         ),
     ] = "",
-    bootstrap: Annotated[
-        str,
-        typer.Option(
-            "--bootstrap", metavar="HOST:PORT,...", help="Use this external Kafka cluster instead of starting one."
-        ),
-    ] = "",
-    kill: Annotated[
-        str, typer.Option("--kill", metavar="CMD", help="With --bootstrap: shell command that kills broker {broker}.")
-    ] = "",
-    stop: Annotated[
-        str,
-        typer.Option(
-            "--stop",
-            metavar="CMD",
-            help="With --bootstrap: shell command for a controlled shutdown of broker {broker}, before its restart.",
-        ),
-    ] = "",
-    restart: Annotated[
-        str,
-        typer.Option(
-            "--restart", metavar="CMD", help="With --bootstrap: shell command that starts or restarts broker {broker}."
-        ),
-    ] = "",
-    pause: Annotated[
-        str, typer.Option("--pause", metavar="CMD", help="With --bootstrap: shell command that pauses broker {broker}.")
-    ] = "",
-    resume: Annotated[
-        str,
-        typer.Option("--resume", metavar="CMD", help="With --bootstrap: shell command that resumes broker {broker}."),
-    ] = "",
-    client_config: Annotated[
-        str,
-        typer.Option(
-            "--client-config",
-            metavar="FILE",
-            help="With --bootstrap: client.properties file with TLS and SASL settings.",
-        ),
-    ] = "",
-    shared: Annotated[
-        bool, typer.Option("--shared", help="With --bootstrap: refuse a stop that would block other people's topics.")
-    ] = False,
+    bootstrap: external_options.Bootstrap = "",
+    kill: external_options.Kill = "",
+    stop: external_options.Stop = "",
+    restart: external_options.Restart = "",
+    pause: external_options.Pause = "",
+    resume: external_options.Resume = "",
+    client_config: external_options.ClientConfig = "",
+    shared: external_options.Shared = False,
     dry_run: Annotated[
         bool,
         typer.Option(
@@ -211,8 +178,8 @@ def run(
 
     if on and bootstrap:
         raise opt.usage("--on and --bootstrap name two different clusters", "leave out one of the two options")
-    if (shared or dry_run) and not bootstrap:
-        raise opt.usage(f"{'--shared' if shared else '--dry-run'} requires --bootstrap", "--bootstrap HOST:PORT")
+    if dry_run and not bootstrap:
+        raise opt.usage("--dry-run requires --bootstrap", "--bootstrap HOST:PORT")
     wanted = runner.RunOptions(
         repeat=opt.whole_if_given(repeat, "--repeat"),
         seed=opt.whole_if_given(seed, "--seed"),
@@ -221,7 +188,7 @@ def run(
         out=Path(out) if out else None,
         junit=Path(junit) if junit else None,
         cluster=state_dir.select(on).name if on else None,
-        external=_external(
+        external=external_options.parse(
             bootstrap,
             shared,
             kill=kill,
@@ -301,16 +268,6 @@ def _write_junit(path: Path, results: "list[Result]") -> None:
         path.write_text(report.junit(*results), encoding="utf-8")
     except OSError as error:
         raise ClusterError(Code.ENVIRONMENT, f"--junit: {path} cannot be written", str(error.strerror)) from None
-
-
-def _external(bootstrap: str, shared: bool, **given: str) -> "ExternalOptions | None":
-    from brokerdemo.external.commands import ExternalOptions
-
-    if not bootstrap:
-        if names := [name.replace("_", "-") for name, value in given.items() if value]:
-            raise opt.usage(f"--{names[0]} requires --bootstrap", "--bootstrap HOST:PORT")
-        return None
-    return ExternalOptions(bootstrap=bootstrap, shared=shared, **given)
 
 
 def _dry_run(one: "Scenario", external: "ExternalOptions", as_json: bool) -> int:

@@ -19,24 +19,30 @@ IdField = Annotated[
     str, typer.Option("--id-field", metavar="NAME", help="JSON field that links an output to its input.")
 ]
 Group = Annotated[str, typer.Option("--group", metavar="ID", help="Consumer group that --expect applies to.")]
+Drain = Annotated[
+    str, typer.Option("--drain", metavar="DURATION", help="Wait this long for all outputs; fail without them.")
+]
 
 
 def add(app: typer.Typer) -> None:
     group = typer.Typer(
         help="Check whether clients lose records during part of a test.",
         epilog=opt.examples(
-            "brokerdemo watch begin --expect invoices=orders",
-            "brokerdemo kill leader:orders/0",
-            "brokerdemo watch end --json",
+            "brokerdemo watch begin --expect invoices=orders --drain 60s",
+            "brokerdemo kill leader:invoices/0 --no-wait   # while your service runs",
+            "seq 100001 100020 | brokerdemo produce orders",
+            "brokerdemo watch end",
         ),
         no_args_is_help=True,
     )
-    group.command(epilog=opt.examples("brokerdemo watch begin --expect invoices=orders"))(begin)
+    group.command(epilog=opt.examples("brokerdemo watch begin --expect invoices=orders --drain 60s"))(begin)
     group.command(epilog=opt.examples("brokerdemo watch end --json"))(end)
     app.add_typer(group, name="watch")
 
 
-def begin(expect: Expect = None, id_field: IdField = "", group: Group = "", as_json: opt.Json = False) -> None:
+def begin(
+    expect: Expect = None, id_field: IdField = "", group: Group = "", drain: Drain = "", as_json: opt.Json = False
+) -> None:
     """Start watching the cluster's clients.
 
     The cluster must have been started by `run` or `up --log-requests`.
@@ -44,19 +50,21 @@ def begin(expect: Expect = None, id_field: IdField = "", group: Group = "", as_j
     from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 
     place = state_dir.select()
-    ShellFixture(place).begin_watch(_given(expect, id_field, group))
+    ShellFixture(place).begin_watch(_given(expect, id_field, group, drain))
     if as_json:
         screen.emit({"cluster": place.name}, schema="brokerdemo.watch_begin/1")
 
 
-def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_json: opt.Json = False) -> None:
+def end(
+    expect: Expect = None, id_field: IdField = "", group: Group = "", drain: Drain = "", as_json: opt.Json = False
+) -> None:
     """Stop watching and print the verdict.
 
-    Exits with 10 if records were lost, and with 11 if no client wrote or read a record.
+    Exits with 10 if records were lost or --drain ran out, and with 11 if no client wrote or read a record.
     """
     from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 
-    seen = ShellFixture(state_dir.select()).end_watch(_given(expect, id_field, group))
+    seen = ShellFixture(state_dir.select()).end_watch(_given(expect, id_field, group, drain))
     if as_json:
         screen.emit(seen.as_json(), schema="brokerdemo.watch/1")
     else:
@@ -69,11 +77,11 @@ def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_jso
     raise typer.Exit(exit_code(Verdict(seen.verdict)))
 
 
-def _given(expect: list[str] | None, id_field: str, group: str) -> dict[str, Any]:
+def _given(expect: list[str] | None, id_field: str, group: str, drain: str) -> dict[str, Any]:
     from brokerdemo.harness.clients.watch import parse_expect
 
     pairs = set(map(parse_expect, expect or ()))
     if len(dict(pairs)) < len(pairs):
         raise opt.usage("a watch can match an output topic to only one input topic", "--expect invoices=orders")
-    options = {"expect": dict(sorted(pairs)), "id_field": id_field, "group": group}
+    options = {"expect": dict(sorted(pairs)), "id_field": id_field, "group": group, "drain": drain}
     return {name: value for name, value in options.items() if value}

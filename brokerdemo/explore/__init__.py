@@ -48,7 +48,7 @@ These modules run the program:
     controls.py            makes the clean runs, and the control experiments that test them
     runner_pool.py         starts clusters, and lets runs take turns
     capacity.py            how many runs the CPUs and the memory allow
-    execution.py           carries out the steps of one run, with `working_directory.py` and `run_variables.py`
+    execution.py           carries out the steps of one run, with `working_directory.py`
     project_files.py       rewrites the relative paths in a command
     run_files.py           gives the commands the user's files, or copies of them
     kafka_driver.py        carries out the steps that concern the cluster, with `odd_input.py`

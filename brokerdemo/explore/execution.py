@@ -29,7 +29,6 @@ from brokerdemo.explore.project_files import environment_for, missed_file
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_files import RunFiles
 from brokerdemo.explore.run_states import Step
-from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
 from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.timed_commit import is_commit_imminent
 from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
@@ -40,6 +39,7 @@ from brokerdemo.harness.clients.request_log_reader import POLL_S
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, Program, run_check
 from brokerdemo.harness.programs.program_output import PORT_IN_USE, has_error
+from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
 from brokerdemo.judge.reference import Reference
 from coordination.connect_string import host_and_port
 
@@ -98,13 +98,7 @@ class Subject:
         return RunFiles(self.origin, directory / "work", directory / "files", helpers=helpers, programs=programs)
 
     def stdin_of(self, index: int) -> bytes:
-        """Return a record as the feed command gets it: as a line of `--feed-from`, or as the content of its file."""
-        key, value = self.feed.record(index)
-        if self.feed.is_binary:
-            return value
-        if key is None:
-            return value + b"\n"
-        return key + self.key_delimiter.encode() + value + b"\n"
+        return self.feed.line(index, self.key_delimiter)
 
 
 class Execution:
@@ -202,6 +196,9 @@ class Execution:
         run = self._run
         if run.crashes:
             return run.last_output
+        # A program that has sent no request also fails its feed command and its check, so its own error comes first.
+        if not run.kafka.history.requests and not run.zookeeper.is_used:
+            return "\n".join([run.last_output, run.kafka.input.offers.refusal, run.check_failure])
         # The feed command has records left. It has no `refusal` unless its latest call has failed.
         if run.kafka.input.is_offering:
             return run.kafka.input.offers.refusal or run.last_output

@@ -9,11 +9,11 @@ from collections.abc import Callable
 import trio
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_files import RunFiles
 from brokerdemo.harness.clients.request_log_reader import POLL_S
+from brokerdemo.harness.programs.feed import offer
 from brokerdemo.harness.programs.program import Program
 
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.1, 0.8
@@ -23,8 +23,6 @@ WITHOUT_PROGRAM_NS = 5 * NS_PER_S
 
 A command that does not need the program finishes within this time, even if it has to start a JVM.
 """
-_NOT_EXECUTED = (126, 127)
-"""The exit codes with which a shell reports that a command is not executable, or does not exist."""
 
 
 class FeedCommand:
@@ -78,23 +76,10 @@ class FeedCommand:
 
     async def _offer(self, index: int) -> bool:
         """Call the feed command with one record, and return whether the record was accepted."""
-        kafka, command = self._run.kafka, self._command
-        record_file = self._run.directory / "record"
-        record_file.write_bytes(self._stdin_of(index))
+        kafka = self._run.kafka
         kafka.input.offers.offered_ns = time.monotonic_ns()
-        try:
-            await command.start(stdin=record_file)
-            await command.wait()
-        finally:
-            # The command is still running if `stop` has cancelled the wait.
-            await command.kill()
-        if command.exit_code in _NOT_EXECUTED:
-            do = "check that the command runs in a shell in this directory"
-            raise ClusterError(Code.USAGE, "the feed command cannot be started", command.last_output(), do)
-        if command.exit_code != 0:
-            kafka.input.offers.refuse(
-                f"{command.last_output()}\nexit code {command.exit_code}".lstrip(), time.monotonic_ns()
-            )
+        if refusal := await offer(self._command, self._stdin_of(index), self._run.directory / "record"):
+            kafka.input.offers.refuse(refusal, time.monotonic_ns())
             return False
         # A command such as `cat >> app.log` has written to its own copy of the file, which the program must see.
         await trio.to_thread.run_sync(self._copies.move_changes)

@@ -1,11 +1,11 @@
 """Which part of a record's content can be compared between runs. Timestamps, random ids and counters cannot."""
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Literal, NamedTuple
 
-from brokerdemo.judge.matching import TopicRecord, parts_of, texts_of
+from brokerdemo.judge.matching import Match, TopicRecord, parts_of, texts_of
 
 Groups = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
@@ -44,6 +44,18 @@ def mask(data: bytes | None) -> bytes | None:
 def masked(record: TopicRecord) -> Hashable:
     """Return the same as `exact`, without the timestamps and random ids in the value."""
     return record.key, mask(record.value)
+
+
+def duplicates_in(match: Match, per_input: int | None) -> list[TopicRecord]:
+    """Return the outputs beyond `per_input` for each input. If that number is unknown, return the repeated contents."""
+    if per_input is not None or len(match.outputs) <= len(match.inputs):
+        return match.outputs[len(match.inputs) * (per_input or 1) :]
+    copies, duplicates = Counter[Hashable](), []
+    for record in match.outputs:
+        copies[content := (record.topic, masked(record))] += 1
+        if copies[content] > len(match.inputs):
+            duplicates.append(record)
+    return duplicates
 
 
 def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozenset[tuple[Field, bytes]]:

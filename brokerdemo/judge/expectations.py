@@ -11,6 +11,7 @@ from itertools import zip_longest
 from math import inf
 from typing import NamedTuple
 
+from brokerdemo.judge.content import duplicates_in
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.matching import Match, Matcher, Matching, TopicRecord, UnknownFieldError, every_nth
 from brokerdemo.judge.reads import Group
@@ -91,6 +92,10 @@ class Comparison:
     """The times of all commits that caused a violation, including violations that were reported earlier."""
     before_start: list[TopicRecord] = field(default_factory=list)
     """Inputs written during the current fault that have no output because the group started at a later offset."""
+    unprocessed: list[TopicRecord] = field(default_factory=list)
+    """Inputs that have no output yet, and that are not `gone`."""
+    duplicates: list[TopicRecord] = field(default_factory=list)
+    """Outputs of the clients under test that repeat an earlier one."""
 
     def __str__(self) -> str:
         text = f"{self.expectation.outputs} was matched to {self.expectation.inputs} {self.method}"
@@ -120,7 +125,30 @@ def compare(
     if _is_swapped(matching, outputs, history):
         outputs_first = f"the records of {expectation.outputs} were written before those of {expectation.inputs}"
         raise WrongExpectationError(f"expect {expectation} is the wrong way round: {outputs_first}")
-    return compare_commits(expectation, matching, outputs, history, until_ns)
+    comparison = compare_commits(expectation, matching, outputs, history, until_ns)
+    _count_outputs(comparison, matching, outputs, history)
+    return comparison
+
+
+def _count_outputs(
+    comparison: Comparison, matching: Matching, outputs: Mapping[TopicRecord, Output], history: ProgramHistory
+) -> None:
+    """Add the inputs that have too few outputs for a `read_committed` consumer, and the surplus outputs."""
+    gone = {one.record for one in comparison.gone}
+    cursors = comparison.group.cursors if comparison.group else {}
+
+    def is_due(record: TopicRecord) -> bool:
+        """Return False for an input from before the history that the group had already moved past."""
+        partition = record.topic, record.partition
+        start = cursors[partition].start if partition in cursors else None
+        return start is None or record.offset >= start or history.reads.written_ns(partition, record.offset) > 0
+
+    for inputs, its_outputs in matching.matches:
+        visible = [one for one in its_outputs if not outputs[one].is_in_open_transaction]
+        visible.sort(key=lambda one: outputs[one].safe_ns)
+        comparison.unprocessed += filter(is_due, [one for one in inputs if one not in gone][len(visible) :])
+        repeated = duplicates_in(Match(inputs, visible), 1 if comparison.is_one_to_one else None)
+        comparison.duplicates += [one for one in repeated if outputs[one].batch]
 
 
 def _check_topics(expectation: Expectation, history: ProgramHistory, logs: Mapping[PartitionKey, Log]) -> None:

@@ -6,7 +6,7 @@ is going to process its input again, or the comparison with the clean runs shows
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -87,25 +87,48 @@ class Findings:
     def lost_records(self) -> int:
         return len(self.gone) + len(self.at_risk)
 
+    @property
+    def unprocessed(self) -> list[TopicRecord]:
+        """The inputs that have no output yet, and are not lost."""
+        return sorted({record for comparison in self.comparisons for record in comparison.unprocessed})
+
+    @property
+    def duplicates(self) -> list[TopicRecord]:
+        """The outputs that repeat an earlier output of the same input."""
+        return sorted({record for comparison in self.comparisons for record in comparison.duplicates})
+
+    @property
+    def may_be_retried(self) -> bool:
+        """True if records are missing, and a late retry could still make up for all of them."""
+        is_committed = any(one.committed_ns for comparison in self.comparisons for one in comparison.gone)
+        return bool(self.gone) and not (self.lost or self.skipped or self.at_risk or is_committed)
+
+    def limit_losses_to(self, missing: Collection[TopicRecord]) -> None:
+        """Keep only the losses that can explain these inputs, which a count has found to lack their outputs."""
+        if not missing:
+            self.lost, self.given_up, self.skipped = [], [], {}
+        for comparison in self.comparisons:
+            comparison.gone = [one for one in comparison.gone if one.record in missing]
+
     def lines(self) -> list[str]:
         """Return one line for each kind of loss, naming the first few records."""
         lines: list[str] = []
-        lines += _finding(_records_of(self.lost), "acknowledged and then lost")
-        lines += _finding(_records_of(self.given_up), "given up by the producer")
+        lines += finding(_records_of(self.lost), "acknowledged and then lost")
+        lines += finding(_records_of(self.given_up), "given up by the producer")
         for group, records in self.skipped.items():
             passed = [one for one in records if one not in self.expired]
-            lines += _finding(passed, f"passed by the group {group} and never fetched")
+            lines += finding(passed, f"passed by the group {group} and never fetched")
             expired = [one for one in records if one in self.expired]
-            lines += _finding(expired, f"deleted before the group {group} had fetched them")
+            lines += finding(expired, f"deleted before the group {group} had fetched them")
         for comparison in self.comparisons:
             topic = comparison.expectation.outputs
             # `committed_ns` is 0 for an input that the service has skipped without committing it.
             verb = "committed" if any(one.committed_ns for one in comparison.gone) else "left out"
-            lines += _finding(sorted(one.record for one in comparison.gone), f"{verb} with no output in {topic}")
+            lines += finding(sorted(one.record for one in comparison.gone), f"{verb} with no output in {topic}")
             early = f"committed before the copy in {topic} was acknowledged"
-            lines += _finding(sorted(one.record for one in comparison.at_risk if one.is_certain), early)
+            lines += finding(sorted(one.record for one in comparison.at_risk if one.is_certain), early)
             outnumbered = f"committed while {topic} had too few outputs, of which some were missing or late"
-            lines += _finding(sorted(one.record for one in comparison.at_risk if not one.is_certain), outnumbered)
+            lines += finding(sorted(one.record for one in comparison.at_risk if not one.is_certain), outnumbered)
         return lines
 
     def as_json(self) -> dict[str, Any]:
@@ -120,6 +143,7 @@ class Findings:
             "at_risk_records": [record.as_json() for record in self.at_risk[:RECORDS_IN_JSON]],
             "matched": [str(comparison) for comparison in self.comparisons],
             "stored_twice": self.stored_twice,
+            "duplicates": len(self.duplicates) if self.comparisons else None,
             "read_twice": self.activity.read_twice,
             "longest_wait_ms": 0.0 if wait is None else wait.ms,
             "still_waits": wait is not None and not wait.is_over,
@@ -134,7 +158,7 @@ def _records_of(batches: Sequence[SentBatch]) -> list[TopicRecord]:
     return [record for batch in batches for record in batch.named_records()]
 
 
-def _finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
+def finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
     """Yield one line that counts the records and names the first few, or nothing if there are none."""
     if records:
         # Records that were never stored have no offset, so several of them can have the same name.
@@ -202,7 +226,8 @@ class Judge:
         # Without a deletion, -1 also keeps the inputs that were skipped without a commit, whose `committed_ns` is 0.
         deleted_ns = max(self.history.deleted_ns.get(topic, -1) for topic in expectation.output_topics)
         gone = [one for one in comparison.gone if one.committed_ns > deleted_ns]
-        return replace(comparison, gone=unreported(gone), at_risk=unreported(comparison.at_risk))
+        duplicates = [record for record in comparison.duplicates if (expectation, record) not in self._reported]
+        return replace(comparison, gone=unreported(gone), at_risk=unreported(comparison.at_risk), duplicates=duplicates)
 
     def _add_lost_batches(self, findings: Findings, logs: Mapping[PartitionKey, Log], until_ns: int) -> None:
         """Add the batches that the producer took for delivered, and that the logs lack."""
@@ -356,6 +381,7 @@ class Judge:
         for comparison in findings.comparisons:
             expectation = comparison.expectation
             self._reported.update((expectation, one.record) for one in [*comparison.gone, *comparison.at_risk])
+            self._reported.update((expectation, record) for record in comparison.duplicates)
         self._stored_twice += findings.stored_twice
         self._stored_twice_by_retries += findings.stored_twice_by_retries
 

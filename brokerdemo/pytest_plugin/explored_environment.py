@@ -15,9 +15,9 @@ from brokerdemo.client.connection import Address
 from brokerdemo.errors import cause
 from brokerdemo.explore.destination import DestinationObservations, DestinationPoint, parse_destination
 from brokerdemo.explore.destination_proxy import DestinationProxy
-from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, Program, run_check
+from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
 from brokerdemo.kafka.request_faults import Point
 
 

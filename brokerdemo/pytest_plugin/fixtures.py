@@ -1,4 +1,4 @@
-"""The pytest fixtures `brokers` and `zookeeper`.
+"""The pytest fixtures `brokers`, `certify` and `zookeeper`.
 
     def test_my_consumer_survives(brokers):
         fault = brokers.kill("leader:demo/0")
@@ -34,6 +34,7 @@ from brokerdemo.pytest_plugin.requested_by_name import depends_on, is_of_plugin,
 if TYPE_CHECKING:
     from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
     from brokerdemo.harness.observation.observer import WITHIN
+    from brokerdemo.pytest_plugin.certify_fixture import Certify
 
 __all__ = ["WITHIN", "Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
 
@@ -222,12 +223,46 @@ def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
     require_sockets(unix=True)
     with stable_home():
         found.begin_test()
+        found.aio._overruns.clear()
         found._is_in_test = True
         yield found
         found._is_in_test = False
         trouble = clusters.clean_up(found)
     if trouble:
         pytest.fail(f"the test left the cluster unable to recover:\n{visible_lines(trouble)}", pytrace=False)
+
+
+# --- the `certify` fixture
+
+
+@pytest.fixture
+def certify(
+    request: pytest.FixtureRequest, _broker_clusters: "Clusters", tmp_path_factory: pytest.TempPathFactory
+) -> "Certify":
+    """A `Certify` object, which takes a service through faults and counts its outputs.
+
+    Call it as `certify("shop --bootstrap {bootstrap}", reads="orders", writes="invoices")`.
+    """
+    require_trio()
+    require_sockets(unix=True)
+    from brokerdemo.pytest_plugin.certify_fixture import Certify
+
+    @contextmanager
+    def new_cluster(shape: Mapping[str, Any]) -> Iterator["Brokers"]:
+        with stable_home(), ExitStack() as stack:
+            if not isinstance(_broker_clusters, ExternalClusters):
+                with _naming_the_marker(shape):
+                    found, running = _broker_clusters.start(**shape)
+                stack.enter_context(running)
+            elif not (found := _cluster_of(shape, _broker_clusters, uses_session=False))._is_in_test:
+                test = _one_test(found, _broker_clusters)  # unless the test's `brokers` does that
+                next(test)
+                stack.callback(next, test, None)
+            yield found
+
+    return Certify(
+        request.node, _shape_of(request.node.get_closest_marker("brokers"), {}), new_cluster, tmp_path_factory
+    )
 
 
 # --- the `zookeeper` fixture

@@ -141,6 +141,7 @@ def pytest_runtest_makereport(
     if found is None and has_cluster(item, "session_brokers"):
         found = item.session.stash.get(IN_USE, None)
     if found is not None and call.when == "call":
+        summary.add(item.config, *(f"warning: {item.nodeid}: {overrun}" for overrun in found.aio._overruns))
         crashes = [crash for service in found.services for crash in service._take_crashes()]
         if report.passed and not item.stash.get(VARIANT, ""):  # an explored fault may allow a service to exit
             for crash in crashes:

@@ -20,6 +20,11 @@ def brokers() -> None:
 
 
 @pytest.fixture
+def certify() -> None:
+    pytest.fail(UNSUPPORTED, pytrace=False)
+
+
+@pytest.fixture
 def zookeeper() -> None:
     pytest.fail(UNSUPPORTED, pytrace=False)
 

@@ -171,10 +171,11 @@ def read_class(cls: type) -> Class:
         if not isinstance(child, FunctionNode):
             continue
         function = source.function(child)
+        is_documented_call = function.name == "__call__" and ast.get_docstring(child)
         if function.name == "__init__":
             result.constructor = function
             fields += [entry._replace(default="") for entry in source.assignments(child.body, "self.") if entry.doc]
-        elif function.name.startswith("_") or any(
+        elif (function.name.startswith("_") and not is_documented_call) or any(
             name.endswith(("setter", "overload")) for name in function.decorators
         ):
             continue

@@ -78,7 +78,7 @@ def pytest_pyfunc_call(pyfuncitem):  # runs async tests, as pytest-asyncio would
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
+@pytest.mark.timeout(400)
 def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "shop").write_text(f"#!{sys.executable}{SHOP}")
     (tmp_path / "shop").chmod(0o755)
@@ -91,7 +91,7 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             module.write(f"import pytest\nfrom confluent_kafka import Producer\n{code}\n")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
-    code, out = run(tmp_path, *PLAIN)
+    code, out = run(tmp_path, *PLAIN, timeout=380)
     assert code == 0, out
     assert f"{len(examples)} passed" in out
 

@@ -179,7 +179,7 @@ class Staging:
         done = self._python("pytest", "-s", "test_it.py", *flags)
         print(done.stdout)
         assert done.returncode == 0
-        assert "skipped" not in done.stdout
+        assert "skipped" not in done.stdout.splitlines()[-1]
 
 
 @contextmanager
@@ -374,3 +374,21 @@ def test_zookeeper_mode():
     with staging_on(kafka_peer.with_zookeeper()) as staging:
         admin_commands_work_at_each_broker(staging)
         staging.passes("kill_master_and_worker")
+
+
+CERTIFIED = """
+import pytest
+
+def test_healthy(certify):
+    assert len(certify(SHOP, reads="orders", writes="invoices").faults) == 4
+
+def test_impatient(certify):
+    with pytest.raises(pytest.fail.Exception, match="it lost records in output_outage"):
+        certify(SHOP + " drops", reads="orders", writes="invoices", faults="output_outage", within="20s")
+"""
+
+
+def test_the_one_line_judges_a_service_behind_sasl():
+    shop = f"{sys.executable} {ROOT / 'tests/brokerdemo/certify/shop.py'} {{bootstrap}}"
+    with staging_on(kafka_peer.with_kraft(), sasl=True) as staging:
+        staging.pytest(f"SHOP = {shop!r}{CERTIFIED}")

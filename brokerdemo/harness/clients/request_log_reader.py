@@ -24,7 +24,8 @@ OUTPUT_WITHIN_S = 1.5
 class RequestLogs:
     """Follows the request logs of all brokers and judges them. `positions` and `copy` go to `RequestLogTail`.
 
-    `deletions` are the time and the name of each topic that was deleted since `start_ns`.
+    `deletions` are the time and the name of each topic that was deleted since `start_ns`. An external cluster has no
+    request logs, so its history stays empty.
     """
 
     def __init__(
@@ -42,11 +43,11 @@ class RequestLogs:
         self._cluster = cluster
         self._deletions = sorted(deletions)
         self._logs: dict[PartitionKey, Log] = {}
-        self._tail = RequestLogTail(cluster.place, positions, copy)
+        self._tail = None if cluster.external else RequestLogTail(cluster.place, positions, copy)
 
     def read(self) -> None:
         """Add the new request log entries to the history."""
-        for entry in self._tail.read():
+        for entry in self._tail.read() if self._tail else ():
             self._apply_deletions(entry.t_ns)
             self.history.add(entry)
         self._apply_deletions(time.monotonic_ns())
@@ -61,17 +62,19 @@ class RequestLogs:
         await trio.sleep(POLL_S)
         self.read()
 
-    async def findings(self, may_retry: Callable[[SentBatch], bool], *, runs: bool = True) -> Findings:
-        """Return the losses since the previous call. Raises ClusterError (usage) for a wrong expectation.
+    async def findings(
+        self, may_retry: Callable[[SentBatch], bool], *, runs: bool = True, until_ns: int | None = None
+    ) -> Findings:
+        """Return the losses from the previous call to `until_ns` or now. Raises ClusterError for a wrong expectation.
 
         A batch that was never stored counts as given up, unless `may_retry` returns true for it. Pass `runs=False` if
         the program has exited, so that no late output can arrive.
         """
-        until_ns = time.monotonic_ns()
+        until_ns = until_ns or time.monotonic_ns()
         deadline = trio.current_time() + OUTPUT_WITHIN_S
         while True:
             is_last = trio.current_time() >= deadline
-            findings = await self._findings(until_ns, may_retry)
+            findings = await self.preview(until_ns, may_retry)
             is_late = runs and any(comparison.gone for comparison in findings.comparisons)
             if is_last or not (is_late or any(not batch.acks for batch in findings.lost)):
                 break
@@ -88,7 +91,8 @@ class RequestLogs:
         self.read()  # the requests that wrote the last batches of these logs
         return self._logs
 
-    async def _findings(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
+    async def preview(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
+        """Return what `findings` would report at this moment, without marking it as reported."""
         logs = await self.partition_logs()
         pending = [batch for batch in self.history.writes.unsettled(until_ns) if may_retry(batch)]
         try:

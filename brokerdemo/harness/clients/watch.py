@@ -1,12 +1,12 @@
 """Checks whether a cluster's clients lose or duplicate records during part of a test.
 
-with brokers.watch() as seen:
+with brokers.watch(expect={"invoices": "orders"}, drain="60s") as seen:
     ...
-assert seen.lost == 0
+assert seen.duplicates == 0
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any
@@ -14,20 +14,24 @@ from typing import Any
 import trio
 
 from brokerdemo.client import real_time as time
+from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import only_here
 from brokerdemo.harness.clients.request_log_reader import RequestLogs
 from brokerdemo.harness.clients.request_log_tail import request_log_sizes
-from brokerdemo.harness.observation.observer import ClusterObserver
+from brokerdemo.harness.observation.observer import ClusterObserver, DefaultTimeout
 from brokerdemo.judge.advice import Advice, Event, advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
-from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.findings import Findings, finding
+from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.verdict import Evidence
+from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.plurals import plural
 
 SETTLED_WITHIN_S = 15.0
 """How long the end of a watch waits for writes that are still in flight."""
+RECHECK_S = 0.3
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +75,8 @@ class Seen:
     def __init__(self) -> None:
         self._findings: Findings | None = None
         self._is_observed = False
+        self._unprocessed: list[TopicRecord] = []
+        self._is_drained = False
         self.advice: list[Advice] = []
         self.warnings: list[Advice] = []
 
@@ -92,7 +98,8 @@ class Seen:
     def verdict(self) -> str:
         """The overall result: "passed", "failed", or "not judged" if no client wrote or read a record."""
         lost, is_observed = self._known.lost_records, self._is_observed
-        return Evidence(is_triggered=True, is_finished=True, is_compared=is_observed, lost=lost).verdict.value
+        is_finished = not (self._is_drained and self._unprocessed)
+        return Evidence(is_triggered=True, is_finished=is_finished, is_compared=is_observed, lost=lost).verdict.value
 
     @property
     def written(self) -> int:
@@ -138,6 +145,19 @@ class Seen:
         return self._known.at_risk
 
     @property
+    def unprocessed(self) -> int | None:
+        """The number of inputs that have no output yet and are not `lost`, or None without `expect`.
+
+        They fail the verdict only with `drain`.
+        """
+        return len(self._unprocessed) if self._known.comparisons else None
+
+    @property
+    def duplicates(self) -> int | None:
+        """The number of outputs that repeat an earlier output of the same input, or None without `expect`."""
+        return len(self._known.duplicates) if self._known.comparisons else None
+
+    @property
     def stored_twice(self) -> int:
         """The number of records that a producer's retry stored a second time."""
         return self._known.stored_twice
@@ -163,11 +183,19 @@ class Seen:
             The verdict with its counts, followed by one indented line for each finding, advice and warning.
         """
         counts = f"{self.written} written, {self.read} read, {self.lost} lost"
+        if self.duplicates:
+            counts += f", {plural(self.duplicates, 'duplicate output')}"
+        if self.unprocessed is None:
+            counts += "; unsent records and missing outputs cannot be seen without `expect`"
+        elif self.unprocessed:
+            hint = "" if self._is_drained else " yet, which `drain` would wait for"
+            counts += f"; {plural(self.unprocessed, 'input has', 'inputs have')} no output{hint}"
         return [f"{self.verdict}: {counts}" if self._is_observed else self.verdict, *(f"  {x}" for x in self._notes())]
 
     def _notes(self) -> list[str]:
         unobserved = [] if self._is_observed else ["no client wrote or read a record: had the service started?"]
-        notes = [*unobserved, *self._known.lines(), *self.advice, *self._known.comparisons]
+        unprocessed = finding(self._unprocessed, "still without an output")
+        notes = [*unobserved, *self._known.lines(), *unprocessed, *self.advice, *self._known.comparisons]
         return [visible_line(str(note)) for note in (*notes, *(f"warning: {warning}" for warning in self.warnings))]
 
     def as_json(self) -> dict[str, Any]:
@@ -182,6 +210,7 @@ class Seen:
             "lost": self.lost,
             "gone": self.gone,
             "at_risk": self.at_risk,
+            "unprocessed": self.unprocessed,
             "advice": [advice._asdict() for advice in self.advice],
             "warnings": [warning._asdict() for warning in self.warnings],
             "lines": self.lines(),
@@ -231,14 +260,16 @@ async def judge(
     *,
     id_field: str | None = None,
     group: str | None = None,
+    drain: str | None = None,
     settled_within_s: float = SETTLED_WITHIN_S,
     seen: Seen | None = None,
 ) -> Seen:
-    """Wait for writes in flight, then check what the clients have done since `start`.
+    """Wait for writes in flight, and up to `drain` for outputs. Then check what the clients have done since `start`.
 
     The result is stored in `seen`, if that is given. Raises ClusterError (usage) for a wrong expectation.
     """
-    await cluster.led(within="30s")  # a partition without a leader shows no records
+    drain_s = _drain_s(drain, expect)
+    await cluster.led(within=DefaultTimeout("30s"))  # a partition without a leader shows no records
     end_ns = time.monotonic_ns()
     expected = expectations((expect or {}).items(), id_field, group)
     logs = follow(cluster, start, expected, await cluster.events(since=start.seq))
@@ -248,12 +279,47 @@ async def judge(
     with trio.move_on_after(settled_within_s):
         while any(batch.sent_ns[0] <= end_ns for batch in history.writes.unsettled(time.monotonic_ns())):
             await logs.look()
+    inputs_until_ns = time.monotonic_ns()
+    if drain_s is not None:
+        await _await_outputs(logs, inputs_until_ns, drain_s)
     seen = seen or Seen()
     seen._findings = await logs.findings(may_retry=lambda batch: batch.sent_ns[0] > end_ns)
+    seen._unprocessed, seen._is_drained = _unprocessed(seen._findings, history, inputs_until_ns), drain_s is not None
     seen._is_observed = bool(history.writes.batches or history.reads.topics)
     seen.advice = advise(seen._findings, history, await cluster.events(since=start.seq))
     seen.warnings = portability_warnings(history)
     return seen
+
+
+def _drain_s(drain: str | None, expect: Mapping[str, str] | None) -> float | None:
+    """Parse the argument `drain`. Raises ClusterError (usage)."""
+    if drain is None:
+        return None
+    if not expect:
+        raise ClusterError(
+            Code.USAGE, "drain waits for expected outputs, and there are none", "", "expect invoices=orders"
+        )
+    try:
+        return parse_ms(str(drain)) / 1000
+    except ValueError:
+        raise ClusterError(Code.USAGE, f"drain takes a timeout, and {drain!r} is none", "", "drain 60s") from None
+
+
+async def _await_outputs(logs: RequestLogs, until_ns: int, within_s: float) -> None:
+    """Wait until each input from before `until_ns` has its output or is lost for certain."""
+    with trio.move_on_after(within_s):
+        while True:
+            with suppress(ClusterError):  # the service may not have read its input or created its output topic yet
+                found = await logs.preview(time.monotonic_ns(), may_retry=lambda _: True)
+                if found.comparisons and not found.may_be_retried and not _unprocessed(found, logs.history, until_ns):
+                    return
+            await trio.sleep(RECHECK_S)
+
+
+def _unprocessed(findings: Findings, history: ProgramHistory, until_ns: int) -> list[TopicRecord]:
+    """Return the unprocessed inputs from before `until_ns`. A producer may go on writing after the block."""
+    written_ns = history.reads.written_ns
+    return [one for one in findings.unprocessed if written_ns((one.topic, one.partition), one.offset) <= until_ns]
 
 
 class Watch(AbstractAsyncContextManager[Seen]):
@@ -268,8 +334,10 @@ class Watch(AbstractAsyncContextManager[Seen]):
             such as `"invoices,rejected"` accepts an output in either topic.
         id_field: The JSON field that links an output record to its input record. Inferred by default.
         group: The consumer group of the service under test. Inferred by default.
+        drain: How long the end of the block waits for the output of every input, such as `"60s"`.
 
     Raises:
+        AssertionError: At the end of the block, if `drain` is given and the verdict is not "passed".
         ClusterError: If the cluster is external, or `id_field` or `group` is given without `expect`. At the end of
             the block, if an expected topic does not exist, nobody read the input, or the two topics are swapped.
     """
@@ -281,11 +349,15 @@ class Watch(AbstractAsyncContextManager[Seen]):
         *,
         id_field: str | None = None,
         group: str | None = None,
+        drain: str | None = None,
     ) -> None:
         expectations((expect or {}).items(), id_field, group)  # validate the arguments before the block runs
+        self._must_pass = _drain_s(drain, expect) is not None
         self.seen = Seen()
         self._cluster = cluster
-        self._judge = partial(judge, cluster, expect=expect, id_field=id_field, group=group, seen=self.seen)
+        self._judge = partial(
+            judge, cluster, expect=expect, id_field=id_field, group=group, drain=drain, seen=self.seen
+        )
 
     async def __aenter__(self) -> Seen:
         self._start = await WatchStart.now(self._cluster)
@@ -296,3 +368,5 @@ class Watch(AbstractAsyncContextManager[Seen]):
     async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
         if kind is None:  # else the test has failed already
             await self._judge(self._start)
+            if self._must_pass and self.seen.verdict != Verdict.PASSED:
+                raise AssertionError("\n".join(self.seen.lines()))

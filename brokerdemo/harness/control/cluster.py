@@ -566,7 +566,12 @@ class Cluster(ClusterObserver):
     # --- clients and measurements
 
     def watch(
-        self, expect: Mapping[str, str] | None = None, *, id_field: str | None = None, group: str | None = None
+        self,
+        expect: Mapping[str, str] | None = None,
+        *,
+        id_field: str | None = None,
+        group: str | None = None,
+        drain: str | None = None,
     ) -> Watch:
         """Return a context manager that checks the clients inside the block for lost and duplicated records.
 
@@ -577,8 +582,10 @@ class Cluster(ClusterObserver):
                 each record that was consumed from `orders`.
             id_field: The JSON field that links an output record to its input record. Inferred by default.
             group: The consumer group of the service under test. Inferred by default.
+            drain: A timeout, such as `"60s"`. The end of the block waits that long for the output of every input, and
+                raises `AssertionError` unless the verdict is "passed". It needs `expect`.
         """
-        self.watches.append(Watch(self, expect, id_field=id_field, group=group))
+        self.watches.append(Watch(self, expect, id_field=id_field, group=group, drain=drain))
         return self.watches[-1]
 
     async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:

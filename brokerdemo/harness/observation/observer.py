@@ -25,7 +25,14 @@ from brokerdemo.observe.events import matches
 from brokerdemo.observe.fault_report import FaultReport
 from coordination.connect_string import host_and_port
 
-WITHIN = "10s"
+
+class DefaultTimeout(str):
+    """A timeout that the caller has not written. It tells our default from a `within="10s"` of a test."""
+
+    __slots__ = ()
+
+
+WITHIN: str = DefaultTimeout("10s")
 
 
 class ClusterObserver:
@@ -42,6 +49,7 @@ class ClusterObserver:
         self._client = client
         self._client_settings = client_settings or {}
         self._patience_ms = patience_ms
+        self._overruns: list[str] = []  # see raised_timeouts.py
         self._waiter = Waiter(client, patience_ms)
         self._since = 0  # sequence number of the last event before the latest command; waits start after it
         self.view = View(cast("Status", {}))

@@ -9,9 +9,10 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 from brokerdemo.client.admin import AdminClient
-from brokerdemo.client.connection import Address, ConnectionEnded, Connections
+from brokerdemo.client.connection import PLAIN_PORT, Address, ConnectionEnded, Connections
 from brokerdemo.client.consumer import Begin, Consumer, Place
 from brokerdemo.client.event_loops import fetch_all
+from brokerdemo.client.security_settings import Login
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.records import OWN_CLIENT_ID
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -22,10 +23,12 @@ RETRY_S = 0.05
 
 
 @asynccontextmanager
-async def connected(bootstrap: Iterable[Address]) -> AsyncIterator[tuple[Connections, trio.Nursery]]:
-    """Connect to the plaintext ports with a client id that verdicts ignore. The nursery is cancelled on exit."""
+async def connected(
+    bootstrap: Iterable[Address], login: Login = PLAIN_PORT
+) -> AsyncIterator[tuple[Connections, trio.Nursery]]:
+    """Connect with a client id that verdicts ignore. The nursery is cancelled on exit."""
     async with trio.open_nursery() as nursery:
-        yield Connections(bootstrap, OWN_CLIENT_ID, nursery), nursery
+        yield Connections(bootstrap, OWN_CLIENT_ID, nursery, login), nursery
         nursery.cancel_scope.cancel()
 
 

@@ -1,7 +1,7 @@
-"""Generates input records for a user's program from line templates, and writes them to a topic."""
+"""Generates input records for a user's program from line templates, and delivers them to a topic or a command."""
 
 import os
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -9,13 +9,14 @@ from pathlib import Path
 import trio
 
 from brokerdemo.client import real_time as time
-from brokerdemo.client.connection import Address
+from brokerdemo.client.connection import Address, Connections
 from brokerdemo.client.event_loops import ProducerLoop
 from brokerdemo.client.partitions import partition_of
 from brokerdemo.client.producer import Producer, Report
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observation.topic_reader import connected, partition_count
 from brokerdemo.harness.programs import feed_files
+from brokerdemo.harness.programs.program import Program
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.record_batch import Record
 from coordination.text_files import TextFileError
@@ -23,6 +24,8 @@ from coordination.text_files import TextFileError
 NUMBER = feed_files.NUMBER.encode()
 FIRST_NUMBER = 100_001
 """The first value of `{n}`. It is large so that quantities, offsets and counters in outputs do not match it."""
+_NOT_EXECUTED = (126, 127)
+"""The exit codes with which a shell reports that a command is not executable, or does not exist."""
 _HOW = 'write one record on each line, such as {"id": {n}}; with -K : a line is KEY:VALUE'
 
 
@@ -51,11 +54,29 @@ class Feed:
             raise ClusterError(Code.USAGE, f"--feed-from {error}", "", f"{_HOW}; {feed_files.HOW_BINARY}") from None
         return cls(tuple(templates), is_folder, tuple(warnings))
 
+    @classmethod
+    def of(cls, texts: Sequence[str], key_delimiter: str = "") -> "Feed":
+        """Return a feed with one template for each text. Raises ValueError."""
+        if set(map(type, texts)) != {str} or not all(key_delimiter in text for text in texts):
+            example = f'{key_delimiter and "KEY"}{key_delimiter}{{"id": {{n}}}}'
+            raise ValueError(f"each record must be a text such as {example!r}")
+        if not key_delimiter:
+            return cls(tuple((None, text.encode()) for text in texts))
+        parts = (text.partition(key_delimiter) for text in texts)
+        return cls(tuple((key.encode(), value.encode()) for key, _, value in parts))
+
     def record(self, index: int) -> tuple[bytes | None, bytes]:
         """Return the key and the value of a record. The first one has index 0."""
         key, value = self.templates[index % len(self.templates)]
         number = b"%d" % (FIRST_NUMBER + index)
         return key and key.replace(NUMBER, number), value if self.is_binary else value.replace(NUMBER, number)
+
+    def line(self, index: int, key_delimiter: str, end: bytes = b"\n") -> bytes:
+        """Return a record as a feed command gets it: as a line of `--feed-from`, or as the content of its file."""
+        key, value = self.record(index)
+        if self.is_binary:
+            return value
+        return value + end if key is None else key + key_delimiter.encode() + value + end
 
     def records(self, topic: str, partitions: int, count: int) -> list[TopicRecord]:
         """Return the first `count` records as `write` stores them in an empty topic."""
@@ -83,20 +104,48 @@ class Feed:
         ClusterError (usage) if the brokers reject a record.
         """
         async with connected(bootstrap) as (connections, nursery):
-            partitions = await partition_count(connections, topic)
-            producer = Producer(topic, partitions)
-            sending = ProducerLoop(producer, connections, nursery, _raise_if_rejected)
-            nursery.start_soon(sending.run)
+            add, flush = await self.open(connections, nursery, topic)
             start_s = trio.current_time()
             for index in count() if records is None else range(records):
                 if per_s and start_s + index / per_s > trio.current_time():
                     await trio.sleep_until(start_s + index / per_s)
-                key, value = self.record(first + index)
-                partition = _partition(first + index, key, partitions)
-                producer.add(partition, Record(value, key, time.time_ns() // 1_000_000), time.monotonic_ns())
-                sending.recheck()
+                add(first + index)
                 await trio.lowlevel.checkpoint()
-            await sending.drain()
+            await flush()
+
+    async def open(
+        self, connections: Connections, nursery: trio.Nursery, topic: str
+    ) -> tuple[Callable[[int], None], Callable[[], Awaitable[None]]]:
+        """Start a producer. Return a function that queues the record with an index, and one that flushes the queue."""
+        partitions = await partition_count(connections, topic)
+        producer = Producer(topic, partitions)
+        sending = ProducerLoop(producer, connections, nursery, _raise_if_rejected)
+        nursery.start_soon(sending.run)
+
+        def add(index: int) -> None:
+            key, value = self.record(index)
+            record = Record(value, key, time.time_ns() // 1_000_000)
+            producer.add(_partition(index, key, partitions), record, time.monotonic_ns())
+            sending.recheck()
+
+        return add, sending.drain
+
+
+async def offer(command: Program, record: bytes, stdin: Path) -> str:
+    """Run a feed command with a record in the file `stdin`. Return its last output unless it accepts the record.
+
+    Raises ClusterError (usage) if the command cannot be started.
+    """
+    await trio.Path(stdin).write_bytes(record)
+    try:
+        await command.start(stdin=stdin)
+        await command.wait()
+    finally:
+        await command.kill()  # it is still running if the wait was cancelled
+    if command.exit_code in _NOT_EXECUTED:
+        do = "check that the command runs in a shell in this directory"
+        raise ClusterError(Code.USAGE, "the feed command cannot be started", command.last_output(), do)
+    return f"{command.last_output()}\nexit code {command.exit_code}".lstrip() if command.exit_code else ""
 
 
 def _partition(index: int, key: bytes | None, partitions: int) -> int:

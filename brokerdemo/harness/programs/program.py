@@ -162,15 +162,21 @@ def client_access(cluster: ClusterObserver, *, is_under_test: bool = False) -> t
     settings = cluster.secure_settings
     if is_under_test and cluster.listeners and "security.protocol" not in settings:
         settings = {"bootstrap.servers": next(iter(cluster.listeners.values()))}
-    environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
+    environment = client_variables(settings)
     environment |= {f"{BOOTSTRAP_VARIABLE}_{name}": addresses for name, addresses in cluster.listeners.items()}
-    environment["SPRING_KAFKA_BOOTSTRAP_SERVERS"] = settings["bootstrap.servers"]  # Spring Boot's default is port 9092
     environment["BROKERDEMO_CLUSTER"] = cluster.place.name  # the program's own commands must not reach another cluster
     environment["BROKERDEMO_HOME"] = os.fspath(state_dir.home())  # it may change its directory, or $HOME
     if "security.protocol" in settings:
         environment["KAFKA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.CLIENT)
         environment["KAFKA_JAVA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.JAVA_CLIENT)
     return settings["bootstrap.servers"], environment
+
+
+def client_variables(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return client settings as environment variables, such as `KAFKA_BOOTSTRAP_SERVERS`."""
+    environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
+    environment["SPRING_KAFKA_BOOTSTRAP_SERVERS"] = settings["bootstrap.servers"]  # Spring Boot's default is port 9092
+    return environment
 
 
 def _search_path() -> str:

@@ -2,18 +2,37 @@
 
 import pytest
 
-from brokerdemo.certify.faults import Used, separate_output_leader
-from brokerdemo.judge.records import SentBatch
+from brokerdemo.certify.faults import Used
+from brokerdemo.certify.placement import kept_off, separate_output_leader
+from brokerdemo.client.admin import connected
+from brokerdemo.external.commands import parse_bootstrap
+
+pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
 @pytest.mark.long
-@pytest.mark.brokers(n=3, topics={})
 async def test_the_output_leader_is_moved_off_the_input_leader_and_the_coordinator(brokers):
     cluster, output = brokers.aio, ("invoices", 0)
     for topic in ("orders", "invoices"):
         await cluster.create_topic(topic, partitions=1)
     coordinator = cluster.leader(*output)
-    used = Used(output, coordinator, SentBatch(output, "shop", -1, {}, []), (("orders", 0),))
-    assert await separate_output_leader(cluster, used)
-    assert cluster.leader(*output) not in (coordinator, cluster.leader("orders", 0))
-    assert not await separate_output_leader(cluster, used)
+    used = Used(output, coordinator, None, (("orders", 0),), is_output=True)
+    async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
+        assert await separate_output_leader(cluster, admin, used)
+        assert cluster.leader(*output) not in (coordinator, cluster.leader("orders", 0))
+        assert not await separate_output_leader(cluster, admin, used)
+
+
+async def test_a_broker_leaves_the_replicas_unless_that_would_reject_writes(brokers):
+    cluster = brokers.aio
+    await cluster.create_topic("full", partitions=1)
+    await cluster.create_topic("single", partitions=1, rf=1)
+    await cluster.create_topic("strict", partitions=1, config={"min.insync.replicas": "3"})
+    topics, broker = ["full", "single", "strict"], cluster.leader("single", 0)
+
+    def placement():
+        return [(len(cluster.isr(topic, 0)), broker in cluster.isr(topic, 0)) for topic in topics]
+
+    async with connected(parse_bootstrap(cluster.bootstrap)) as admin, kept_off(cluster, admin, broker, topics):
+        assert placement() == [(2, False), (1, False), (3, True)]
+    assert placement() == [(3, True), (1, True), (3, True)]

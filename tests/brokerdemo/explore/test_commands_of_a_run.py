@@ -54,6 +54,7 @@ def execute(tmp_path, monkeypatch):
                 await execution.set_up()
             await execution.execute()
             nursery.cancel_scope.cancel()
+        execute.run = run
         return (run.directory / "work/log").read_text().splitlines()
 
     return execute
@@ -91,6 +92,12 @@ async def test_the_program_and_the_check_read_the_file_that_the_feed_command_wri
     options = {"setup": setup, "feed_command": "cat >> app.log", "check": "cat app.log >> log", "origin": tmp_path}
     assert await execute("cat app.log >> log", OFFERED[:1], **options) == 2 * lines
     assert (tmp_path / "app.log").read_text() == "old\n"
+
+
+async def test_a_failed_check_does_not_hide_the_module_that_the_program_has_missed(execute, tmp_path):
+    (tmp_path / "shop.py").touch()
+    await execute("""printf "No module named 'sh%s'" op | tee log""", check="echo no rows; false", origin=tmp_path)
+    assert execute.run.missed_file == "shop.py"
 
 
 async def test_a_record_is_offered_until_it_is_accepted(execute):

@@ -11,7 +11,7 @@ from brokerdemo.explore.destination import DestinationObservations, parse_destin
 from brokerdemo.explore.destination_proxy import DestinationProxy
 from brokerdemo.explore.feed_proxy import start_feed_proxy
 from brokerdemo.explore.points import destination_points
-from brokerdemo.explore.run_variables import free_port
+from brokerdemo.harness.programs.run_variables import free_port
 from brokerdemo.kafka.frames import REQUEST_HEADER, SIZE
 
 ONLY_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="other systems have one loopback address")

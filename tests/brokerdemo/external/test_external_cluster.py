@@ -384,3 +384,24 @@ def test_the_error_names_a_command_that_hangs_or_fails(monkeypatch: pytest.Monke
         trio.run(options.run, "kill", 2)
     with pytest.raises(ClusterError, match=r"ended with exit code 3\n  no 2"):
         trio.run(options.run, "restart", 2)
+
+
+SHOP = f"{sys.executable} {Path(__file__).parents[1] / 'certify' / 'shop.py'} {{bootstrap}}"
+
+
+def test_certify_counts_outputs_in_topics_of_its_own_and_lists_what_it_skips(elsewhere, run_command):
+    client, options = elsewhere
+    command = ["certify", SHOP, "--writes=invoices", *as_words(options)]
+    refused = run_command(*command, "--reads=demo")
+    assert refused.returncode == 4
+    assert "already has the topic demo" in refused.stderr
+
+    faults = ["--fault=output_outage", "--fault=pause_leader", "--fault=cut_leader"]
+    done = run_command(*command, "--reads=orders", *faults, "--json")
+    assert done.returncode == 0, done.stderr
+    result = json.loads(done.stdout)
+    assert result["faults"][0]["outputs"] == result["faults"][0]["inputs"] > 0
+    assert result["faults"][0]["at_risk"] is None
+    assert result["skipped_faults"][0] == {"fault": "pause_leader", "why": "it needs --pause and --resume"}
+    assert "passed; pause_leader and cut_leader could not be tried" in done.stderr
+    assert not {"orders", "invoices"} & {topic["name"] for topic in client.call("status")["topics"]}

@@ -9,10 +9,10 @@ from pathlib import Path
 PLAIN = [word for name in ("trio", "hypothesispytest", "xdist", "timeout", "anyio") for word in ("-p", f"no:{name}")]
 
 
-def run(project: Path, *words: str, **variables: str) -> tuple[int, str]:
+def run(project: Path, *words: str, timeout: float = 110, **variables: str) -> tuple[int, str]:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-q", *words],
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=110, check=False,
-        cwd=project, env={**os.environ, "COLUMNS": "120", **variables},
+        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
+        timeout=timeout, cwd=project, env={**os.environ, "COLUMNS": "120", **variables},
     )  # fmt: skip
     return done.returncode, done.stdout

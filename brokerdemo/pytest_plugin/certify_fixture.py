@@ -1,0 +1,185 @@
+"""`Certify`: the object that the fixture `certify` provides. It runs the short form of the command in a test."""
+
+import os
+import shlex
+import shutil
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from brokerdemo.certify.certification import certify_on
+from brokerdemo.certify.options import CertifyOptions, short_form
+from brokerdemo.certify.report import Certified, Report
+from brokerdemo.certify.run import FIRST
+from brokerdemo.cluster.up_options import parse_load
+from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError
+from brokerdemo.harness.control.cluster_arguments import options_of
+from brokerdemo.harness.fixtures.evidence_folder import folder_for
+from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+from brokerdemo.harness.programs.feed import Feed
+from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RunVariables
+from brokerdemo.judge.verdict import Verdict
+from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.pytest_plugin import summary
+from brokerdemo.pytest_plugin.plugin import external_options
+
+
+class Certify:
+    """Takes a service through faults, and fails the test unless every input has its output.
+
+    Each call starts a cluster of three brokers with Apache Kafka's timing. The test's `brokers` marker changes that
+    cluster, and `--brokers-bootstrap` replaces it.
+    """
+
+    def __init__(
+        self,
+        item: pytest.Item,
+        shape: Mapping[str, Any],
+        new_cluster: Callable[[Mapping[str, Any]], AbstractContextManager[Brokers]],
+        directories: pytest.TempPathFactory,
+    ) -> None:
+        self._item = item
+        self._shape = shape
+        self._new_cluster = new_cluster
+        self._directories = directories
+        self._variables = RunVariables()
+        self.port = int(self._variables.of_instance(FIRST)[PORT_VARIABLE])
+        """A free port, which the service gets in `$BROKERDEMO_PORT`."""
+        self.bootstrap = ""
+        """The address of the brokers during a call, for a `feed` or a `check` that is a function."""
+
+    def __call__(
+        self,
+        command: str | Sequence[str | os.PathLike[str]],
+        *,
+        reads: str = "",
+        writes: str | Sequence[str] = (),
+        records: str | Sequence[str] | os.PathLike[str] = "{n}",
+        key_delimiter: str = "",
+        rate: str = "",
+        feed: str | Callable[[bytes], object] = "",
+        check: str | Callable[[list[bytes]], object] = "",
+        once: bool = False,
+        faults: str | Sequence[str] = (),
+        within: str | None = None,
+        id_field: str = "",
+        group: str = "",
+        like_kafka: bool | None = None,
+    ) -> Certified:
+        """Run the service, and return its counts and waits. Fail the test unless the verdict is "passed".
+
+        Args:
+            command: Starts the service, which gets the address as `{bootstrap}` and in `$KAFKA_BOOTSTRAP_SERVERS`.
+            reads: The input topic, which is created and fed. `"orders:6"` gives it six partitions.
+            writes: The output topic, or a list of topics that each need an output for every input.
+                `"invoices,rejected"` accepts an output in either topic.
+            records: The text of each input, in which `{n}` is a running number. A list is fed in a cycle, and a
+                `Path` is read as by `--feed-from`.
+            key_delimiter: Splits each record into its key and its value.
+            rate: Inputs per second, such as `"100/s"`. The default is 20, or less if the service lags.
+            feed: Delivers one record in the place of our producer. A command gets it on stdin. A function gets it as
+                bytes, and rejects it by raising an exception or returning False.
+            check: Verifies the service's other effects after it has stopped. A function gets the list of accepted
+                records, and fails by raising an exception or returning False.
+            once: Fail if an output is written twice.
+            faults: The names of the faults to try, instead of the usual four.
+            within: How long the service may stall, or hold an output back. The default is `"60s"`.
+            id_field: The JSON field that links an output to its input. Inferred by default.
+            group: The service's consumer group. Inferred by default.
+            like_kafka: False chooses our quick failovers.
+        """
+        shape = {"n": 3, "like_kafka": True, "topics": {}, **self._shape}
+        if like_kafka is not None:
+            shape["like_kafka"] = like_kafka
+        directory = self._directories.mktemp("certify")
+        try:
+            if trio.lowlevel.in_trio_run():
+                raise ValueError("it blocks, so call it from a test that is not async")
+            if not isinstance(reads, str):
+                raise ValueError("reads takes one topic; create any other with @pytest.mark.brokers(topics=...)")
+            cluster = options_of(shape)
+            given = CertifyOptions(
+                command=command if isinstance(command, str) else shlex.join(map(str, command)),
+                brokers=cluster.brokers, topics=cluster.topics or (), feed_per_s=parse_load(str(rate or 0)),
+                faults=_tuple(faults), within_ms=None if within is None else parse_ms(str(within)), expect=(),
+                feed=self._feed(records, key_delimiter), check=check, listeners=cluster, deliver=feed,
+                key_delimiter=key_delimiter, once=once, id_field=id_field, group=group,
+                external=external_options(self._item.config, "brokers"),
+            )  # fmt: skip
+            options = short_form(given, reads, _tuple(writes))
+        except (ClusterError, ValueError) as error:
+            raise pytest.fail.Exception(f"certify: {_with_arguments(error)}", pytrace=False) from None
+        return self._run(Report(options, directory), shape)
+
+    def _feed(self, records: str | Sequence[str] | os.PathLike[str], key_delimiter: str) -> Feed:
+        if not isinstance(records, os.PathLike):
+            if isinstance(records, str) and os.path.exists(records):
+                raise ValueError(f"records={records!r} would feed that very text; for the file, pass a pathlib.Path")
+            return Feed.of(_tuple(records), key_delimiter)
+        feed = Feed.read(Path(records), key_delimiter)
+        summary.add(self._item.config, *(f"warning: {warning}" for warning in feed.warnings))
+        return feed
+
+    def _run(self, report: Report, shape: Mapping[str, Any]) -> Certified:
+        options, trouble = report.options, ""
+        topics = {} if options.external else {one.name: (one.partitions, one.rf) for one in options.topics}
+        with self._new_cluster({**shape, "topics": topics}) as brokers:
+            self.bootstrap = brokers.bootstrap
+            try:
+                certify_on(brokers.aio, options, report.directory, report.outcomes.append, self._variables)
+            except ClusterError as error:
+                trouble = _with_arguments(error)
+        if trouble or report.verdict is not Verdict.PASSED:
+            report = replace(report, directory=self._keep(report.directory))
+            lines = [f"not judged: {trouble}", *_table(report)] if trouble else _headed_by_verdict(report)
+            pytest.fail(visible_lines("\n".join(lines)), pytrace=False)
+        print(visible_lines("\n".join(_headed_by_verdict(report))))
+        result = report.certified()
+        summary.add(self._item.config, *(f"warning: {self._item.nodeid}: {one}" for one in result.warnings))
+        return result
+
+    def _keep(self, directory: Path) -> Path:
+        """Copy the files of a failed run to the test's folder in `--brokers-report`, and return where they are."""
+        config = self._item.config
+        try:
+            folder = folder_for(self._item.nodeid, config.rootpath / config.getoption("--brokers-report"))
+            return Path(shutil.copytree(directory, folder / "certify", dirs_exist_ok=True))
+        except OSError:
+            return directory
+
+
+_ARGUMENTS = {
+    "--reads orders --writes invoices": 'reads="orders", writes="invoices"',
+    "--feed-command": "feed=", "--feed-from": "records=", "--fault with": "faults=", "--id-field": "id_field=",
+    "--reads": "reads=", "--writes": "writes=",
+}  # fmt: skip
+
+
+def _with_arguments(error: Exception) -> str:
+    """Return the message of an error, with the fixture's arguments for the command's options in its advice."""
+    if not isinstance(error, ClusterError):
+        return str(error)
+    advice = error.do
+    for option, argument in _ARGUMENTS.items():
+        advice = advice.replace(option, argument)
+    return str(ClusterError(error.code, error.what, error.why, advice))
+
+
+def _table(report: Report) -> list[str]:
+    rows = [row for outcome in report.outcomes for row in report.rows(outcome)]
+    return [report.header(), *rows] if rows else []
+
+
+def _headed_by_verdict(report: Report) -> list[str]:
+    """Return the report with its verdict first, which is the line that pytest repeats in its summary."""
+    return [report.verdict_text(), *_table(report), *report.remarks()]
+
+
+def _tuple(texts: str | Iterable[str]) -> tuple[str, ...]:
+    return (texts,) if isinstance(texts, str) else tuple(texts)

@@ -1,0 +1,75 @@
+"""A service that writes an invoice for each order: `shop.py BOOTSTRAP [TRAIT ...]`.
+
+Its traits decide where the orders come from, and what it does with a write that fails or takes long.
+"""
+
+import os
+import signal
+import socket
+import sys
+import time
+
+from confluent_kafka import Consumer, Producer
+
+BOOTSTRAP, *TRAITS = sys.argv[1:]
+SETTINGS = {"bootstrap.servers": BOOTSTRAP, "log_level": 0}
+for name in ("security.protocol", "sasl.mechanism", "sasl.username", "sasl.password"):
+    if value := os.environ.get("KAFKA_" + name.upper().replace(".", "_")):
+        SETTINGS[name] = value
+IS_IMPATIENT = bool({"drops", "exits", "rejects", "retries"} & {*TRAITS})
+RETRY_AFTER_S = 8
+
+producer = Producer({**SETTINGS, **({"delivery.timeout.ms": 2000} if IS_IMPATIENT else {"enable.idempotence": True})})
+stopped, retries = [], []
+
+
+def bill(order):
+    """Write an invoice, and return whether the order counts as done."""
+    errors, began_s = [], time.monotonic()
+    if "slow" in TRAITS:
+        time.sleep(0.4)
+    if "filters" in TRAITS and int(order) % 7 == 0:
+        return True
+    producer.produce("invoices", b"invoice for " + order, on_delivery=lambda error, _: errors.append(error))
+    producer.flush()
+    if "repeats" in TRAITS and time.monotonic() > began_s + 2:
+        return bill(order)
+    if any(errors):
+        print("not delivered", flush=True)
+        if "exits" in TRAITS:
+            sys.exit(1)
+        if "retries" in TRAITS:
+            retries.append((time.monotonic() + RETRY_AFTER_S, order))
+    elif retries and retries[0][0] < time.monotonic():
+        bill(retries.pop(0)[1])
+    return not any(errors) or "rejects" not in TRAITS
+
+
+def serve():
+    with socket.create_server(("127.0.0.1", int(os.environ["BROKERDEMO_PORT"]))) as server:
+        while True:
+            with server.accept()[0] as client:
+                client.sendall(b"ok" if bill(client.recv(100).strip()) else b"no")
+
+
+def consume():
+    signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
+    consumer = Consumer({**SETTINGS, "group.id": "shop", "enable.auto.commit": False})
+    consumer.subscribe(["orders"])
+    while not stopped:
+        if (order := consumer.poll(0.1)) is not None and order.error() is None:
+            if "commits_first" in TRAITS:
+                consumer.commit(order, asynchronous=False)
+            bill(order.value())
+            consumer.commit(order)
+    consumer.close()
+
+
+def invent():
+    for number in range(1_000_000):
+        bill(b"%d" % number)
+        time.sleep(0.05)
+
+
+if __name__ == "__main__":
+    (serve if "serves" in TRAITS else invent if "invents" in TRAITS else consume)()
