@@ -39,6 +39,8 @@ PAUSE_S = 20
 READY_WITHIN_S = 120
 DELIVERED_WITHIN_S = 65
 """Counted from the last order. It is longer than the clients' default timeouts for a request and for a session."""
+CATCHING_UP_S = 10
+"""A wait lasts for this long after each new output, so that the backlog of a slow service does not count as lost."""
 
 
 class Service(NamedTuple):
@@ -138,7 +140,8 @@ class Shop:
         while time.monotonic() < deadline_s and any(
             not service.process.poll() and service.verdict(self.orders) for service in self._services.values()
         ):
-            self._read()
+            if self._read():
+                deadline_s = max(deadline_s, time.monotonic() + CATCHING_UP_S)
 
     def verdicts(self) -> Verdicts:
         return {service.name: service.verdict(self.orders) for service in self._services.values()}
@@ -147,10 +150,15 @@ class Shop:
         self._producer.purge()
         self._consumer.close()
 
-    def _read(self) -> None:
+    def _read(self) -> bool:
+        """Read the outputs for one interval. Return True if one of them was new."""
+        has_progressed = False
         for message in self._consumer.consume(1_000_000, ORDER_INTERVAL_S):
             if not message.error():
-                self._services[message.topic()].delivered.add(int(message.value()))
+                order, delivered = int(message.value()), self._services[message.topic()].delivered
+                has_progressed |= order not in delivered
+                delivered.add(order)
+        return has_progressed
 
 
 def _create_topics(client: Mapping[str, object], names: Sequence[str], replicas: Callable[[bool], list[int]]) -> None:

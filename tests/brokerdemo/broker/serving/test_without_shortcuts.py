@@ -189,3 +189,11 @@ async def test_how_long_a_stopping_broker_stays(autojump_clock, takes_shortcuts:
 
     await hand_over(Mock(create=elect, children=AsyncMock(return_value=["1"])), replicas)
     assert trio.current_time() == pytest.approx(1 + stays_s)
+
+
+async def test_the_fault_expire_retries_until_the_markers_are_written(autojump_clock) -> None:
+    errors = [ErrorCode.NONE, ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.NONE]
+    brokers = Mock(ask_leader=AsyncMock(side_effect=[Mock(error_code=error) for error in errors]))
+    transactions = Mock(partition_of=lambda _: (TRANSACTIONS_TOPIC, 0))
+    await transaction_verifier.TransactionVerifier(Mock(), transactions, brokers).time_out(Mock())
+    assert brokers.ask_leader.await_count == len(errors)
