@@ -1,5 +1,6 @@
 """The producer and the consumers that the dashboard's button starts. The zygote forks a process for each."""
 
+import json
 import signal
 import time
 from collections import deque
@@ -32,6 +33,8 @@ class DemoOptions:
     client_id: str
     brokers: list[tuple[str, int]]
     acks: int | None
+    channel_fd: int
+    """A socket on which the producer reports its backlog: a line of JSON with a count for each partition."""
 
 
 def run(options: DemoOptions) -> int:
@@ -48,7 +51,8 @@ async def _run(options: DemoOptions) -> None:
                 if options.acks is None:
                     working.start_soon(_consume, connections, nursery)
                 else:
-                    working.start_soon(_produce, connections, working, options.acks)
+                    channel = trio.SocketStream(trio.socket.socket(fileno=options.channel_fd))
+                    working.start_soon(_produce, connections, working, options.acks, channel)
                 await anext(signals)
                 working.cancel_scope.cancel()
             nursery.cancel_scope.cancel()
@@ -61,12 +65,13 @@ async def _consume(connections: Connections, nursery: trio.Nursery) -> None:
     await GroupMember(GROUP, TOPIC, Begin(Place.START), connections, nursery).run(discard, to_end=False)
 
 
-async def _produce(connections: Connections, nursery: trio.Nursery, acks: int) -> None:
+async def _produce(connections: Connections, nursery: trio.Nursery, acks: int, channel: trio.SocketStream) -> None:
     producer = Producer(TOPIC, 0)
     sending = ProducerLoop(producer, connections, nursery, lambda _report: None, acks)
     nursery.start_soon(sending.run)
     nursery.start_soon(sending.follow_metadata)  # with acks=0, no response names a new leader
     numbers = count()
+    reported: list[int] = []
     while True:
         await trio.sleep(TICK_S)
         waiting = producer.waiting
@@ -75,3 +80,7 @@ async def _produce(connections: Connections, nursery: trio.Nursery, acks: int) -
             if waiting[partition := number % len(waiting)] < WAITING_MAX:
                 producer.add(partition, Record(b"%d" % number, None, time.time_ns() // 1_000_000), time.monotonic_ns())
         sending.recheck()
+        # These counts are from before this tick's records, so they stay at zero in a healthy cluster.
+        if waiting != reported:
+            await channel.send_all(json.dumps(waiting).encode() + b"\n")
+            reported = waiting

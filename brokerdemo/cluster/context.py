@@ -90,8 +90,8 @@ class ClusterContext:
         self.stops = Stops(self.brokers, self.faults, self.request_faults, nursery)
         self.remote_brokers = RemoteBrokers(self.brokers)
         self.partition_checks = PartitionChecks(log, self.coordination, self.prober)
-        self.sampler = Sampler(self.brokers)
         self.demo_clients = DemoClients(self.brokers, paths.state_dir / "demo-clients.log", nursery)
+        self.sampler = Sampler(self.brokers, self.demo_clients.backlogs)
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [
             self.partition_checks.listen,

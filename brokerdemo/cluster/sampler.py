@@ -6,7 +6,7 @@ failover is under way, and none at all in a cluster without faults or restarts.
 """
 
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from math import inf
 from typing import Final
 
@@ -58,7 +58,8 @@ _WITHOUT_CHANGES: Final = {"fault_injected", "fault_healed", "log_truncated", "g
 class Sampler:
     """Takes the samples of one cluster. `listen` must see every event."""
 
-    def __init__(self, brokers: LocalBrokers) -> None:
+    def __init__(self, brokers: LocalBrokers, backlogs: Mapping[str, dict[str, int]]) -> None:
+        self._backlogs = backlogs
         self._brokers = brokers
         self._log = brokers.log
         self._model = brokers.log.model
@@ -114,6 +115,8 @@ class Sampler:
         departed = self._departed.difference(*self._connected.values())
         producers = self._producers.sample(now_ns, measured, unanswered, departed)
         self._departed.intersection_update(producers)
+        for client_id in producers.keys() & self._backlogs.keys():
+            producers[client_id]["backlog"] = self._backlogs[client_id]
         return producers
 
     async def explain_absence(self, client_ids: Collection[str]) -> str:

@@ -117,6 +117,9 @@ class ProducerSample(TypedDict):
     """The first 50 partitions that have acknowledged its writes."""
     ongoing_gaps: NotRequired[dict[str, float]]
     """The length in ms of each silence that has not ended, for up to 50 partitions. Absent if there is none."""
+    backlog: NotRequired[dict[str, int]]
+    """By partition, the records that have waited for an acknowledgement for 0.1 s or more, including those that are
+    not sent yet. Only the dashboard's demo producer reports this."""
 
 
 def delays_of(producer: ProducerSample, name: str) -> Delays:

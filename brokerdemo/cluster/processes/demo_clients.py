@@ -1,17 +1,21 @@
 """Runs the producer and the consumers that the dashboard's button starts (`client/demo_clients.py`)."""
 
+import json
 import signal
+import socket
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from brokerdemo.client.demo_clients import TOPIC
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
-from brokerdemo.cluster.processes.child import Child
+from brokerdemo.cluster.processes.child import Child, read_lines
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT
+from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.samples import DemoClient
 
 PRODUCER: Final = "demo-producer"
@@ -30,6 +34,8 @@ class DemoClients:
         self._nursery = nursery
         self._children: dict[str, Child] = {}
         self._acks = ""
+        self.backlogs: dict[str, dict[str, int]] = {}
+        """The unacknowledged records that a running producer has last reported, by client id and partition."""
         self._consumers_started = 0
         self._changing = trio.Lock()
 
@@ -84,12 +90,18 @@ class DemoClients:
         addresses = [broker.start_settings.advertised()[PLAINTEXT] for broker in self._brokers.by_id.values()]
         options = {"client_id": name, "brokers": addresses, "acks": acks}
         with trio.CancelScope(shield=True):  # never lose track of a forked child
-            child, unused = await self._brokers.forks.fork_with_socket("demo client", name, options, self._log_file)
-        unused.close()
+            child, channel = await self._brokers.forks.fork_with_socket("demo client", name, options, self._log_file)
         self._children[name] = child
-        self._nursery.start_soon(_close_after_exit, child)
+        self._nursery.start_soon(self._read_backlogs, name, child, channel)
 
+    async def _read_backlogs(self, name: str, child: Child, channel: socket.socket) -> None:
+        """Store each backlog that a client reports, and release the client's resources when it exits."""
 
-async def _close_after_exit(child: Child) -> None:
-    await child.wait_ended()
-    child.close()
+        def store(line: bytes) -> None:
+            counts = enumerate(json.loads(line))
+            self.backlogs[name] = {partition_name(TOPIC, number): count for number, count in counts if count}
+
+        await read_lines(trio.SocketStream(trio.socket.from_stdlib_socket(channel)), store)
+        self.backlogs.pop(name, None)
+        await child.wait_ended()
+        child.close()

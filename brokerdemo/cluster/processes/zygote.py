@@ -304,10 +304,11 @@ def _prober(options: dict[str, Any], fds: list[int]) -> int:
     return run(ProberOptions(**options, channel_fd=channel))
 
 
-def _demo_client(options: dict[str, Any], _fds: list[int]) -> int:
+def _demo_client(options: dict[str, Any], fds: list[int]) -> int:
     from brokerdemo.client.demo_clients import DemoOptions, run
 
-    return run(DemoOptions(**options))
+    (channel,) = fds
+    return run(DemoOptions(**options, channel_fd=channel))
 
 
 def _apply_request_faults(rules: Any) -> None:

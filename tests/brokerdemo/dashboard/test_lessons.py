@@ -69,6 +69,7 @@ def test_the_live_values_follow_the_logs_and_the_clients(start):
     assert end > follower_end >= watermark
     cluster.call("traffic", action="start", target="all")
     poll_until(lambda _: rate() == 0)
+    poll_until(lambda _: view.values["producer demo-producer"].get("backlog", {}).get("demo/0", 0) > 30)
 
     cluster.call("heal")
     cluster.call("topics_delete", name="demo")
