@@ -7,7 +7,8 @@ from typing import Any, Final, TypedDict
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import Status
 from brokerdemo.dashboard.captions import title_of
-from brokerdemo.dashboard.traffic import has_writers
+from brokerdemo.dashboard.traffic import has_writers, named
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import explain, sentence
@@ -33,15 +34,15 @@ class Headline(TypedDict):
 
     title: str
     detail: str
-    """The first problems, or the explanation of a term if there are none."""
+    """The title's reason or explanation. Below a title about the whole cluster, the first problems."""
     more: list[str]
-    """The problems that do not fit into `detail`."""
+    """The other problems. The projector does not show them."""
 
 
 def headline(values: Mapping[str, Any], status: Status | None, current: Sequence[t.Statement] = ()) -> Headline:
     """Return the headline for the page's `values` and the supervisor's latest `status`, which is None if unknown.
 
-    `current` has the conditions of the traffic, and the changes that have just happened, newest first.
+    `current` has the `lasting_sessions`, the conditions of the traffic, and the latest changes, newest first.
     """
     state = values.get("cluster", {}).get("state")
     if state != "up" or status is None:
@@ -49,17 +50,52 @@ def headline(values: Mapping[str, Any], status: Status | None, current: Sequence
         return {"title": title, "detail": detail, "more": []}
     subject, troubles = select(values, status, current)
     title = title_of(subject)
-    problems = [*(line.strip() for line in health.lines_of(troubles)), *status.get("stalls", ())]
-    if not problems:
-        return {"title": title, "detail": explain(subject), "more": []}
+    problems = [*_lines(troubles), *status.get("stalls", ())]
+    if explain(subject) or not problems:
+        return {"title": title, "detail": explain(subject), "more": problems}
+    reasons = _lines([one for one in troubles if _is_reason_for(subject, one)]) or problems
+    detail, omitted = _fitted(reasons)
+    return {"title": title, "detail": detail, "more": [*omitted, *(one for one in problems if one not in reasons)]}
+
+
+def lasting_sessions(values: Mapping[str, Any], now_ns: int) -> list[t.SessionLasts]:
+    """Return one statement about all brokers whose sessions are running out, or none if there is no such broker."""
+    silent = {int(number): broker for number, broker in named(values, "broker").items() if broker["session"]}
+    if not silent:
+        return []
+    states = {broker["state"] for broker in silent.values()}
+    state = states.pop() if states in ({"dead"}, {"paused"}) else "silent"
+    # A session outlasts its timeout if the coordination service was away meanwhile.
+    left_ms = max(broker["session"]["until_ms"] for broker in silent.values()) - now_ns / NS_PER_MS
+    return [t.SessionLasts(tuple(sorted(silent)), state, left_ms if left_ms > 0 else None)]
+
+
+def _lines(troubles: Sequence[t.Condition]) -> list[str]:
+    return [line.strip() for line in health.lines_of(troubles)]
+
+
+def _is_reason_for(subject: t.Statement, trouble: t.Condition) -> bool:
+    """Return True if a condition is about the partitions that the title counts or names."""
+    match subject, trouble:
+        case t.Availability("offline"), t.Offline() | t.Unwritable(effect="offline"):
+            return True
+        case t.Availability("not writable"), t.Unwritable():
+            return True
+        case t.Copying(), t.PartitionsAre(state=t.PartitionState.MOVING):
+            return True
+    return False
+
+
+def _fitted(problems: list[str]) -> tuple[str, list[str]]:
+    """Return a sentence with the first problems, and the problems that it omits."""
     # Show as many problems as fit. If even the first does not, it is shortened, and repeated whole in `more`.
     count = len(problems)
     while count > 1 and len(_sentence(problems, count)) > DETAIL_MAX:
         count -= 1
     detail = _sentence(problems, count)
     if len(detail) > DETAIL_MAX:
-        return {"title": title, "detail": textwrap.shorten(detail, DETAIL_MAX, placeholder=" …"), "more": problems}
-    return {"title": title, "detail": detail, "more": problems[count:]}
+        return textwrap.shorten(detail, DETAIL_MAX, placeholder=" …"), problems
+    return detail, problems[count:]
 
 
 def select(
@@ -74,13 +110,15 @@ def select(
     # The reason why clients cannot write comes first, so that it always fits.
     troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
     prober = [] if has_writers(values) else stalled
+    planned = list(health.planned(status, model))
     titles: list[t.Statement] = [  # the first one wins, and the last one always applies
         *_outages(status, troubles, current, total),
         *(one for kind in _PRECEDENCE for one in current if kind in (type(one), t.variant_of(one))),
         *prober,
+        *(one for one in planned if isinstance(one, t.MovesDue) and one.is_lost),
         t.Availability("led" if troubles or stalled or status.get("stalls") else "served", total, total),
     ]
-    return titles[0], [one for one in (*troubles, *prober, *health.planned(status, model)) if one is not titles[0]]
+    return titles[0], [one for one in (*troubles, *prober, *planned) if one is not titles[0]]
 
 
 def _outages(
@@ -89,6 +127,10 @@ def _outages(
     """Yield the possible titles for a cluster in which clients cannot write, the most serious first."""
     if status["coordination"]["state"] != "connected":
         yield t.Missing.COORDINATION
+    # A silent follower or a cut stops no write with acks=1, so the records that are at risk matter more.
+    at_risk = [one for one in current if isinstance(one, t.AckedOnlyOn)]
+    if sessions := [one for one in current if isinstance(one, t.SessionLasts)]:
+        yield from (*at_risk, *sessions)
     if offline := health.degraded(health.partitions_of(status["topics"]).values())[1]:
         yield t.Availability("offline", offline, total)
     # A broker that hangs or has died keeps its registration, and its partitions, until its session ends.
@@ -96,8 +138,7 @@ def _outages(
         state = "fenced" if all(one.get("fenced") for one in silent) else "silent"
         yield t.ProcessesAre(tuple(one["id"] for one in silent), state)
     if blocked := sum(len(one.subjects) for one in troubles if isinstance(one, t.Unwritable)):
-        # Such an outage stops no write with acks=1, so the records that are at risk matter more.
-        yield from (one for one in current if isinstance(one, t.AckedOnlyOn))
+        yield from at_risk
         yield t.Availability("not writable", blocked, total)
 
 

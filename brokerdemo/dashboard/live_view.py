@@ -1,6 +1,7 @@
 """Combines a cluster's events, samples and status into the values of the live page. It adds these keys:
 
 headline      a `Headline`
+headline_ms   the time from which its countdown counts
 recent        [[time in ms, text], ...]    the latest changes, oldest first
 has_writers   true while a user's producer writes
 remote        the ids of the brokers on other hosts
@@ -10,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from brokerdemo.cluster.replies import SampleReply, Status
-from brokerdemo.dashboard.headline import headline
+from brokerdemo.dashboard.headline import headline, lasting_sessions
 from brokerdemo.dashboard.page_state import Values
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.sample_values import TRUNCATION_SHOWN_NS, Letters, SampleValues
@@ -64,10 +65,11 @@ class LiveView:
         values, since_ns = self.values, now_ns - TRUNCATION_SHOWN_NS
         of_groups = (change for change in self._traffic.changes if change[0] >= since_ns)
         recent = sorted([*self._changes(since_ns), *of_groups], key=lambda change: change[0])
-        current = [*self._traffic.conditions, *_news(recent, now_ns)]
+        current = [*lasting_sessions(values, now_ns), *self._traffic.conditions, *_news(recent, now_ns)]
         brokers = self.status["brokers"] if self.status else []
         return {
             "headline": headline(values, self.status, current),
+            "headline_ms": now_ns / NS_PER_MS,
             "recent": [(t_ns // NS_PER_MS, say(change, 2)) for t_ns, change in recent[-RECENT_MAX:]],
             "has_writers": has_writers(values),
             "remote": [broker["id"] for broker in brokers if not broker.get("local", True)],

@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 from brokerdemo.dashboard.answer_line import stop_summary
 from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
+from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.replay import Frame
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
 from brokerdemo.dashboard.traffic import update_delays
@@ -31,7 +32,7 @@ FAULTS_MAX: Final = 200
 class Recording:
     """The dashboard's data for one cluster: its current state and the replays of its faults.
 
-    `values` has the keys described in `page_state`, and a key `fault ID` with the summary of each fault. The faults of
+    `values` has the keys of `page_state` and `reactions`, and a key `fault ID` with each fault's summary. The faults of
     one command share a replay and a summary, which have the id of the first. A key `stop ID` has the summary of a
     restart, or of a pause by another program. These have no replay.
     """
@@ -39,23 +40,26 @@ class Recording:
     def __init__(self, events: Iterable[JSON] = (), letters: Letters | None = None) -> None:
         self.model = ClusterModel()
         self._sampled = SampleValues(letters)
+        self._reactions = Reactions(self.model.state)
         self._records: dict[str, FaultRecord] = {}
         self._latest: FaultRecord | None = None
         self.last_seq = self._advanced_ns = 0
         for event in events:
-            self._apply(cast("Event", event))
+            update, _ = self._apply(cast("Event", event))
+            self._reactions.apply(cast("Event", event), update.changes)
         self._page = PageState(self.model.state)
         self._summaries: Values = {f"fault {name}": record.summary() for name, record in self._records.items()}
         self._show_stops(self.model.stops.values(), self.model.now_ns, {})
 
     @property
     def values(self) -> Values:
-        return self._page.values | self._summaries
+        return self._page.values | self._reactions.values | self._summaries
 
     def apply(self, event: JSON) -> Values:
         """Update the recording with an event, and return the changed values."""
         update, changed = self._apply(cast("Event", event))
         changes = self._page.update(update.changes) | self._show_stops(update.stops, self.model.now_ns, {})
+        changes |= self._reactions.apply(cast("Event", event), update.changes)
         for name in changed:
             key = f"fault {name}"
             if name in self._records:

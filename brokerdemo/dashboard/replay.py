@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
+from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic, has_writers
 from brokerdemo.observe.event_types import Event
@@ -72,7 +73,7 @@ def frames_of(
     page, outages, had_writers = PageState(state), Outages(state), has_writers(sampled.values)
     history: list[Entry] = []
     frames: list[Frame] = []
-    traffic = Traffic()
+    traffic, reactions = Traffic(), Reactions(state)
     sampled_conditions: list[_Sampled] = []
     # First apply the events to copies of the state and the sample, and note what each changes on the page.
     for t_ns, event in ordered:
@@ -80,7 +81,7 @@ def frames_of(
         changed = state.apply(event)
         if is_evidence(event):
             history += entries_of(event, changed, outages.apply(event, changed))
-        changes = page.update(changed) | sampled.apply(event)
+        changes = page.update(changed) | reactions.apply(event, changed) | sampled.apply(event)
         if frames and event["event"] == "fault_injected" and t_ns == faults[0].t0_ns:
             frames[0].changes.update(changes)  # the opening caption is about all processes
         frames.append(Frame(t_ns, event, changes, is_expiring))

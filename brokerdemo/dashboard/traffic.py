@@ -146,6 +146,9 @@ def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedO
     """
     only_on: defaultdict[int, dict[str, int]] = defaultdict(dict)
     unanswered: dict[str, int] = {}
+    backlog = {
+        name: count for one in named(values, "producer").values() for name, count in one.get("backlog", {}).items()
+    }
     for name, partition in named(values, "partition").items():
         leader = partition["leader"]
         writes = values.get(f"writes {name} {leader}")
@@ -161,7 +164,9 @@ def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedO
     for broker, counts in only_on.items():
         yield t.AckedOnlyOn(tuple(counts), broker, sum(counts.values()))
     if unanswered:
-        yield t.AwaitingAck(tuple(unanswered), sum(unanswered.values()))
+        is_reported = all(backlog.get(name, 0) >= count for name, count in unanswered.items())
+        counts = backlog if is_reported else unanswered
+        yield t.AwaitingAck(tuple(unanswered), sum(counts[name] for name in unanswered), is_reported)
 
 
 def _copies(leaders: Values, values: Values) -> Iterator[t.Copying]:

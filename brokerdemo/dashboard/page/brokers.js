@@ -1,14 +1,13 @@
-// Draws the cluster as a table with a column for each broker and a row for each partition (`rows.js`).
+// Draws the cluster as a table with a column for each broker (`heads.js`) and a row for each partition (`rows.js`).
 //
-// The ring around a broker's id shows its session: full while heartbeats arrive, and draining when they stop.
-// A crown marks the controller. Each topic's producers have a column before the brokers, and its group one after them.
+// Each topic's producers have a column before the brokers, and its group one after them.
 "use strict";
 
-const CROWN = "M20 8L18 -6l8 6l6 -9l6 9l8 -6l-2 14z";
-const RING = 2 * Math.PI * 27;
 const WINDOW_ROWS = 60; // only the rows around the visible ones exist, because the browser is slow with thousands
+const HEADLINE_CURRENT_MS = 600;
 const LEGEND = {
   "token leader": "leader",
+  "log sync": "in sync",
   "log behind": "not in sync",
   watermark: "high watermark (HW)",
   uncommitted: "not readable yet",
@@ -23,11 +22,11 @@ const COUNTS = {
   UnderReplicatedPartitions: "under-replicated",
   ReassigningPartitions: "moving",
 };
-const STATES = { live: "live", starting: "starts", paused: "hangs", stale: "leads?", fenced: "fenced", dead: "dead" };
 
 class Brokers {
-  /** A partition's name calls `select(name)`. `redraw()` follows the choice of a topic. */
+  /** A click on a partition calls `select(name)`. `redraw()` follows the choice of a topic. */
   constructor(section, select, redraw) {
+    this.section = section;
     this.select = select;
     this.redraw = redraw;
     this.topics = new Topics();
@@ -41,6 +40,7 @@ class Brokers {
       redraw();
     };
     this.heads = new Map();
+    this.enlarged = new EnlargedPartition(() => select(this.selected));
     this.counts = element("p", { class: "counts" });
     this.answers = element("p", { id: "answers" });
     this.legend = {};
@@ -55,22 +55,30 @@ class Brokers {
         element("span", { class: "legend", "aria-hidden": "true" }, Object.values(this.legend)),
       ),
       element("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": "Partitions by broker" }, this.table),
+      this.enlarged.box,
       this.counts,
       this.answers,
     );
     this.table.parentNode.addEventListener("scroll", () => this.isWindowStale() && this.drawRows(), { passive: true });
   }
 
-  /** Draw the state at `nowMs` on the events' clock. `groupOf(topic)` names the consumer group of a topic's rows, and
-   * `selected` a partition. The rows count the records that were lost since `lostSinceMs`. A replay passes the
-   * partitions that it `moves`. If `onlySampled`, nothing but logs and clients has changed. */
-  draw(values, nowMs, { groupOf, selected, lostSinceMs, moves, onlySampled }) {
+  /** Draw the state at `nowMs` on the events' clock. `groupOf(topic)` names a topic's consumer group, if any is shown, and
+   * `selected` the enlarged partition. The rows count the records that were lost since `lostSinceMs`. A replay passes
+   * the partitions that it `moves`, and its `losses`. If `onlySampled`, nothing but logs and clients has changed. */
+  draw(values, nowMs, { groupOf, selected, lostSinceMs, moves, losses, onlySampled }) {
     const brokers = keysOf(values, "broker ").map(Number);
     const writers = writersByTopic(values);
-    const has = { producer: writers.size > 0, group: keysOf(values, "group ").length > 0 };
+    const has = { producer: writers.size > 0, group: keysOf(values, "group ").length > 0 && Boolean(groupOf) };
+    groupOf ??= () => undefined;
     const columns = `${brokers} ${has.producer} ${has.group}`;
     if (columns !== this.columns) this.build(brokers, has);
     Object.assign(this, { columns, has, values, writers, groupOf, selected, lostSinceMs, moves });
+    this.arrowsSinceMs = moves ? -Infinity : nowMs - ARROW_FOR_MS;
+    this.drawWatchEvents();
+    this.enlarged.draw(selected, values, {
+      consumed: selected && values[`group ${groupOf(topicOf(selected))}`]?.offsets[selected],
+      lostFrom: losses?.get(selected) ?? lostSince(lostSinceMs, selected, values)[0]?.from,
+    });
     this.producers = keysOf(values, "producer ").map((name) => values[`producer ${name}`]);
     this.gaps = ongoingGaps(this.producers);
     const names = this.rowNames();
@@ -78,11 +86,24 @@ class Brokers {
     if (`${names}` !== `${this.names}`) [this.names, this.start] = [names, null];
     if (onlySampled && this.start !== null) return this.drawLogs();
     this.table.parentNode.classList.toggle("long", names.length > ROWS_MAX);
-    for (const id of brokers) this.drawBroker(id, values);
+    for (const head of this.heads.values()) head.draw(values, { hidesMoves: Boolean(selected) });
+    this.section.classList.toggle("awaits-session", brokers.some((id) => values[`broker ${id}`].session));
     this.drawNetwork(brokers, values);
     this.drawCounts(keysOf(values, "problems "), values);
     this.drawRows();
     this.tick(nowMs);
+  }
+
+  /** Draw an arrow from each deleted znode to the watcher that has reacted. A deleted /master stays as long as that. */
+  drawWatchEvents() {
+    const arrows = [];
+    for (const [id, { master }] of this.heads) {
+      const { znode, watcher, at_ms } = this.values[`notified ${id}`] ?? {};
+      const isShown = at_ms >= this.arrowsSinceMs;
+      if (isShown) arrows.push({ kind: znode, label: "watch", from: id, to: watcher });
+      master.classList.toggle("deleted", this.values["last master"] === id || (isShown && znode === "master"));
+    }
+    this.watchEvents.draw(arrows);
   }
 
   /** Draw the faulty links. A line divides the sides of a split, and those that are cut off are tinted. */
@@ -190,6 +211,7 @@ class Brokers {
     const groups = new Map(topics.map((topic) => [topic, this.groupOf(topic)]));
     const shown = [...new Set(groups.values())].filter((name) => name !== undefined);
     const allGroups = keysOf(values, "group ");
+    const demo = producers.find((one) => one.backlog);
     const written = new Set(producers.flatMap((one) => (one.records_per_s !== 0 && one.partitions) || []));
     for (const row of this.rows) {
       if (row instanceof TopicRow) {
@@ -198,7 +220,10 @@ class Brokers {
         row.group.draw(shown.length > 1 ? groups.get(row.name) : undefined, values);
       } else {
         row.drawLogs(values, values[`group ${groups.get(topicOf(row.name))}`]);
-        row.drawProducer(values, { isWritten: written.has(row.name), gapMs: gaps.get(row.name), lostSinceMs });
+        row.drawMove(values, this.arrowsSinceMs);
+        const gapMs = gaps.get(row.name);
+        const backlog = demo?.backlog[row.name] ?? (demo?.partitions.includes(row.name) ? 0 : undefined);
+        row.drawProducer(values, { isWritten: written.has(row.name), gapMs, backlog, lostSinceMs });
       }
     }
     const mayLose = producers.some(({ acks }) => acks !== "all") || keysOf(values, "lost ").length > 0;
@@ -236,7 +261,8 @@ class Brokers {
 
   /** Build the table's head. `has` says whether there is a column for the `producer` and for the `group`. */
   build(brokers, has) {
-    this.heads = new Map(brokers.map((id) => [id, this.buildHead(id)]));
+    this.heads = new Map(brokers.map((id) => [id, new BrokerHead(id)]));
+    this.watchEvents = new Arrows(brokers);
     [this.start, this.rows] = [null, []];
     this.group = new GroupLabel();
     this.producer = { name: element("b", { class: "name" }), acks: element("b"), rate: element("small") };
@@ -251,8 +277,10 @@ class Brokers {
     classList.toggle("with-producer", has.producer);
     classList.toggle("with-group", has.group);
     classList.toggle("crowded", brokers.length > 8);
+    classList.toggle("packed", brokers.length > 10);
     style.setProperty("--brokers", brokers.length);
-    const names = element("td", {}, this.corner, this.links);
+    const znodes = element("span", { class: "nodes-label" }, "znodes");
+    const names = element("td", {}, this.corner, znodes, this.links, this.watchEvents.box);
     this.table.replaceChildren(
       element("colgroup", {}, element("col", { span: 1 + has.producer }), ...heads.map((part) => part.column)),
       element("thead", {}, element("tr", {}, names, producer, ...heads.map((part) => part.head), group)),
@@ -260,47 +288,14 @@ class Brokers {
     );
   }
 
-  /** Create the head of a broker's column, and return its parts. `left` is the ring of the session's remaining time. */
-  buildHead(id) {
-    const circle = (name) => shape("circle", { class: name, cx: 32, cy: 32, r: 27 });
-    const left = circle("left");
-    const crown = shape("path", { class: "crown", d: CROWN });
-    const ring = shape("svg", { viewBox: "0 0 64 64", "aria-hidden": "true" }, circle("whole"), left, crown);
-    const state = element("span", { class: "state" });
-    const number = element("b", {}, element("small", {}, "broker "), `${id}`);
-    const epoch = element("span", { class: "epoch" });
-    const head = element("th", { scope: "col" }, element("span", { class: "broker" }, ring, number), state, epoch);
-    return { left, state, epoch, head, column: element("col") };
-  }
-
-  /** Draw the head of a broker's column. `tick` draws its ring and its text, which change with the time. */
-  drawBroker(id, values) {
-    const part = this.heads.get(id);
-    const broker = values[`broker ${id}`];
-    const isController = values.controller?.broker === id;
-    const [fault] = Object.values(broker.faults);
-    part.session = broker.session;
-    part.hasSession = `znode /workers/${id}` in values;
-    part.head.className = broker.state;
-    part.head.classList.toggle("controller", isController);
-    setText(part.epoch, isController ? `epoch ${values.controller.epoch}` : "");
-    part.head.classList.toggle("away", broker.away);
-    part.head.classList.toggle("faulty", fault !== undefined);
-    if (broker.state !== "live") part.stateText = STATES[broker.state];
-    else part.stateText = fault ?? (isController ? "controller" : STATES.live);
-  }
-
-  /** Redraw the rings of the sessions that are about to expire. */
+  /** Redraw the rings and the timers. While the headline is current, the timers show the same time as it does. */
   tick(nowMs) {
-    for (const part of this.heads.values()) {
-      const leftMs = part.session ? Math.max(0, part.session.until_ms - nowMs) : null;
-      // While heartbeats arrive, the ring is full. Without a session, it is empty.
-      const share = leftMs === null ? Number(part.hasSession) : leftMs / part.session.timeout_ms;
-      if (part.share !== share) part.left.style.strokeDasharray = `${share * RING} ${RING}`;
-      part.share = share;
-      part.head.classList.toggle("running-down", leftMs !== null);
-      const isRunningDown = leftMs !== null && part.stateText !== "dead";
-      setText(part.state, isRunningDown ? `${(leftMs / 1000).toFixed(1)} s left` : part.stateText);
-    }
+    const textMs = nowMs - this.values?.headline_ms < HEADLINE_CURRENT_MS ? this.values.headline_ms : nowMs;
+    const heads = [...this.heads.values()];
+    for (const head of heads) head.tick(nowMs, textMs);
+    // A timer is wider than its column, so it is shortened if its neighbour has one too.
+    const wide = heads.length > 5 || !this.isProjected ? ["wait", "ended"] : ["wait"];
+    const hasTimer = (place) => wide.includes(heads[place]?.timer.dataset.kind);
+    heads.forEach(({ timer }, place) => timer.classList.toggle("short", hasTimer(place - 1) || hasTimer(place + 1)));
   }
 }

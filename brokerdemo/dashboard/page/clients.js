@@ -2,7 +2,7 @@
 "use strict";
 
 const ACKS = ["all", "1", "0"];
-const MEMBER_COLOURS = 4;
+const LANES = 4;
 // Kafka's names for these states do not fit into the grid. The list of clients has them.
 const SHORT_STATES = { PreparingRebalance: "Rebalancing", CompletingRebalance: "Rebalancing" };
 
@@ -230,10 +230,10 @@ function stateOfGroup(group, values) {
   return coordinator?.state === "live" ? group.state : "no coordinator";
 }
 
-/** Draw a member's letter. Its place among the `MEMBER_COLOURS` gives it a colour, and a lane in the grid. */
+/** Draw a member's letter. In the grid, each letter keeps to one of the `LANES`. */
 function drawLetter(node, member, values) {
   const { letter } = member;
-  const place = (letter.charCodeAt(letter.length - 1) - "A".charCodeAt(0)) % MEMBER_COLOURS;
+  const place = (letter.charCodeAt(letter.length - 1) - "A".charCodeAt(0)) % LANES;
   node.className = `letter letter-${place}${isSilent(member, values) ? " silent" : ""}`;
   setText(node, letter);
 }

@@ -48,18 +48,26 @@ class TypedCommand {
 
 const typedCommand = new TypedCommand();
 
+/** Return true for the space bar during a replay. It then presses no button; Enter still does. */
+const isPauseKey = (event) => event.key === " " && player.open && !document.querySelector("dialog[open]");
+
+// Some browsers press the focused button when the key is released.
+document.addEventListener("keyup", (event) => isPauseKey(event) && event.preventDefault());
+// A button that the mouse has pressed gives up the focus. Otherwise a space just before or after a replay repeats it.
+document.addEventListener("click", (event) => event.detail > 0 && event.target.closest("button")?.blur(), true);
+
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
-  if (event.target.closest("select")) return;
-  const isControl = event.target.closest("button, a");
+  if (event.target.closest("select") && !isPauseKey(event)) return;
   if (command && event.key !== "Shift") typedCommand.type(event);
   if (event.key === "?") at("help").showModal();
   else if (event.key === "f") at("projector").click();
+  else if (event.key === "e") selectNext();
   else if (event.key === "q") at("predict-first").click();
   else if (event.key === "s" && lastFault()) scheduler.watch(lastFault());
   else if (event.key === "Escape" && selected) select(null);
   else if (event.key === "Escape" && live) scheduler.interrupt();
-  else if (event.key === " " && player.open && !isControl) player.toggle();
+  else if (isPauseKey(event)) player.toggle();
   else if (event.key === "ArrowLeft" && player.open) player.step(-1);
   else if (event.key === "ArrowRight" && player.open) player.step(1);
   else return;

@@ -16,7 +16,10 @@ function logsOf(name, values) {
     if (!values[`log ${name} ${id}`]) continue;
     const [start, end, highWatermark, epochs] = values[`log ${name} ${id}`];
     const [truncated, writes] = [values[`truncated ${name} ${id}`], values[`writes ${name} ${id}`]];
-    replicas.set(id, { start, end, highWatermark, epochs, truncated, hasAcked: writes?.acked > 0 });
+    // The acknowledged records above its high watermark, and those of them that no other sample has, as [from, to].
+    const acked = writes?.acked ? [highWatermark, highWatermark + writes.acked] : undefined;
+    const alone = writes?.only_here ? [acked[1] - writes.only_here, acked[1]] : undefined;
+    replicas.set(id, { start, end, highWatermark, epochs, truncated, acked, alone });
   }
   const known = [...replicas.values()].map((log) => log.highWatermark);
   // Without a sample of the leader, the highest value that any replica has heard of is the best.
@@ -74,7 +77,7 @@ class Log {
     place(this.undecided, logs.stable < committed, logs.stable, committed);
     place(this.uncommitted, log?.end > committed, committed, log?.end);
     const isLost = log && hasLost(logs, divergesAt(log, logs), log.end);
-    this.uncommitted.dataset.writes = isLost ? "lost" : log?.hasAcked ? "acked" : "";
+    this.uncommitted.dataset.writes = isLost ? "lost" : log?.acked ? "acked" : "";
     place(this.watermark, log, logs.highWatermark);
     place(this.unconsumed, log && consumed < logs.highWatermark, consumed, logs.highWatermark);
     place(this.consumed, log && consumed !== undefined, consumed);

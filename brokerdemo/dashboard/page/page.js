@@ -7,18 +7,17 @@ const at = (id) => document.getElementById(id);
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
 // The keys of the values that are polled. They change all the time, but never the roles in the table.
-const SAMPLED = /^(log|truncated|stable|writes|group|producer|demo|headline|recent|has_writers|remote)\b/;
+const SAMPLED = /^(log|truncated|stable|writes|group|producer|demo|headline|headline_ms|recent|has_writers|remote)\b/;
 
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0, isConnected: false };
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
-let selected = null; // the name of the partition whose offsets are shown
+let selected = null; // the name of the partition that the user has enlarged
 let undrawn = null; // what has changed since the last redraw, as {state, sampled, acks, causes}; null if none is due
 
 const live = recording ? null : new Live({ heard, connected: drawConnection });
 const command = live?.token ? act : null; // without a token the page is read-only
-const brokers = new Brokers(at("brokers"), (name) => select(name === selected ? null : name), redraw);
+const brokers = new Brokers(at("brokers"), (name) => select(name === brokers.selected ? null : name), redraw);
 const controls = command && new BrokerControls(at("brokers"), command);
-const partition = new PartitionDetail(at("partition"), () => select(null));
 const clients = new Clients(at("clients"), command, redraw);
 const answers = new Answers(brokers.answers, at("harm"), redraw);
 const znodes = new Znodes(at("znodes"), command);
@@ -42,21 +41,30 @@ const nowMs = () => performance.now() + present.clockMs;
 const faultOf = (id) => present.values[`fault ${id}`];
 
 /** Draw the brokers, the partitions and the clients. If `onlySampled`, nothing but logs and clients has changed. */
-function drawCluster(values, atMs, { moves, onlySampled } = {}) {
-  const groupOf = clients.groupChooser(values);
+function drawCluster(values, atMs, { moves, losses, onlySampled } = {}) {
+  // On the projector, a replay has the consumers only if it tells of them.
+  const hidesGroups = brokers.isProjected && player.open && !player.captioned.some(({ label }) => label === "rebalance");
+  const groupOf = hidesGroups ? null : clients.groupChooser(values);
   const lostSinceMs = player.open ? player.replay.t0_ms : answers.lostSinceMs;
-  brokers.draw(values, atMs, { groupOf, selected, lostSinceMs, moves, onlySampled });
+  const enlarged = selected ?? (player.open ? player.enlarged : null);
+  brokers.draw(values, atMs, { groupOf, selected: enlarged, lostSinceMs, moves, losses, onlySampled });
   controls?.draw([...brokers.heads.keys()], present.values);
-  partition.draw(selected, values, selected && values[`group ${groupOf(topicOf(selected))}`]);
   const nameOf = (id) => (present.values[`stop ${id}`] ?? faultOf(player.open ? player.replay.fault : id))?.name ?? id;
   clients.draw(values, present.values, nameOf);
   const isWriting = (name) => values[`producer ${name}`].records_per_s !== 0;
   document.body.classList.toggle("with-clients", values.has_writers ?? keysOf(values, "producer ").some(isWriting));
 }
 
+/** Enlarge a partition, or none. This replaces the choice that a replay has made. */
 function select(name) {
-  selected = name;
+  [selected, player.enlarged] = [name, null];
   redraw();
+}
+
+/** Enlarge the partition of the next row, or none after the last. */
+function selectNext() {
+  const names = (brokers.names ?? []).filter((name) => !brokers.byName.has(name));
+  select(names[names.indexOf(brokers.selected) + 1] ?? null);
 }
 
 function redraw() {
@@ -83,6 +91,7 @@ function heard(message) {
     if (notice?.fault === id) Object.assign(notice, faultOf(id).verdict); // it has changed since the announcement
     scheduler.heardOf(id);
   }
+  scheduler.yieldToOutage();
   drawSoon(message);
 }
 
@@ -164,6 +173,9 @@ function suggestion() {
 
 /** Draw the title, the line below it, and the `more` problems that did not fit into that line. */
 function drawHeadline({ title = "", detail = "", more = [] }) {
+  // A screen reader must not repeat the title at each step of a countdown.
+  const [before, now] = [at("title").textContent, title].map((text) => text.replace(/[\d.]+ s\b/, ""));
+  if (at("title").textContent !== title) at("title").setAttribute("aria-live", before === now ? "off" : "polite");
   setFittedText(at("title"), title);
   setFittedText(at("detail"), detail);
   if (at("more").textContent === more.join("; ")) return;
@@ -234,13 +246,13 @@ function announce(text, forMs) {
 
 /** Draw the cluster as of the player's current step. */
 function drawReplayed(causes) {
-  const { values, replay, moved, index } = player;
+  const { values, replay, moved, losses, index } = player;
   // Nothing tells how the fault ends before the replay does.
   const isAtEnd = index >= replay.steps.indexOf(player.captioned.at(-1));
   answers.drawBanner([]);
   drawStop(at("stop"), undefined);
   answers.drawLine(isAtEnd ? faultOf(replay.fault) : undefined);
-  drawCluster(values, replay.t0_ms + player.msAt(index), { moves: moved });
+  drawCluster(values, replay.t0_ms + player.msAt(index), { moves: moved, losses });
   znodes.draw(values, present.values, causes);
   waterfall.draw(present.values, replay.fault);
 }
@@ -315,6 +327,7 @@ if (recording) {
 /** Draw a report: its verdict, and the replay of its last fault. */
 function drawReport({ title, status, message, thresholds, fault, comparison, external }) {
   at("znodes").hidden = Boolean(external); // an external cluster has no znodes to show
+  document.body.classList.toggle("external", Boolean(external));
   drawName(title);
   setText(at("connection"), "recorded");
   at("verdict").hidden = !status;

@@ -55,6 +55,8 @@ class Player {
     this.slider.max = this.endS;
     this.captioned = replay.steps.filter((step) => step.title);
     this.moved = movedIn(replay);
+    this.losses = lossesIn(replay);
+    [this.enlarged = null] = this.losses.keys(); // until the user chooses another partition, or none
     this.drawMarks();
     for (const part of this.parts) part.hidden = false;
     this.redraw(0);
@@ -199,6 +201,13 @@ class Player {
     const share = (this.atS - leavesS) / (next.at_s - leavesS || 1);
     return here.ms + Math.min(1, Math.max(0, share)) * (next.ms - here.ms);
   }
+}
+
+/** Return the first offset that each partition loses during a replay, in the order of their names. */
+function lossesIn({ t0_ms, steps }) {
+  const values = Object.assign({}, ...steps.map((step) => step.changes));
+  const offsets = keysOf(values, "lost ").map((name) => [name, lostSince(t0_ms, name, values)[0]?.from]);
+  return new Map(offsets.filter(([, offset]) => offset !== undefined));
 }
 
 /** Return the partitions whose leader changes during a replay or, if there are none, those whose replicas do. */

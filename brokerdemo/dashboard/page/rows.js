@@ -14,6 +14,7 @@ const ROLES = {
   down: "gone",
 };
 const NOTE_MAX = 17; // the characters that fit under a partition's name
+const IN_FLIGHT_MAX = 2;
 const OUTAGES = { offline: "offline", rejecting: "rejects", waiting: "waits" };
 
 class PartitionRow {
@@ -25,19 +26,16 @@ class PartitionRow {
     this.note = element("small", { class: "note" });
     const isShort = topicOf(name).length <= SHORT_NAME;
     const label = element("span", {}, isShort ? name : `partition ${name.split("/")[1]}`, " ", this.epoch);
-    this.button = button(
-      { onclick: () => select(name), title: name, "aria-label": !isShort && name },
-      label,
-      " ",
-      this.note,
-    );
+    this.button = button({ title: name, "aria-label": !isShort && name }, label, " ", this.note);
     this.cells = new Map(brokers.map((id) => [id, element("td")]));
     this.logs = new Map();
     [this.owner, this.lag] = [element("span"), element("b", { class: "lag" })];
     const consumer = has.group && element("td", { class: "consumer" }, this.owner, this.lag);
     this.producer = element("td", { class: "producer" }, element("b"), element("small"));
     const cells = [has.producer && this.producer, ...this.cells.values(), consumer];
-    this.line = element("tr", {}, element("th", { scope: "row" }, this.button), cells);
+    this.arrows = new Arrows(brokers);
+    const head = element("th", { scope: "row" }, this.button, this.arrows.box);
+    this.line = element("tr", { onclick: () => select(name) }, head, cells);
   }
 
   /** Draw the roles of the replicas. */
@@ -57,10 +55,19 @@ class PartitionRow {
     setText(this.epoch, epoch < 0 ? "" : `epoch ${epoch}`);
     this.outage = values[`problems ${this.name}`]?.outage;
     this.line.className = `${isMoving ? "moving" : ""} ${this.outage ? `outage ${this.outage}` : ""}`;
+    this.line.classList.toggle("selected", isSelected);
     this.button.setAttribute("aria-pressed", isSelected);
     if (leader < 0) return; // keep the last leader of an offline partition, from which the disc moves on later
     if (this.leader !== undefined && this.leader !== leader) this.moveLeader(this.leader, leader);
     this.leader = leader;
+  }
+
+  /** Draw the latest move of the leader or of replicas, if it is in progress or has happened since `sinceMs`. */
+  drawMove(values, sinceMs) {
+    const { what, pairs = [], at_ms } = values[`moved ${this.name}`] ?? {};
+    const isShown = at_ms >= sinceMs || `move ${this.name}` in values;
+    this.line.classList.toggle("moved", isShown);
+    this.arrows.draw(isShown ? pairs.map(([from, to]) => ({ kind: what, label: what, from, to })) : []);
   }
 
   /** Animate the leader's disc from the old leader's column to the new leader's. */
@@ -98,12 +105,12 @@ class PartitionRow {
   }
 
   /** Draw what has become of the producers' latest records, or else a gap that has lasted for `gapMs` so far, or else
-   * an arrow if the partition `isWritten`. */
-  drawProducer(values, { isWritten, gapMs, lostSinceMs }) {
+   * an arrow if the partition `isWritten`. `backlog` is the demo producer's count of its waiting records. */
+  drawProducer(values, { isWritten, gapMs, backlog, lostSinceMs }) {
     if (!values[`partition ${this.name}`]) return;
     const usual = [isWritten && !this.outage ? "flowing" : "", "", ""];
     const gap = gapMs === undefined ? null : ["gap", "no ack", `for ${duration(gapMs)}`];
-    const [kind, text, note] = fateOfWrites(this.name, values, lostSinceMs) ?? gap ?? usual;
+    const [kind, text, note] = fateOfWrites(this.name, values, backlog, lostSinceMs) ?? gap ?? usual;
     this.producer.dataset.writes = kind;
     setText(this.producer.firstChild, text);
     setText(this.producer.lastChild, note);
@@ -113,20 +120,31 @@ class PartitionRow {
 /** Return the ranges of a partition's acknowledged records that were lost at `sinceMs` or later. */
 const lostSince = (sinceMs, name, values) => (values[`lost ${name}`] ?? []).filter((range) => range.at_ms >= sinceMs);
 
+/** Return a replica's `writes`. The last sample of a dead or paused broker predates the fault, and proves nothing. */
+function writesOn(id, name, values) {
+  const isRunning = !["dead", "paused"].includes(values[`broker ${id}`]?.state);
+  return (isRunning && values[`writes ${name} ${id}`]) || {};
+}
+
+/** Return true if a broker has acknowledged records that no other has. Brokers on other hosts are not sampled. */
+function isAloneOn(id, name, values) {
+  const areAllSampled = values[`partition ${name}`].replicas.every((other) => values[`log ${name} ${other}`]);
+  return areAllSampled && writesOn(id, name, values).only_here > 0;
+}
+
 /** Return the worst that has happened to a partition's latest records, as [kind, text, note], or null if nothing. */
-function fateOfWrites(name, values, lostSinceMs) {
+function fateOfWrites(name, values, backlog, lostSinceMs) {
   const lost = lostSince(lostSinceMs, name, values);
   const count = lost.reduce((sum, { from, to }) => sum + to - from, 0);
   if (count) return ["lost", `${lost.every((range) => range.is_exact) ? "" : "≤ "}${count} lost`, "although acked"];
-  // The last sample of a dead or paused broker is older than the fault, so its counts prove nothing.
-  const isRunning = (id) => !["dead", "paused"].includes(values[`broker ${id}`]?.state);
-  const writesOn = (id) => (isRunning(id) && values[`writes ${name} ${id}`]) || {};
   const { leader, replicas } = values[`partition ${name}`];
-  const areAllSampled = replicas.every((id) => values[`log ${name} ${id}`]); // those on other hosts are not
-  const alone = replicas.find((id) => areAllSampled && writesOn(id).only_here);
-  if (alone !== undefined) return ["acked", `${writesOn(alone).only_here} acked`, `only on broker ${alone}`];
-  const { waiting, acked } = writesOn(leader);
-  if (waiting) return ["waiting", `${waiting} waiting`, "for an ack"];
+  const alone = replicas.find((id) => isAloneOn(id, name, values));
+  const { waiting = 0, acked = 0 } = writesOn(leader, name, values);
+  // The demo producer always has a record or two in flight. Of other producers, the page cannot know what is normal.
+  if (Math.max(backlog, waiting, acked) <= IN_FLIGHT_MAX && !values[`problems ${name}`]?.outage) return null;
+  if (alone !== undefined) return ["acked", `${writesOn(alone, name, values).only_here} acked`, `only on broker ${alone}`];
+  if (backlog && backlog >= waiting) return ["waiting", `${backlog} waiting`, "in the producer"];
+  if (waiting) return ["waiting", `${waiting} waiting`, "at the broker"];
   return acked ? ["acked", `${acked} acked`, "above the HW"] : null;
 }
 

@@ -2,6 +2,7 @@
 //
 //   LIVE        No replay is open or due. `interrupt` leads here from every state.
 //   ANNOUNCED   A failover is over, and the headline shows its verdict. After VERDICT_MS, `watch` follows.
+//   POSTPONED   It would follow, but some partition takes no writes. Unless that ends soon, LIVE follows instead.
 //   ASKING      "Predict first" shows its questions. When they are closed, `watch` follows.
 //   INCOMPLETE  The fault is still under way. When its replay is complete, `watch` follows.
 //   LOADING     The replay has been requested from the server. SHOWN follows.
@@ -14,9 +15,14 @@
 const VERDICT_MS = 2400; // how long the result of a fault is shown before its replay
 const LAST_STEP_MS = 2000; // how long a finished replay stays before the page returns to the live view
 const OUTCOME_MS = 1000; // how much of the time after the failover an automatic replay includes
+const OUTAGE_MS = 1000; // an outage that lasts this long ends an automatic replay
+const POSTPONED_MAX_MS = 15_000; // long enough for the replica moves after the default reassign.delay.ms
 
-const [LIVE, ANNOUNCED, ASKING] = ["live", "announced", "asking"];
+const [LIVE, ANNOUNCED, POSTPONED, ASKING] = ["live", "announced", "postponed", "asking"];
 const [INCOMPLETE, LOADING, SHOWN] = ["incomplete", "loading", "shown"];
+
+/** Return true if some partition takes no writes at present. */
+const hasOutage = () => Object.entries(present.values).some(([key, one]) => key.startsWith("problems ") && one.outage);
 
 class ReplayScheduler {
   /** `load(id)` returns a replay, or null. `announce(notice, forMs)` replaces the headline, and `showLive()` draws the
@@ -67,11 +73,26 @@ class ReplayScheduler {
     if (still.matches || this.player.open || id !== faultsInOrder().at(-1)) return;
     const { verdict, lost } = faultOf(id);
     // Without fencing, a loss does not end the replay, because only the replay shows the two leaders.
-    const automatic = { endsAtLoss: !lost && !present.values.cluster?.unsafe };
+    const automatic = { isAutomatic: true, endsAtLoss: !lost && !present.values.cluster?.unsafe };
     const state = (this.state = { name: ANNOUNCED, id, ...automatic });
     this.announce({ ...verdict, fault: id }, VERDICT_MS);
     const play = () => this.watch(id, faultOf(id).failover_ms + OUTCOME_MS, automatic);
-    setTimeout(() => this.state === state && play(), VERDICT_MS);
+    setTimeout(() => this.state === state && (hasOutage() ? this.postpone(play) : play()), VERDICT_MS);
+  }
+
+  /** Show the live view, and call `play` if its outage ends soon. */
+  postpone(play) {
+    const state = (this.state = { name: POSTPONED, play });
+    setTimeout(() => this.state === state && this.interrupt(), POSTPONED_MAX_MS);
+    this.showLive();
+  }
+
+  /** End an automatic replay that hides an outage, unless the user has stopped it. Start one that has waited. */
+  yieldToOutage() {
+    if (this.state.name === POSTPONED && !hasOutage()) this.state.play();
+    const isHiding = this.state.isAutomatic && this.player.playing && hasOutage();
+    this.hidesSinceMs = isHiding ? (this.hidesSinceMs ?? performance.now()) : null;
+    if (isHiding && performance.now() - this.hidesSinceMs >= OUTAGE_MS) this.interrupt();
   }
 
   /** Play the replay of a fault, or only its first `untilMs`. */

@@ -62,12 +62,13 @@ class Topics {
 
   /** Return the projector's topic, and its partitions. If not all fit, those that move, or have a problem or
    * a loss, are shown. A producer that waits in one of the `gaps` counts as traffic. */
-  projected(topics, values, { moves, gaps, lostSinceMs }) {
+  projected(topics, values, { moves, gaps, lostSinceMs, selected }) {
     const latestMs = Math.max(...this.writtenMs.values());
     const hasLoss = (name) => lostSince(lostSinceMs, name, values).length > 0;
     // Each reason, the strongest first, narrows the choice unless no topic has it.
     const reasons = [
       ({ name }) => name === this.choice,
+      ({ partitions }) => partitions.includes(selected),
       ({ name }) => this.silent.has(name),
       ({ name, partitions }) =>
         latestMs - this.writtenMs.get(name) < CURRENT_WITHIN_MS || partitions.some((one) => gaps.has(one)),

@@ -8,5 +8,5 @@
     answers.py        derives the answers to "did I lose anything?" and "what was out?" from the same reports
     conditions.py     derives the conditions from the model's state
 
-No statement assigns a cause, and only `MovesDue` and `WouldBlock` are about the future.
+No statement assigns a cause, and only `MovesDue`, `SessionLasts` and `WouldBlock` are about the future.
 """

@@ -423,6 +423,15 @@ class TwoLeaders(NamedTuple):
     stale: int
 
 
+class SessionLasts(NamedTuple):
+    """These brokers send no heartbeats, and are still registered. `left_ms` is an upper limit, or None if unknown."""
+
+    subjects: Processes
+    state: str
+    """`dead`, `paused` or `silent`."""
+    left_ms: float | None
+
+
 class MovesDue(NamedTuple):
     """The controller's timer for moving replicas away from a lost broker, or to a new one."""
 
@@ -477,6 +486,8 @@ class AwaitingAck(NamedTuple):
 
     subjects: Names
     records: int
+    includes_unsent: bool = False
+    """True if the count also has the records that wait behind those, in the producer."""
 
 
 class MemberSilent(NamedTuple):
@@ -501,7 +512,7 @@ Measurement: TypeAlias = (
 Condition: TypeAlias = (
     FaultActive | ProcessesAre | Missing | Offline | Unwritable | PartitionsAre | TopicUnplaced | KeepsFencing
     | TwoLeaders | MovesDue | SettingRejected | Availability | Copying | MemberSilent | AckedOnlyOn | AwaitingAck
-    | WouldBlock
+    | WouldBlock | SessionLasts
 )  # fmt: skip
 Statement: TypeAlias = Change | Measurement | Condition
 

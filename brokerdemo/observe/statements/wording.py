@@ -169,6 +169,9 @@ def explain(statement: t.Statement) -> str:
             return kind_of(injected).explanation
         case t.ProducerGap(counts_from=None):
             return "A gap is the time in which a producer waited, and a partition acknowledged none of its writes."
+        case t.SessionLasts(brokers):
+            znodes = some([f"/workers/{broker}" for broker in brokers], 2)
+            return _inflect(f"The cluster reacts when the session[ ends|s end] and {znodes} [is|are] deleted.", brokers)
         case t.ZnodeChanged(exists=True):
             return "A broker registers by creating an ephemeral znode."
         case t.LeaderChanged(new=new) if new == NO_LEADER:
@@ -477,6 +480,10 @@ def _condition(condition: t.Condition, most: int) -> str:
             return f"broker {broker} keeps fencing itself: {reason}"
         case t.TwoLeaders(names, leader, stale):
             return f"{partitions(names, most)} {_inflect('[has|have]', names)} two leaders, {leader} and {stale}"
+        case t.SessionLasts(brokers, state, left_ms):
+            lasts = "[is|are] still open" if left_ms is None else f"last[s|] up to {left_ms / 1000:.1f} s more"
+            template = f"[is|are] {state}, but [its session|their sessions] {lasts}"
+            return f"{processes_name(brokers)} {_inflect(template, brokers)}"
         case t.MovesDue(broker, in_ms, is_lost, is_removed):
             # A timer with less than half a second left is still ahead, so it must not read "in 0 s".
             when = f"in {max(1, round(in_ms / 1000))} s"
@@ -502,8 +509,8 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.WouldBlock(names, brokers):
             blocks = f"will block writes with acks=all to {partitions(names, most)}"
             return f"restarting {processes_name(brokers)} {blocks}: too few other replicas are in sync"
-        case t.AwaitingAck(names, records):
-            wait = noun_for(records, "waits", "wait")
+        case t.AwaitingAck(names, records, includes_unsent):
+            wait = noun_for(records, "waits", "wait") + ("" if includes_unsent else " at the leader")
             return f"{_records_of(plural(records, 'record'), names, most)} {wait} for an acknowledgement"
         case t.MemberSilent(member, group, member_state, lag):
             return f"consumer {member} of {group} is {member_state}" + (f", with a lag of {lag}" if lag else "")

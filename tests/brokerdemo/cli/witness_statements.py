@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
-from brokerdemo.dashboard.headline import select
+from brokerdemo.dashboard.headline import lasting_sessions, select
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic
@@ -606,7 +606,13 @@ def _headlines(sequence):
             traffic.changes.clear()
             traffic.observe(recording.values | sampled.values, event["t_ns"])
             seen = Seen(sequence, event["t_ns"] / 1e9, event["t_ns"] / 1e9, t0)
+            yield from ((one, seen) for one in lasting_sessions(recording.values, event["t_ns"]))
             yield from ((one, seen) for one in (*traffic.conditions, *(change for _, change in traffic.changes)))
+
+
+@checks(t.SessionLasts)
+def _(condition, seen):
+    return all(any(seen.values(f"/workers/{broker}")) for broker in condition.subjects)
 
 
 @checks(t.Availability)

@@ -22,7 +22,7 @@ def test_a_report_lists_skipped_thresholds_last(page: Any, tmp_path: Path) -> No
 
 def draw(page: Any, log: Log, folder: Path) -> None:
     """Open a report of an invented cluster at the last step of its first replay."""
-    (folder / "report.html").write_text(page_with("", [Recording(log.events)], fault="f1"))
+    (folder / "report.html").write_text(page_with("test", [Recording(log.events)], fault="f1"))
     page.emulate_media(reduced_motion="reduce")
     page.goto((folder / "report.html").as_uri())
     page.locator("#clock").wait_for()

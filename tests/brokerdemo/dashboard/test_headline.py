@@ -27,7 +27,12 @@ CUT = {"fault": "f1", "kind": "cut", "target": 2, "peers": ["clients"], "directi
     [
         (status(), "Every partition is served.", ""),
         (None, "Waiting for the cluster's status.", ""),
-        (ALL_DEAD, "6 of 6 partitions are offline.", "Brokers 1-3 are dead; there is no controller; demo/0"),
+        (ALL_DEAD, "6 of 6 partitions are offline.", "demo/0"),
+        (
+            status(replica_moves_due=[{"broker": 1, "in_ms": 7_000, "reason": "broker_lost"}]),
+            "Replicas of broker 1 move to other brokers in 7 s, unless it returns.",
+            "The controller waits for reassign.delay.ms",
+        ),
         (status(("paused", "live", "live")), "Broker 1 is silent.", "demo/0, demo/3 take no writes"),
         (status(("dead", "live", "live"), registered=(2, 3), leaders=2), "Every partition has a leader.", "Broker 1"),
         (status(faults=[CUT]), "2 of 6 partitions are not writable with acks=all.", "demo/1, demo/4 take no writes"),

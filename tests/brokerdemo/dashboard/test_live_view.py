@@ -122,7 +122,7 @@ def test_records_are_not_said_to_be_only_on_the_leader_if_a_replica_is_not_sampl
 
 def test_a_truncation_of_unacknowledged_records_raises_no_alarm():
     page = cut_leader(waiting=4)
-    assert "4 records of t/0 wait for an acknowledgement." in page.captions()
+    assert "4 records of t/0 wait at the leader for an acknowledgement." in page.captions()
     heal_and_truncate(page)
     assert "truncates" not in page.title(4_200)
     summary = page.view.values["fault f1"]
@@ -222,6 +222,26 @@ def test_a_consumer_has_the_same_letter_in_a_replay():
     page.title(100, members=[member("y")])
     for values in (page.view.values, page.view.recording.replay("f1")["before"]):
         assert [one["letter"] for one in values["group g"]["members"]] == ["B"]
+
+
+def test_the_headline_counts_down_the_session_of_a_dead_broker():
+    page = Page()
+    page.inject(0, "kill", 1, session_timeout_ms=9_000)
+    page.view.status = status(("dead", "live", "live"))
+    until_ms = page.model.state.broker(1).silence.timeout_ms
+    assert page.title(until_ms - 400) == "Broker 1 is dead, but its session lasts up to 0.4 s more."
+    shown = page.view.summary(t_ns(until_ms + 1))["headline"]
+    assert shown["title"] == "Broker 1 is dead, but its session is still open."
+    assert shown["detail"] == "The cluster reacts when the session ends and /workers/1 is deleted."
+    assert shown["more"]
+
+
+def test_a_caption_counts_the_backlog_that_a_producer_reports():
+    log = Log()
+    log.inject(0, "pause", 2)
+    producers = {"shop": WRITING["shop"] | {"backlog": {"t/0": 90}}}
+    log.add(900, "brokers_sampled", **sample(900, (6, 5, 6), producers=producers, waiting=1))
+    assert "90 records of t/0 wait for an acknowledgement." in log.captions()
 
 
 def test_brokers_on_other_hosts_are_listed():

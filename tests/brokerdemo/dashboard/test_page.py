@@ -136,6 +136,7 @@ def test_each_button_gives_its_command(page: Any, dashboard: Dashboard) -> None:
     for acks in ("0", "1", "all"):
         page.get_by_role("combobox", name="acks").select_option(acks)
         assert command_of("Start traffic") == ("traffic start", acks)
+    assert page.locator("button:focus").count() == 0  # the space bar does not repeat a click
     remote = "present.values.remote = [3]; redraw(); controls.row.lastChild.innerHTML"
     assert page.evaluate(remote) == "on another host"
 
@@ -212,7 +213,7 @@ def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashb
     expect(page.locator("#detail")).to_contain_text("Broker 1 is paused")
     expect(page.locator("#znodes .gone")).to_have_count(1)
     page.get_by_role("button", name="pause broker 1").click()  # in the list of faults, once its records are checked
-    expect(page.locator("th.paused .state")).to_have_text("1.5 s left")  # its session begins to run down
+    expect(page.locator("th.paused .timer")).to_have_text("session ends in ≤ 1.5 s")
     page.keyboard.press("Escape")
 
     dashboard.stop()

@@ -190,7 +190,9 @@ def test_the_page_tells_a_loss_from_a_harmless_truncation(acks, lesson, page):
     page.get_by_role("button", name="Stop", exact=True).click()
     page.evaluate("(text) => player.seek(player.captioned.find((step) => step.title.includes(text)).at_s)", fate)
     row = lesson.row(re.search(r"demo/(\d)", page.locator("#title").inner_text())[1])
-    assert re.fullmatch(r"\d+ acked only on broker 1" if acks == "1" else r"\d+ waiting for an ack", row["producer"])
+    assert re.fullmatch(
+        r"\d+ acked only on broker 1" if acks == "1" else r"\d+ waiting in the producer", row["producer"]
+    )
     lesson.screenshots("held-up")
     page.keyboard.press("Escape")
     lesson.until(lambda: "all replicas are in sync again: after" in page.locator(".moments").inner_text())
@@ -222,6 +224,7 @@ def test_the_projector_tells_of_a_consumer_that_dies(lesson, page):
     lesson.says(rf"Consumer {dead} of demo-group is dead, with a lag of [2-9]\d\d\.", "consumer-2")
     lesson.says(f"The session of consumer {dead} of demo-group has expired after 10 s")
     lesson.says(f"Consumer [^{dead}] of demo-group takes over 3 partitions", "consumer-3")
+    page.keyboard.press("f")
     assert (
         f"the session of consumer {dead} of demo-group has expired after 10 s" in page.locator("#recent").inner_text()
     )
@@ -261,9 +264,9 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     assert "<u>orders</u>" in producers
     assert re.search(rf"longest wait after cut broker {old_leader}: .* on demo/", producers)
     page.get_by_role("button", name="demo/0").click()
-    assert {"epoch 0", "epoch 1"} <= set(page.locator(".offsets td").all_inner_texts())
+    assert {"epoch 0", "epoch 1"} <= set(page.locator(".offsets .record small").all_inner_texts())
     page.keyboard.press("f")
-    assert page.locator(".offsets").is_visible()  # the projector shows it instead of the grid
+    assert page.locator(".offsets").is_visible()
     page.get_by_role("button", name="Close the banner").click()
     assert page.locator("#harm").is_hidden()
     assert page.locator("body.projector").count() == 1
@@ -387,5 +390,5 @@ def test_a_long_table_has_only_the_rows_around_the_visible_ones(lesson, page):
     lesson.until(lambda: page.evaluate("brokers.names.length") == 2 + PARTITIONS + 200)
     page.locator("#brokers .scroll").evaluate("(table) => table.scrollTo(0, table.scrollHeight)")
     page.get_by_role("button", name="many/199 HW 0").click()
-    assert page.locator("#partition-title").inner_text() == "Offsets of many/199"
+    assert page.locator("#partition-title").inner_text() == "many/199"
     assert page.locator("#brokers tbody th").count() < 100

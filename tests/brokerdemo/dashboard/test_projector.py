@@ -1,0 +1,160 @@
+"""What the projector draws of a lost broker and of lost records, and how its replays start and stop."""
+
+import pytest
+
+from brokerdemo.dashboard.recording import Recording
+from tests.brokerdemo.dashboard.conftest import cut_texts
+from tests.brokerdemo.dashboard.test_drawing import draw, draw_shop, send
+from tests.brokerdemo.dashboard.test_live_view import heal_and_truncate, sample
+from tests.brokerdemo.dashboard.test_page import serious
+from tests.brokerdemo.observe.recorded import Log
+
+ARROWS = """() => [...document.querySelectorAll(".arrow")].map((arrow) => {
+  const { left, right } = arrow.getBoundingClientRect();
+  const brokerAt = (x) => [...brokers.heads.values()].find(({ head }) => x < head.getBoundingClientRect().right).id;
+  return [arrow.textContent, ...(arrow.matches(".rightwards") ? [left, right] : [right, left]).map(brokerAt)];
+})"""
+
+
+def seek(page, ms):
+    page.evaluate("(ms) => player.seek(player.replay.steps.findLast((step) => step.ms <= ms).at_s)", ms)
+
+
+def texts(page, selector):
+    return page.locator(selector).all_inner_texts()
+
+
+def lost_broker():
+    log = Log()
+    log.inject(0, "kill", 1)
+    log.lose(1_400, 1, "session_timeout")
+    log.elect(1_410, 2, [2, 3])
+    log.add(1_430, "replica_moves_scheduled", 4, broker=1, in_ms=10_000, reason="broker_lost")
+    log.check(1_500)
+    plan = {"controller_epoch": 1, "partitions": ["t/0"]}
+    log.add(11_430, "assignment_planned", 4, moves=1, lower_bound=1, brokers=[1], reason="broker_lost", **plan)
+    log.add(11_440, "assignment_written", 4, replicas=[["t", 0, [4, 2, 3, 1]]], **plan)
+    return log
+
+
+def lost_records():
+    """Return a cluster whose leader acknowledges offsets 5 to 8 while it is cut off, and later truncates them."""
+    log = Log()
+
+    def add_sample(ms, old_end, new_end, new_epochs):
+        taken = sample(ms, acked=old_end) | {"groups": {}}
+        logs = [[0, old_end, 5, [[0, 0]]], *[[0, new_end, new_end, new_epochs]] * 2]
+        for of_broker, one in zip(taken["logs"], logs, strict=True):
+            of_broker["partitions"]["t/0"] = one
+        log.add(ms, "brokers_sampled", **taken)
+
+    log.inject(0, "cut", 1, peers=[2, 3, 4, "coordination"], counts_acks=True)
+    add_sample(700, 9, 5, [[0, 0]])
+    log.lose(1_500, 1, "session_timeout")
+    log.elect(1_510, 2, [2, 3])
+    log.check(1_600)
+    log.add(
+        1_700, "records_lost", records=[{"partition": "t/0", "first": 5, "last": 8, "is_exact": True, "acks": ["1"]}]
+    )
+    add_sample(2_000, 9, 500, [[0, 0], [1, 5]])
+    heal_and_truncate(log)
+    return log
+
+
+def test_the_znode_outlives_its_broker_and_then_the_leader_and_the_replica_move(page, tmp_path):
+    draw(page, lost_broker(), tmp_path)
+    page.keyboard.press("f")
+    seek(page, 0)
+    assert texts(page, ".dead .node:visible, .dead .timer") == ["/workers/1", "session ends in ≤ 1.5 s"]
+    assert texts(page, ".controller .node:visible") == ["/master", "/workers/4"]
+    assert page.evaluate(ARROWS) == []
+    seek(page, 1_400)
+    assert page.locator(".dead .workers.deleted").is_visible()
+    assert (texts(page, ".dead .timer"), page.evaluate(ARROWS)) == (["session expired"], [["watch", 1, 4]])
+    seek(page, 1_500)
+    assert (texts(page, ".dead .timer"), page.evaluate(ARROWS)[1:]) == (["replicas move in 10 s"], [["leader", 1, 2]])
+    seek(page, 12_000)
+    assert page.evaluate(ARROWS)[1:] == [["replica", 1, 4]]
+
+
+def test_a_new_controller_is_notified_of_master_and_a_new_fault_removes_the_arrow():
+    log = Log()
+    log.inject(0, "kill", 4)
+    log.add(10, "registration_ended", broker=4, by="certificate")
+    assert Recording(log.events).values["last master"] == 4
+    log.add(20, "controller_elected", 2, controller_epoch=2)
+    log.lose(30, 4)
+    notified = Recording(log.events).values["notified 4"]
+    assert (notified["znode"], notified["watcher"]) == ("master", 2)
+    log.inject(100, "pause", 1)
+    assert "notified 4" not in Recording(log.events).values
+
+
+def test_a_replay_enlarges_the_partition_that_loses_records(page, tmp_path):
+    lost = ["5", "6", "7", "8"]
+    draw(page, lost_records(), tmp_path)
+    page.keyboard.press("f")
+    assert texts(page, ".truncated [data-fate=lost] b") == lost
+    seek(page, 0)
+    assert texts(page, ".unknown") == ["not sampled"] * 3
+    seek(page, 700)
+    assert (texts(page, "[data-fate=alone] b"), texts(page, ".mark")) == (lost, ["high watermark 5"])
+    seek(page, 2_000)
+    assert texts(page, "[data-fate=lost] b") == lost
+    assert texts(page, ".replica[data-role=leader] .folded b") == ["0…2", "13…499"]
+    old, new = page.locator("[data-fate=lost]").first, page.locator(".record.round").first
+    assert (new.inner_text().split(), new.bounding_box()["x"]) == (["epoch", "1", "5"], old.bounding_box()["x"])
+    page.locator("td[data-role=leader]").click()
+    assert page.locator("#partition").is_hidden()
+    page.keyboard.press("e")
+    assert page.locator("#partition").is_visible()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("lesson", [lost_broker, lost_records])
+def test_each_stage_fits_and_is_accessible(lesson, page, tmp_path):
+    draw(page, lesson(), tmp_path)
+    for ms in (700, 2_000, 12_000):
+        seek(page, ms)
+        for _view in ("page", "projector"):
+            assert cut_texts(page) == serious(page, "light") == serious(page, "dark") == []
+            page.keyboard.press("f")
+
+
+def test_waiting_records_are_said_to_be_at_the_broker_unless_the_producer_counts_them(page, tmp_path):
+    cell = page.locator("tr", has_text="t/0").locator("td.producer")
+    draw_shop(page, tmp_path)
+    send(page, {"writes t/0 1": {"waiting": 1, "acked": 0, "only_here": 0}})
+    assert cell.inner_text() == "1 waiting\nat the broker"
+    send(page, {"producer shop": page.evaluate("present.values['producer shop']") | {"backlog": {"t/0": 90}}})
+    assert cell.inner_text() == "90 waiting\nin the producer"
+
+
+def test_the_space_bar_controls_a_replay_and_enter_presses_the_focused_button(page, tmp_path):
+    draw(page, lost_broker(), tmp_path)
+    theme = page.locator("#theme")
+    for is_playing in (True, False):
+        theme.press("Space")
+        assert (page.evaluate("player.playing"), theme.inner_text()) == (is_playing, "Theme: auto")
+    theme.press("Enter")
+    assert theme.inner_text() == "Theme: light"
+
+
+def test_an_automatic_replay_gives_way_to_an_outage(page, tmp_path):
+    def replays_by_itself():
+        page.evaluate("scheduler.interrupt(); scheduler.playFailover('f1')")
+        page.clock.fast_forward(2_500)
+        return page.evaluate("player.open")
+
+    page.clock.install()
+    draw(page, lost_broker(), tmp_path)
+    page.emulate_media(reduced_motion="no-preference")
+    send(page, {})
+    assert replays_by_itself()
+    for _ in range(2):
+        send(page, {"problems t/0": {"outage": "offline", "why": "", "counts": []}})
+        page.clock.fast_forward(1_000)
+    assert not page.evaluate("player.open")
+    assert not replays_by_itself()
+    send(page, {"problems t/0": None})
+    assert page.evaluate("player.open")
