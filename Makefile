@@ -141,7 +141,7 @@ bench: $(STAMP)  ## measure docs/performance.md, and compare with Apache's serve
 reference: $(STAMP)  ## regenerate docs/reference.md and the generated tables of other pages
 	$(BIN)/python -m docs.reference
 
-pictures: $(STAMP)  ## regenerate the screenshots of the dashboard in docs/ (needs Chromium)
+pictures: $(STAMP)  ## regenerate the screenshots and the animation in docs/ (needs Chromium)
 	$(BIN)/python -m docs.pictures
 
 peers: $(STAMP)  ## run the tests against Apache ZooKeeper and Kafka (skipped without Java and Maven)

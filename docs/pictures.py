@@ -2,9 +2,10 @@
 
 Two kinds of faults are recorded: the death of the controller, and the death of the leader of five coordination servers.
 The controller is killed in several clusters, and the run with the median recovery time is drawn. The dashboard
-shows the median of three more runs, with the demo clients.
+shows the median of three more runs, with the demo clients, and so does the animation.
 """
 
+import io
 import os
 import shutil
 import sys
@@ -13,7 +14,8 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from playwright.sync_api import sync_playwright
+from PIL import Image
+from playwright.sync_api import Page, sync_playwright
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
@@ -30,6 +32,18 @@ TRAFFIC_S = 8.0
 OUTCOME_S = 2.0  # for the samples that show the producer's gap
 SIZE = {"width": 1280, "height": 720}
 README_SIZE = {"width": 1280, "height": 650}  # as high as the panels' content
+ANIMATION_MAX_BYTES = 1_000_000
+CAPTION_MS, MOTION_MS, FRAME_MS = 1_700, 700, 100
+BEFORE_THE_FAULT = """() => {
+  drawCluster(player.replay.before, player.replay.t0_ms);
+  drawHeadline({ title: `Broker ${player.replay.before.controller.broker} is the controller.` });
+}"""
+FAILOVER_TIMES = """() => {
+  const last = player.captioned.findLastIndex((step) => step.event === "leader_started");
+  const steps = player.captioned.slice(0, last + 1).filter((step) => step.label || step.event === "assignment_written");
+  return [...steps.map((step) => step.at_s), player.endS];
+}"""
+FREEZE_MOTION = "(ms) => document.getAnimations().forEach((motion) => (motion.pause(), (motion.currentTime = ms)))"
 
 
 class Run(NamedTuple):
@@ -60,6 +74,35 @@ def record(home: str, target: str, coordination: int, *, traffic: bool = False) 
     return Run(fault["stages_ms"]["serving"], draw(summary_of([fault])), page)
 
 
+def animate(page: Page, path: Path) -> None:
+    """Write the failover in the page's replay as a GIF. The frames do not depend on the speed of the machine."""
+    frames: list[Image.Image] = []
+    durations_ms: list[int] = []
+
+    def add_frame(duration_ms: int) -> None:
+        frames.append(Image.open(io.BytesIO(page.screenshot())).convert("RGB"))
+        durations_ms.append(duration_ms)
+
+    page.evaluate("player.stop(); player.seek(0)")
+    page.keyboard.press("f")
+    page.evaluate(BEFORE_THE_FAULT)
+    add_frame(CAPTION_MS)
+    for at_s in page.evaluate(FAILOVER_TIMES):
+        page.evaluate(f"player.redraw({at_s}); ({FREEZE_MOTION})(0)")
+        for ms in range(0, MOTION_MS, FRAME_MS):
+            page.evaluate(FREEZE_MOTION, ms)
+            add_frame(FRAME_MS)
+        page.evaluate("document.getAnimations().forEach((motion) => motion.finish())")
+        add_frame(CAPTION_MS - MOTION_MS)
+    durations_ms[-1] += CAPTION_MS
+    # With one palette, a frame stores only the pixels that have changed. The frame of the kill has every colour.
+    palette = frames[1].quantize(255, Image.Quantize.MAXCOVERAGE)
+    first, *others = (frame.quantize(palette=palette, dither=Image.Dither.NONE) for frame in frames)
+    first.save(path, save_all=True, append_images=others, duration=durations_ms, loop=0, optimize=True)
+    if path.stat().st_size > ANIMATION_MAX_BYTES:
+        sys.exit(f"{path} is larger than {ANIMATION_MAX_BYTES} bytes; use fewer frames")
+
+
 def main() -> None:
     chromium = shutil.which("chromium")
     if chromium is None:
@@ -85,6 +128,9 @@ def main() -> None:
         while page.evaluate("player.replay.steps[player.index].event") != "coordination_voted":
             page.keyboard.press("ArrowLeft")
         page.screenshot(path=DOCS / "election.png")
+        page = browser.new_page(viewport=SIZE, color_scheme="light")
+        page.goto(with_traffic.page.as_uri())
+        animate(page, DOCS / "failover.gif")
         browser.close()
 
 
