@@ -30,7 +30,7 @@ class EnlargedPartition {
     if (!partition) return;
     const path = `/topics/${name.replace("/", "/partitions/")}/state`;
     const why = values[`problems ${name}`]?.why;
-    setText(this.title, name);
+    setText(this.title, shortName(name));
     setText(this.why, why ? `No write with acks=all succeeds: ${why}.` : "");
     setText(this.znode, `${path}: ${values[`znode ${path}`]}`);
 

@@ -17,6 +17,8 @@ const NOTE_MAX = 17; // the characters that fit under a partition's name
 const IN_FLIGHT_MAX = 2;
 const OUTAGES = { offline: "offline", rejecting: "rejects", waiting: "waits" };
 
+const shortName = (name) => (topicOf(name).length <= SHORT_NAME ? name : `partition ${name.split("/")[1]}`);
+
 class PartitionRow {
   /** `has` says whether there are columns for the `producer` and the `group`.
    * `select(name)` is called when the user selects the partition. */
@@ -25,7 +27,7 @@ class PartitionRow {
     this.epoch = element("span", { class: "epoch" });
     this.note = element("small", { class: "note" });
     const isShort = topicOf(name).length <= SHORT_NAME;
-    const label = element("span", {}, isShort ? name : `partition ${name.split("/")[1]}`, " ", this.epoch);
+    const label = element("span", {}, shortName(name), " ", this.epoch);
     this.button = button({ title: name, "aria-label": !isShort && name }, label, " ", this.note);
     this.cells = new Map(brokers.map((id) => [id, element("td")]));
     this.logs = new Map();
