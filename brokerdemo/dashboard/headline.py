@@ -130,7 +130,8 @@ def _outages(
     # A silent follower or a cut stops no write with acks=1, so the records that are at risk matter more.
     at_risk = [one for one in current if isinstance(one, t.AckedOnlyOn)]
     if sessions := [one for one in current if isinstance(one, t.SessionLasts)]:
-        yield from (*at_risk, *sessions)
+        yield from at_risk
+        yield from sessions
     if offline := health.degraded(health.partitions_of(status["topics"]).values())[1]:
         yield t.Availability("offline", offline, total)
     # A broker that hangs or has died keeps its registration, and its partitions, until its session ends.
