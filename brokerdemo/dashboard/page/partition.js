@@ -7,6 +7,7 @@
 const COLUMNS = 14;
 const BEFORE_FOCUS = 2; // the single offsets that are drawn before the first record of a loss
 const FROM_FOCUS = 8; // and from that record on
+const LABEL_COLUMNS = 4; // the width of the longest label
 const FATES = { acked: "✓ acked", lost: "✕ acked, but lost", alone: "✓ acked, only here", diverged: "≠ not on the leader" };
 
 class EnlargedPartition {
@@ -118,6 +119,7 @@ function recordCell([from, to], column, fate, label) {
   const number = element("b", {}, isFolded ? `${from}…${to - 1}` : `${from}`);
   const attributes = { class: isFolded ? "record folded" : "record", "data-fate": fate };
   const cell = element("span", attributes, label && element("small", {}, label), number);
+  cell.classList.toggle("late", column >= COLUMNS - LABEL_COLUMNS); // its label extends to the left
   cell.style.gridColumn = column + 2;
   return cell;
 }
