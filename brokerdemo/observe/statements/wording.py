@@ -110,7 +110,7 @@ _EFFECTS: Final = {
 _TERMS: Final[Mapping[object, str]] = {
     ProcessStep.STOPPING: "In a controlled shutdown, a broker asks for other leaders before it exits.",
     ProcessStep.RESUMED: "A paused process does not know what has happened meanwhile.",
-    ProcessStep.FENCED: "A broker that cannot be sure of its registration rejects requests.",
+    ProcessStep.FENCED: "By default, a broker that is unsure of its registration rejects requests.",
     ProcessStep.FOUND_SESSION_ENDED: "The coordination service rejects every request of a session that has ended.",
     ProcessStep.GAVE_UP_SESSION: "A broker that cannot act stops its heartbeats, so that others can take over.",
     ReplicaStep.LEADS: "A new leader serves once it has learned of its election.",
