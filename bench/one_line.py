@@ -2,7 +2,7 @@
 
     python -m bench.one_line [--on 4.3 like-kafka] [--services NAME ...]
 
-A service should fail here if it fails in any fault of `bench.like_kafka`, which counts the outputs with code of its own.
+A service should fail here if it fails in any fault of `bench.like_kafka`, which counts the outputs independently.
 docs/certify.md has the results.
 """
 
