@@ -17,7 +17,7 @@ class EnlargedPartition {
     this.why = element("p", { class: "why" });
     this.grid = element("div", { class: "offsets" });
     this.znode = element("p", { class: "znode" });
-    const closing = button({ class: "quiet", onclick: close }, "Shrink");
+    const closing = button({ class: "quiet", onclick: close }, "Zoom out");
     const heading = element("div", { class: "heading" }, this.title, this.why, closing);
     this.box = element("div", { id: "partition", hidden: true }, heading, this.grid, this.znode);
   }
