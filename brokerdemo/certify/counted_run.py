@@ -48,6 +48,8 @@ COMMIT_S = 0.3
 """The time that a service is given to commit an input whose output it has written."""
 QUIET_S = 2.0
 """If a drain makes no progress for this long, the feed continues: some services write only when more input comes."""
+DRAIN_ROUNDS = 3
+"""How often that input is drained in turn. A service that writes only full batches always holds some back."""
 
 
 class CountedRun(Run):
@@ -146,16 +148,20 @@ class CountedRun(Run):
         refusal = "; ".join(self._feeder.refusal.splitlines())
         return [f"to accept input: {refusal}" if refusal else "to write the outputs of new input"]
 
-    async def _drain(self, within_s: float) -> int:
-        """Wait until all inputs so far have their outputs, or none gets one for `within_s`. Return the `_cut`."""
+    async def _drain(self, within_s: float, rounds: int = DRAIN_ROUNDS) -> int:
+        """Wait until all inputs so far have their outputs, or none gets one for `within_s`. Return the last `_cut`."""
         ledger, cut_ns = self._ledger, await self._cut()
-        if not await self._while_advancing(lambda: not ledger.missing(cut_ns), cut_ns, QUIET_S):
-            if self._has_baseline:
-                ledger.reconsider()
-            if ledger.is_exact:
-                self._feeder.resume()
-            await self._while_advancing(lambda: not ledger.missing(cut_ns), cut_ns, within_s)
-        return cut_ns
+        if await self._while_advancing(lambda: not ledger.missing(cut_ns), cut_ns, QUIET_S):
+            return cut_ns
+        if self._has_baseline:
+            ledger.reconsider()
+        if ledger.is_exact:
+            self._feeder.resume()
+        is_drained = await self._while_advancing(lambda: not ledger.missing(cut_ns), cut_ns, within_s)
+        if rounds == 1 or not self._program.runs():
+            return cut_ns
+        # The service was still recovering, so the inputs that it has got meanwhile belong to this fault too.
+        return await (self._drain(within_s, rounds - 1) if is_drained else self._drain(2 * QUIET_S, rounds=1))
 
     async def _drain_input(self) -> None:
         if not self._program.runs():
@@ -195,7 +201,7 @@ class CountedRun(Run):
         """Measure the service without a fault. Raise ClusterError if an input gets no output even then."""
         ledger, options = self._ledger, self._options
         await self._until(lambda: len(ledger.inputs_between(began_ns)) >= SAMPLE_INPUTS, self._within_s)
-        cut_ns = await self._drain(self._within_s)
+        cut_ns = await self._drain(self._within_s, rounds=1)
         sample, now_ns = ledger.inputs_between(began_ns, cut_ns), time.monotonic_ns()
         if (missing := ledger.missing(cut_ns)) and self._program.runs():
             what = f"{len(missing)} of {plural(len(sample), 'input')} got no output without any fault"
@@ -236,6 +242,8 @@ class CountedRun(Run):
             do = f"check each topic of --writes; if it reads only one partition: --reads {options.reads or 'orders'}:1"
         else:
             what = f"wrote {plural(len(ledger.outputs_ns), 'record')} to {' and '.join(options.output_topics)}"
+            if others := sorted({topic for topic, _ in self._history.writes.partitions} - {*self._topics}):
+                what += f", but some to {' and '.join(others)}"
             first = self._feeder.line(0).decode(errors="backslashreplace")[:60]
             do = f"check {{bootstrap}} and the topics' names; if it cannot parse the input {first!r}, use --feed-from"
         return ClusterError(Code.SCENARIO_BROKEN, f"the program {how} without any fault, and {what}", why, do)
@@ -289,7 +297,7 @@ class CountedRun(Run):
         events = await self._save_events(since)
         if not self._options.external:
             await self._add_findings(outcome, cut_ns)
-            outcome.findings.limit_losses_to({*count.missing})
+            outcome.findings.limit_losses_to({*count.missing}, self._topics)
             self._explain(outcome, events)
             self._advise_on_unsent_outputs(outcome)
         if not count.inputs:

@@ -19,6 +19,7 @@ from brokerdemo.harness.observation.topic_reader import connected
 from brokerdemo.harness.programs.feed import offer
 from brokerdemo.harness.programs.program import Program
 
+BURST_MAX = 10
 _T = TypeVar("_T")
 
 
@@ -58,30 +59,33 @@ class Feeder:
         """Write to a topic until cancelled."""
         async with connected(bootstrap, login) as (connections, nursery):
             add, self._flush = await self._options.feed.open(connections, nursery, topic)
-
-            async def deliver(index: int) -> str:
-                add(index)
-                return ""
-
-            await self._run(deliver, catches_up=True)
+            due_s = trio.current_time()
+            while True:
+                await trio.sleep_until(due_s)
+                if not self._resumed.is_set():
+                    await self._resumed.wait()
+                    due_s = trio.current_time()
+                # Records that are overdue go in one step, so that a busy event loop does not lower the rate.
+                for _ in range(min(BURST_MAX, 1 + int((trio.current_time() - due_s) * self.per_s))):
+                    add(len(self.accepted))
+                    self.accepted.append(len(self.accepted))
+                    due_s += 1 / self.per_s
 
     async def run_command(self, command: Program, stdin: Path) -> None:
         """Run a command for each record until cancelled."""
         line = partial(self._options.feed.line, key_delimiter=self._options.key_delimiter)
-        await self._run(lambda index: offer(command, line(index), stdin), catches_up=False)
+        await self._offer_each(lambda index: offer(command, line(index), stdin))
 
     async def call(self, function: Callable[[bytes], object]) -> None:
         """Call a function for each record until cancelled."""
-        await self._run(lambda index: failure_of(function, self.line(index)), catches_up=False)
+        await self._offer_each(lambda index: failure_of(function, self.line(index)))
 
-    async def _run(self, deliver: Callable[[int], Awaitable[str]], *, catches_up: bool) -> None:
+    async def _offer_each(self, deliver: Callable[[int], Awaitable[str]]) -> None:
         due_s = trio.current_time()
         for index in count():
             await trio.sleep_until(due_s)
-            if not self._resumed.is_set() or not catches_up:
-                await self._resumed.wait()
-                due_s = trio.current_time()
-            due_s += 1 / self.per_s
+            await self._resumed.wait()
+            due_s = trio.current_time() + 1 / self.per_s
             async with self._offering:
                 began_ns, refusal = time.monotonic_ns(), f"it had not ended after {self._within_s:g} s"
                 with trio.move_on_after(self._within_s):

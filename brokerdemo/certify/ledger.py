@@ -127,14 +127,16 @@ class Ledger:
     def learn(self, sample: Sequence[TopicRecord], kinds: int) -> None:
         """Note how many outputs an input has, from finished inputs that have met no fault.
 
-        `kinds` is the number of templates in the feed. Several outputs are required only if the sample has them all.
+        `kinds` is the number of templates in the feed. A sample that lacks some of them shows nothing.
         """
         written = {record.topic for record in self.outputs_ns}
         for requirement in self._matched():
             assigned = requirement.outputs_by_input()
             numbers = {len(assigned[record]) for record in sample}
-            is_representative = len(sample) >= kinds and len(requirement.matchers) == 1 and self.is_exact
-            if numbers == {1} or (len(numbers) == 1 and is_representative):
+            has_copies = any(duplicates_in(match, None) for match in requirement.matching.matches)
+            # With a second topic, one dead letter may replace all outputs of an input.
+            may_require_several = len(requirement.matchers) == 1 and self.is_exact and not has_copies
+            if len(sample) >= kinds and len(numbers) == 1 and (numbers == {1} or may_require_several):
                 (requirement.per_input,) = numbers
             for topic in written & requirement.matchers.keys():
                 requirement.matchers[topic].settle()
@@ -159,7 +161,7 @@ class Ledger:
                 duplicates += duplicates_in(match, requirement.per_input)
                 has_surplus |= 1 < len(match.inputs) < len(match.outputs)
         count = Count(
-            inputs=len(inputs), rejected=self.rejected, outputs=len(outputs), missing=missing,
+            inputs=len(inputs), rejected=self.rejected, outputs=len(outputs), missing=sorted(missing),
             duplicates=list(dict.fromkeys(duplicates)), may_hide_loss=has_surplus,
             longest_wait_ms=round(max(0, *waits_ns) / NS_PER_MS, 1) if waits_ns else None,
             matched=[str(requirement) for requirement in self._requirements],

@@ -90,7 +90,7 @@ class Report:
             return self.paint("not judged", "warn")
         if outcome.failed:
             return self.paint("FAILED", "bad")
-        is_warning = outcome.outage_warning or outcome.findings.at_risk
+        is_warning = outcome.outage_warning or outcome.findings.at_risk or outcome.findings.lost
         return self.paint("warning", "warn") if is_warning else self.paint("survived", "good")
 
     def remarks(self) -> Iterator[str]:
@@ -131,6 +131,8 @@ class Report:
             yield warning
         if early := sum(len(outcome.findings.at_risk) for outcome in self.outcomes):
             yield f"it committed {plural(early, 'input')} before the output was safe, so a crash can lose records"
+        if topics := sorted({batch.partition[0] for outcome in self.outcomes for batch in outcome.findings.lost}):
+            yield f"it lost writes to {' and '.join(topics)}, whose records are not counted"
         if rejected := sum(outcome.count.rejected for outcome in self.outcomes if outcome.count):
             yield f"it rejected {plural(rejected, 'input')}"
 

@@ -441,6 +441,9 @@ class Run:
                     await self._await_new_leaders(used)
                 if self._program.runs() or self._may_end:
                     await self._fail_and_heal(outcome, used, needs_input=bool(topics))
+                elif self._only_warns(fault) and has_reassigned:
+                    outcome.skipped = "it exited when its partitions moved to other brokers, before the outage began"
+                    await self._stop_for_restart()
                 else:
                     self._note_exit(outcome, " when its partitions moved to other brokers, before the fault began")
         except (NotInTime, KafkaError) as error:
@@ -449,6 +452,8 @@ class Run:
     def _topics_that_must_flow(self, fault: str, used: Used) -> list[str]:
         """Return the topics that a fault must not stall, or the program would have nothing to write or to commit."""
         options = self._options
+        if self._may_end:
+            return []  # a script could finish while the replicas move
         fed = options.topics[0].name if options.feed_per_s and not options.deliver else options.reads
         is_slow_pause = fault == "pause_leader" and (options.external or not options.listeners.certificates)
         if fed and fault == "coordinator_outage" and options.is_short_form:
@@ -521,7 +526,7 @@ class Run:
         if setting := self._history.reused_id(started_ns):
             outcome.skipped = f"it cannot run twice: every instance uses {setting}"
             await second.stop(self._stop_within_s)
-            await self._replace_fenced_instance()
+            await self._stop_for_restart()  # the second instance has fenced it
             return
         if not self._program.runs():
             outcome.not_judged = "it ended before the second instance had begun to work"
@@ -565,8 +570,8 @@ class Run:
             return "the second instance did not join the group of the first"
         return ""
 
-    async def _replace_fenced_instance(self) -> None:
-        """Stop the first instance, which the second has fenced by using its id, and arrange for a restart."""
+    async def _stop_for_restart(self) -> None:
+        """Stop the program without a verdict, and arrange for a restart."""
         await self._program.stop(self._stop_within_s)
         self._logs.read()
         self._history.killed(time.monotonic_ns())

@@ -28,8 +28,11 @@ def add(app: typer.Typer) -> None:
     group = typer.Typer(
         help="Check whether clients lose records during part of a test.",
         epilog=opt.examples(
+            "# With more brokers than replicas, some orders arrive in the outage.",
+            "brokerdemo up -d -n 5 --like-kafka --log-requests \\",
+            "    --topic orders --topic invoices:1    # then start your service",
             "brokerdemo watch begin --expect invoices=orders --drain 60s",
-            "brokerdemo kill leader:invoices/0 --no-wait   # while your service runs",
+            "brokerdemo kill leader:invoices/0 --no-wait",
             "seq 100001 100020 | brokerdemo produce orders",
             "brokerdemo watch end",
         ),

@@ -35,6 +35,8 @@ class Expectation:
     inputs: str
     id_field: str | None = None
     group: str | None = None
+    covers_unread: bool = False
+    """True if an input that nobody has read is a failure of the service, and not a mistake in the expectation."""
 
     @property
     def output_topics(self) -> list[str]:
@@ -158,7 +160,8 @@ def _check_topics(expectation: Expectation, history: ProgramHistory, logs: Mappi
     for topics in ([expectation.inputs], expectation.output_topics):
         if existing.isdisjoint(topics):
             raise WrongExpectationError(f"expect {expectation}: there is no topic {topics[0]!r}")
-    if expectation.inputs not in history.reads.topics:
+    is_due = expectation.covers_unread and any(log.end for key, log in logs.items() if key[0] == expectation.inputs)
+    if expectation.inputs not in history.reads.topics and not is_due:
         read = ", ".join(sorted(history.reads.topics)) or "nothing"
         why = f"nobody read a record of {expectation.inputs} (read: {read})"
         raise WrongExpectationError(f"expect {expectation}: {why}")

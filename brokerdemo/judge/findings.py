@@ -103,10 +103,11 @@ class Findings:
         is_committed = any(one.committed_ns for comparison in self.comparisons for one in comparison.gone)
         return bool(self.gone) and not (self.lost or self.skipped or self.at_risk or is_committed)
 
-    def limit_losses_to(self, missing: Collection[TopicRecord]) -> None:
-        """Keep only the losses that can explain these inputs, which a count has found to lack their outputs."""
+    def limit_losses_to(self, missing: Collection[TopicRecord], counted: Collection[str]) -> None:
+        """Keep the losses that can explain the `missing` inputs of a count, and lost writes to topics not `counted`."""
         if not missing:
-            self.lost, self.given_up, self.skipped = [], [], {}
+            self.lost = [batch for batch in self.lost if batch.partition[0] not in counted]
+            self.given_up, self.skipped = [], {}
         for comparison in self.comparisons:
             comparison.gone = [one for one in comparison.gone if one.record in missing]
 

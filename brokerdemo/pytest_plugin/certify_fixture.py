@@ -1,5 +1,6 @@
 """`Certify`: the object that the fixture `certify` provides. It runs the short form of the command in a test."""
 
+import inspect
 import os
 import shlex
 import shutil
@@ -103,6 +104,8 @@ class Certify:
                 raise ValueError("it blocks, so call it from a test that is not async")
             if not isinstance(reads, str):
                 raise ValueError("reads takes one topic; create any other with @pytest.mark.brokers(topics=...)")
+            if any(map(inspect.iscoroutinefunction, (feed, check))):
+                raise ValueError("the feed and the check cannot be async; call asyncio.run() in them")
             cluster = options_of(shape)
             given = CertifyOptions(
                 command=command if isinstance(command, str) else shlex.join(map(str, command)),

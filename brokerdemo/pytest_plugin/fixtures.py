@@ -16,9 +16,9 @@ fixture. The `Brokers` class is in `brokerdemo.harness.fixtures.synchronous_clus
 
 import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import pytest
 
@@ -243,6 +243,8 @@ def certify(
 
     Call it as `certify("shop --bootstrap {bootstrap}", reads="orders", writes="invoices")`.
     """
+    with suppress(pytest.FixtureLookupError):  # a plugin that was loaded before ours keeps its fixture of this name
+        return cast("Certify", request.getfixturevalue("certify"))
     require_trio()
     require_sockets(unix=True)
     from brokerdemo.pytest_plugin.certify_fixture import Certify

@@ -7,7 +7,7 @@ assert seen.duplicates == 0
 
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -272,6 +272,7 @@ async def judge(
     await cluster.led(within=DefaultTimeout("30s"))  # a partition without a leader shows no records
     end_ns = time.monotonic_ns()
     expected = expectations((expect or {}).items(), id_field, group)
+    expected = [replace(one, covers_unread=drain_s is not None) for one in expected]
     logs = follow(cluster, start, expected, await cluster.events(since=start.seq))
     history = logs.history
     if not (status := cluster.view.status)["certificates"]:
@@ -302,7 +303,7 @@ def _drain_s(drain: str | None, expect: Mapping[str, str] | None) -> float | Non
     try:
         return parse_ms(str(drain)) / 1000
     except ValueError:
-        raise ClusterError(Code.USAGE, f"drain takes a timeout, and {drain!r} is none", "", "drain 60s") from None
+        raise ClusterError(Code.USAGE, f"drain takes a duration with a unit, not {drain!r}", "", "60s") from None
 
 
 async def _await_outputs(logs: RequestLogs, until_ns: int, within_s: float) -> None:

@@ -17,7 +17,7 @@ for name in ("security.protocol", "sasl.mechanism", "sasl.username", "sasl.passw
     if value := os.environ.get("KAFKA_" + name.upper().replace(".", "_")):
         SETTINGS[name] = value
 IS_IMPATIENT = bool({"drops", "exits", "rejects", "retries"} & {*TRAITS})
-RETRY_AFTER_S = 8
+RETRY_AFTER_S = 15 if "sheds" in TRAITS else 8
 
 producer = Producer({**SETTINGS, **({"delivery.timeout.ms": 2000} if IS_IMPATIENT else {"enable.idempotence": True})})
 stopped, retries = [], []
@@ -30,6 +30,8 @@ def bill(order):
         time.sleep(0.4)
     if "filters" in TRAITS and int(order) % 7 == 0:
         return True
+    if "sheds" in TRAITS and retries and began_s < retries[0][0] < began_s + 1:
+        return True  # long after the outage, in the last second before a retry
     producer.produce("invoices", b"invoice for " + order, on_delivery=lambda error, _: errors.append(error))
     producer.flush()
     if "repeats" in TRAITS and time.monotonic() > began_s + 2:

@@ -77,6 +77,11 @@ def test_an_accepted_input_needs_an_output_however_late(certify):
     assert certify(f"{SHOP} serves retries", feed=feed, **OUTAGE).longest_wait_ms > 8000
 
 
+@pytest.mark.long
+def test_the_inputs_that_come_during_a_drain_are_counted_too(certify):
+    assert "never got an output" in failure(certify, "retries sheds", reads="orders", within="20s", **OUTAGE)
+
+
 def test_a_late_retry_is_no_loss_without_a_feed_either(run_command):
     done = run_command("certify", f"{SHOP} invents retries", "--topic=invoices:1", "--fault=output_outage")
     assert done.returncode == 0, done.stdout

@@ -105,3 +105,15 @@ def test_a_service_that_ignores_a_partition_is_not_at_work():
     assert not shop.ledger.is_flowing(since_ns, 1)
     shop.answer(ignored, "for {}")
     assert shop.ledger.is_flowing(since_ns, 1)
+
+
+def test_a_second_item_is_no_duplicate_if_the_sample_has_lacked_such_orders():
+    shop = Shop("{} apples", kinds=100)
+    shop.order("{} apples", "{} pears")
+    assert shop.close().duplicates == []
+
+
+def test_a_copy_is_a_duplicate_even_if_every_input_gets_one():
+    shop = Shop("for {}", "for {}")
+    shop.order("for {}", "for {}")
+    assert len(shop.close().duplicates) == 1
