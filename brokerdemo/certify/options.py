@@ -93,21 +93,24 @@ def short_form(given: CertifyOptions, reads: str, writes: Sequence[str]) -> Cert
     choices = [[parse(text, OUTPUT_PARTITIONS) for text in choice.split(",")] for choice in writes]
     named = {topic.name: topic for topics in (inputs, *choices) for topic in topics}
     has_feed = bool(inputs or given.deliver)
-    faults = SHORT_FAULTS if given.external or not given.listeners.certificates else QUICK_FAULTS
-    if not writes:
-        faults = tuple(name.replace("output_outage", "input_outage") for name in faults)
     options = replace(
         given,
         topics=(*named.values(), *(topic for topic in given.topics if topic.name not in named)),
         reads=inputs[0].name if inputs else "",
         writes=tuple(",".join(topic.name for topic in choice) for choice in choices),
-        faults=given.faults or faults,
+        faults=given.faults or _default_faults(given, has_outputs=bool(writes)),
         feed_per_s=given.feed_per_s or (FEED_PER_S if has_feed else 0),
         adapts_rate=not given.feed_per_s,
     )
     _check_short_form(options)
     expect = [Expectation(one, options.reads, given.id_field or None, given.group or None) for one in options.writes]
     return replace(options, expect=tuple(expect) if inputs else ())
+
+
+def _default_faults(given: CertifyOptions, *, has_outputs: bool) -> tuple[str, ...]:
+    if given.listeners.certificates and not given.external:
+        return QUICK_FAULTS
+    return SHORT_FAULTS if has_outputs else ("input_outage", *SHORT_FAULTS[1:])
 
 
 def _check_short_form(options: CertifyOptions) -> None:

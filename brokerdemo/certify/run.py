@@ -13,7 +13,6 @@ import trio
 
 from brokerdemo.certify import faults
 from brokerdemo.certify.faults import (
-    EXTERNAL_COMMANDS,
     FAULTS,
     KAFKA_START,
     KILL_PROGRAM,
@@ -28,6 +27,7 @@ from brokerdemo.certify.feeder import Feeder, failure_of
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import CHECK, Outcome
 from brokerdemo.certify.placement import kept_off, separate_output_leader
+from brokerdemo.certify.targets import reason_to_skip, topics_that_must_flow, used_in
 from brokerdemo.client import real_time as time
 from brokerdemo.client.admin import connected
 from brokerdemo.client.connection import PLAIN_PORT
@@ -297,7 +297,7 @@ class Run:
     async def _go_through(self, outcome: Outcome) -> None:
         """Inject one fault, wait for the program to recover from it, and fill in its outcome."""
         used = replace(await self._used(), down_for=self._down_for)
-        if reason := self._reason_to_skip(outcome.fault, used):
+        if reason := reason_to_skip(outcome.fault, used, self._options, self._history, self._started_ns):
             outcome.skipped = reason
             return
         since = await self._cluster.now()
@@ -361,46 +361,8 @@ class Run:
         for group in self._history.group_ids:  # none on an external cluster, whose groups are not ours
             await self._admin.remove_members(group)
 
-    def _reason_to_skip(self, fault: str, used: Used) -> str:
-        """Return why a fault does not apply to the program, or an empty string if it does."""
-        if external := self._options.external:
-            if fault not in EXTERNAL_COMMANDS:
-                return "it needs the brokers of brokerdemo"
-            if lacking := [f"--{name}" for name in EXTERNAL_COMMANDS[fault] if not external.command(name)]:
-                return f"it needs {' and '.join(lacking)}"
-            if fault == "coordinator_outage" and used.coordinator < 0:
-                return "no consumer group was found; a transaction coordinator needs the brokers of brokerdemo"
-        if fault == "kill_coordinator" and used.coordinator < 0:
-            return "it has no consumer group"
-        if fault == "output_outage" and not used.is_output:
-            return "it writes no record"
-        if fault == "input_outage" and used.last_read is None:
-            return "it reads no record"
-        if fault == "coordinator_outage" and used.any_coordinator < 0:
-            return "it has neither a consumer group nor transactions"
-        if fault == SECOND_INSTANCE and not any(group.members for group in self._history.groups):
-            return "it is not a member of a consumer group"
-        if fault == SECOND_INSTANCE and (setting := self._history.reused_id(self._started_ns)):
-            return f"it cannot run twice: every start uses {setting}"
-        return ""
-
     async def _used(self) -> Used:
-        """Return the partitions and coordinators that the program has used so far."""
-        history = self._history
-        newest_first = history.writes.batches[::-1]
-        partition = newest_first[0].partition if newest_first else history.last_read
-        assert partition is not None, "the program counts as started only when it has written or read"
-        weak_writes = [batch for batch in newest_first if batch.acks != ACKS_ALL]
-        ends = (entry for entry in reversed(history.requests) if entry.api == "EndTxn" and not entry.error)
-        return Used(
-            partition=partition,
-            coordinator=max((group.coordinator for group in history.groups), default=-1),
-            weakest_write=next(iter(weak_writes or newest_first), None),
-            inputs=tuple(one for one in history.positions if one[0] != partition[0]),
-            last_read=history.last_read,
-            transaction_coordinator=next((entry.broker for entry in ends), -1),
-            is_output=bool(newest_first),
-        )
+        return used_in(self._history)
 
     async def _inject(self, outcome: Outcome, used: Used) -> None:
         """Inject a fault into the program or the brokers, and return when it is over."""
@@ -435,7 +397,8 @@ class Run:
             is_at_output = fault in ("pause_leader", "output_outage")
             has_moved = is_at_output and await separate_output_leader(cluster, self._admin, used)
             broker = (cluster.leader(*used.partition) if is_at_output else used.any_coordinator) or 0
-            topics = self._topics_that_must_flow(fault, used)
+            # A script could finish while the replicas move.
+            topics = [] if self._may_end else topics_that_must_flow(fault, used, self._options)
             async with kept_off(cluster, self._admin, broker, topics) as has_reassigned:
                 if has_moved or has_reassigned:
                     await self._await_new_leaders(used)
@@ -448,19 +411,6 @@ class Run:
                     self._note_exit(outcome, " when its partitions moved to other brokers, before the fault began")
         except (NotInTime, KafkaError) as error:
             outcome.not_judged = f"the program's replicas could not be moved: {str(error).splitlines()[0]}"
-
-    def _topics_that_must_flow(self, fault: str, used: Used) -> list[str]:
-        """Return the topics that a fault must not stall, or the program would have nothing to write or to commit."""
-        options = self._options
-        if self._may_end:
-            return []  # a script could finish while the replicas move
-        fed = options.topics[0].name if options.feed_per_s and not options.deliver else options.reads
-        is_slow_pause = fault == "pause_leader" and (options.external or not options.listeners.certificates)
-        if fed and fault == "coordinator_outage" and options.is_short_form:
-            return [topic.name for topic in options.topics]
-        if fed and fed != used.partition[0] and used.is_output and (fault == "output_outage" or is_slow_pause):
-            return [fed]
-        return []
 
     async def _await_new_leaders(self, used: Used) -> None:
         """Wait until the program has followed the leaders that were moved."""
