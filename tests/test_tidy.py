@@ -14,38 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.layers import LAYERS
+
 ROOT = Path(__file__).resolve().parent.parent
 
-# From the bottom up. A package or module imports only from the layers below its own, so there can be no cycle.
-LAYERS = {
-    "coordination": [
-        "durations errors exception_groups faults moved_modules ports process_guard properties secret tls_connection",
-        "durable_file paths wire",
-        "auth connect_string storage text_files tree zab",
-        "client processors tls",
-        "__init__ server",
-        "recipes testing",
-        "discovery",
-        "tools",
-        "cli",
-        "__main__",
-    ],
-    "brokerdemo": [
-        "durations errors internal_topics listeners plurals syntax_trees topic_partition version znode_value",
-        "__init__ kafka znodes",
-        "observe",
-        "client controller coordinator judge migrations replication",
-        "prober storage",
-        "settings",
-        "broker",
-        "cluster",
-        "dashboard external",
-        "harness",
-        "certify exercise explore scenario",
-        "cli pytest_plugin",
-        "__main__",
-    ],
-}
 LAYER_OF = {
     f"{top}.{name}": height
     for height, (top, names) in enumerate((top, names) for top in LAYERS for names in LAYERS[top])
@@ -282,3 +254,9 @@ def test_code_that_runs_inside_a_users_test_does_not_use_a_clock_that_it_can_fre
     """Use `brokerdemo.client.real_time` instead."""
     inside = [module for module in MODULES if package_of(module) in ("brokerdemo.harness", "brokerdemo.pytest_plugin")]
     assert [module for module in inside if "time" in dict(imports_of(module))] == []
+
+
+def test_no_test_module_is_imported() -> None:
+    """Importing one would run it twice. A shared helper belongs in a module of its own."""
+    imports_a_test = re.compile(r"^ *(from|import) (tests[\w.]*)?\.test_", re.MULTILINE)
+    assert [path for path in ROOT.glob("tests/**/*.py") if imports_a_test.search(path.read_text())] == []

@@ -10,7 +10,7 @@ import pytest
 
 from coordination.testing.apache import free_ports
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
-from tests.docs.test_examples import blocks
+from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.long
 

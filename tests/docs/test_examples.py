@@ -14,9 +14,7 @@ import pytest
 
 from coordination.testing.apache import free_ports
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
-
-ROOT = Path(__file__).parents[2]
-PAGES = {path.name: path.read_text() for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))}
+from tests.docs.pages import PAGES, ROOT, blocks
 
 TEST_PAGES = ("testing.md", "faults.md", "security.md", "explore.md", "explore-zookeeper.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
@@ -31,10 +29,6 @@ RUN_ELSEWHERE = {
     "external.md": "tests/peers/test_external.py",
     "recipes.md": "tests/coordination/recipes/test_docs.py",
 }
-
-
-def blocks(page: str, language: str = "python") -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGES[page], re.DOTALL | re.MULTILINE)
 
 
 def test_every_page_with_python_has_a_test_that_runs_it() -> None:

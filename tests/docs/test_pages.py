@@ -20,7 +20,7 @@ from brokerdemo.cli import COMMANDS as BROKERDEMO
 from brokerdemo.cli import app
 from brokerdemo.settings import startup as start_settings
 from coordination.tools.commands import COMMANDS as COORDINATION
-from tests.test_tidy import LAYERS
+from tests.layers import LAYERS
 
 ROOT = Path(__file__).parents[2]
 PAGES = {path.relative_to(ROOT).as_posix(): path.read_text() for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"))}

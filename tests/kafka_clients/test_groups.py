@@ -1,25 +1,22 @@
 """Stock consumer groups on a real cluster: they miss no record when brokers or members are killed."""
 
 import itertools
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from brokerdemo.internal_topics import OFFSETS_TOPIC, partition_of
+from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.pytest_plugin.fixtures import Brokers
+from tests.kafka_clients.group_setup import PARTITIONS, PAUSE_S, Source, group_in_partition_0
 
 from .client_process import PATIENCE_S, ClientProcess
 from .members import CLIENTS, HEARTBEAT_MS, SESSION_TIMEOUT_MS
 
-PARTITIONS = 4
-OFFSETS_PARTITIONS = 8
-PAUSE_S = 0.025
 RECORDS_BETWEEN = 16
 
 pytestmark = pytest.mark.brokers(n=3, topics={})
@@ -34,29 +31,6 @@ class Member(ClientProcess):
 
     def take(self, line: bytes) -> None:
         self.values.add(int(line))
-
-
-class Source:
-    """A thread that produces 0, 1, 2 ... to all partitions, round-robin. `sent` counts the records."""
-
-    def __init__(self, bootstrap: str, topic: str) -> None:
-        self.sent = self.unsent = 0
-        self._topic = topic
-        self._stop = threading.Event()
-        self._producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "log_level": 0})
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        while not self._stop.is_set():
-            self._producer.produce(self._topic, str(self.sent).encode(), partition=self.sent % PARTITIONS)
-            self.sent += 1
-            self._producer.poll(PAUSE_S)
-
-    def finish(self) -> None:
-        self._stop.set()
-        self._thread.join()
-        self.unsent = self._producer.flush(PATIENCE_S)
 
 
 class Groups:
@@ -80,11 +54,6 @@ class Groups:
             while missing := wanted.difference(*(member.values for member in members)):
                 assert time.monotonic() < deadline, f"{client} {what}: {len(missing)} missing: {sorted(missing)[:9]}"
                 time.sleep(PAUSE_S)
-
-
-def group_in_partition_0(name: str) -> str:
-    names = (f"{name}-{number}" for number in itertools.count())
-    return next(name for name in names if partition_of(name, OFFSETS_PARTITIONS) == 0)
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from brokerdemo.kafka.api.group_offsets import OFFSET_FETCH, OffsetFetchRequest,
 from brokerdemo.scenario import NotStruck
 from tests.simulation.clients.client import error_of
 
-from .test_request_faults import PATIENCE_S, addresses, consumer, producer, send, stored
+from .confluent_clients import PATIENCE_S, addresses, consumer, producer, send, stored
 from .v2_producer import V2Producer, exchange
 
 pytestmark = pytest.mark.brokers(n=2, session_timeout="8s", topics={}, kafka_version=4)

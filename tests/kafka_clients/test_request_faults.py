@@ -11,43 +11,21 @@ from functools import partial
 
 import pytest
 from aiokafka.conn import create_conn
-from confluent_kafka import OFFSET_INVALID, Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_INVALID, Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from brokerdemo.broker.coordinators.transaction_coordinator_service import EXPIRY_INTERVAL_S
 from brokerdemo.errors import ClusterError
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.selected_request import RequestFault
-from brokerdemo.harness.observation.topic_reader import committed_offsets, committed_records
+from brokerdemo.harness.observation.topic_reader import committed_offsets
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.request_faults import Point, Rule
 from brokerdemo.scenario import NotStruck
+from tests.kafka_clients.confluent_clients import PATIENCE_S, addresses, consumer, producer, send, stored
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
-PATIENCE_S = 60
-
-
-def producer(brokers, **settings):
-    return Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0, "linger.ms": 0, **settings})
-
-
-def send(client, topic, *values, partition=0):
-    """Send each value in a separate request, and return the name of each one's error, or None."""
-    errors = []
-    for value in values:
-        client.produce(topic, value, partition=partition, on_delivery=lambda error, _: errors.append(error))
-        assert client.flush(PATIENCE_S) == 0
-    return [error and error.name() for error in errors]
-
-
-def stored(brokers, topic):
-    return [record.value for record in brokers._run(lambda: committed_records(addresses(brokers), topic))]
-
-
-def addresses(brokers):
-    return parse_bootstrap(brokers.aio.bootstrap)
 
 
 @pytest.mark.parametrize(
@@ -260,15 +238,6 @@ def test_a_request_is_lost_with_a_client_that_stops_and_resumes_with_one_that_pa
     ):
         assert (process.communicate(b"\n", PATIENCE_S)[0], process.returncode) == (output, code)
     assert bool(brokers._run(lambda: committed_offsets(addresses(brokers), topic))) is bool(output)
-
-
-def consumer(brokers, topic, **settings):
-    member = Consumer(
-        {"bootstrap.servers": brokers.bootstrap, "group.id": topic, "auto.offset.reset": "earliest", "log_level": 0}
-        | {"enable.auto.commit": False, "heartbeat.interval.ms": 100, "fetch.error.backoff.ms": 50, **settings}
-    )
-    member.subscribe([topic])
-    return closing(member)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.pytest_plugin.fixtures import Brokers
 
 from .client_process import PATIENCE_S
-from .test_groups import PAUSE_S, group_in_partition_0
+from .group_setup import PAUSE_S, group_in_partition_0
 
 pytestmark = pytest.mark.brokers(n=3, topics={})
 

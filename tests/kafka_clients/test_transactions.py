@@ -14,7 +14,7 @@ from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.pytest_plugin.fixtures import Brokers
 
 from .client_process import PATIENCE_S, ClientProcess
-from .test_groups import PARTITIONS, PAUSE_S, Source, group_in_partition_0
+from .group_setup import PARTITIONS, PAUSE_S, Source, group_in_partition_0
 from .transformers import CLIENTS
 
 pytestmark = pytest.mark.brokers(n=3, topics={})

@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.__main__ import RECIPES
 from tests.simulation.recipes.breakages import BREAKAGES
-from tests.simulation.test_simulation import find_breakage, run_passing, simulate
+from tests.simulation.seed_runs import find_breakage, run_passing, simulate
 
 
 @pytest.mark.timeout(600)  # it is CPU-bound, so a busy machine slows it down

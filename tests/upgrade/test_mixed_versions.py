@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -16,29 +15,10 @@ from kazoo.client import KazooClient
 
 from coordination.testing import apache, server
 from coordination.testing.process import Process
+from tests.upgrade.released_code import PATIENCE_S, committed_records, python
+from tests.upgrade.released_code import released as released
 
-from .stored_data import ROOT, check_out
-
-RELEASES = ["da0c9b85", pytest.param("543e532f", marks=pytest.mark.long)]
-PATIENCE_S = 60
-
-
-@pytest.fixture(scope="module", params=RELEASES)
-def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    source = tmp_path_factory.mktemp("released") / "source"
-    try:
-        check_out(request.param, source)
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f"needs git, and the commit {request.param}")
-    # Import once, so that three processes do not compile the same files at the same time.
-    code = "import brokerdemo.broker.main as broker, coordination.__main__ as server; server.preload(); print(broker)"
-    assert str(source) in subprocess.check_output(python(source, "-c", code), text=True)
-    return source
-
-
-def python(source: Path, *words: str) -> list[str]:
-    # Without -P the working directory, which is this checkout, would take precedence over `source`.
-    return ["env", f"PYTHONPATH={source}", sys.executable, "-P", *words]
+from .stored_data import ROOT
 
 
 class Brokers:
@@ -170,16 +150,6 @@ def latest_values(bootstrap: str, topic: str) -> dict[bytes, bytes]:
         while (message := consumer.poll(PATIENCE_S)).key() != b"end":
             values[message.key()] = message.value()
     return {key: value for key, value in values.items() if value is not None}
-
-
-def committed_records(bootstrap: str, count: int) -> list[str]:
-    """Return `count` committed records of the topic, and one more if there is any."""
-    about = {"group.id": "g", "isolation.level": "read_committed", "enable.auto.commit": False}
-    consumer = Consumer({"bootstrap.servers": bootstrap, **about})
-    consumer.assign([TopicPartition("orders", number, OFFSET_BEGINNING) for number in range(3)])
-    found = consumer.consume(count, PATIENCE_S) + consumer.consume(1, 1)
-    consumer.close()
-    return [message.value().decode() for message in found]
 
 
 @pytest.mark.long

@@ -13,8 +13,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from tests.kafka_clients.v2_producer import V2Producer, transaction_versions
 
+from .released_code import PATIENCE_S, committed_records, python, released  # noqa: F401
 from .stored_data import ROOT
-from .test_mixed_versions import PATIENCE_S, committed_records, python, released  # noqa: F401
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 

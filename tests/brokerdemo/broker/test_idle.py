@@ -16,7 +16,7 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.fence import Fence, watch_clock
 from brokerdemo.broker.replicas.log_cleaner import LogCleaner
 from brokerdemo.broker.timers import Timers
-from tests.brokerdemo.broker.replicas.test_log_cleaner import SETTINGS, replica
+from tests.brokerdemo.broker.replicas.local_replica import SETTINGS, replica
 
 
 class Wakeups(trio.abc.Instrument):

@@ -9,7 +9,7 @@ from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.scenario import runner
 from tests.brokerdemo.cli.conftest import Cli, Fake
-from tests.brokerdemo.cli.test_options import Passed, _project, passed  # noqa: F401
+from tests.brokerdemo.cli.passed_arguments import Passed, _project, passed  # noqa: F401
 
 # ruff: noqa: F811
 COMMANDS = {

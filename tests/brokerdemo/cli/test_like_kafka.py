@@ -13,7 +13,7 @@ from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from brokerdemo.settings.model import CLUSTER, as_text
 from tests.brokerdemo.cli.conftest import Cli, Fake
-from tests.brokerdemo.cli.test_options import Passed, _project, passed  # noqa: F401
+from tests.brokerdemo.cli.passed_arguments import Passed, _project, passed  # noqa: F401
 
 # ruff: noqa: F811
 OURS, KAFKAS = (1500, True), (9000, False)

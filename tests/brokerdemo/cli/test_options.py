@@ -15,50 +15,19 @@ import pytest
 
 from brokerdemo.certify import certification
 from brokerdemo.certify.outcome import Outcome
-from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.dashboard import server as dashboard_server
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore import exploration
 from brokerdemo.harness.control import fresh_cluster
 from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.scenario import runner
 from brokerdemo.scenario.report import Result, Trouble
 from tests.brokerdemo.cli.conftest import Cli, Fake
+from tests.brokerdemo.cli.passed_arguments import Passed
+from tests.brokerdemo.cli.passed_arguments import _project as _project
+from tests.brokerdemo.cli.passed_arguments import passed as passed
 
-Passed = Callable[[str], tuple[Any, ...]]
 ORDERS = (TopicSpec(name="orders", partitions=2, rf=1),)
-
-
-@pytest.fixture(autouse=True)
-def _project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(launcher, "spawn_early", lambda: None)
-    monkeypatch.chdir(tmp_path)
-    Path("orders.txt").write_text("k:v\n")
-
-
-@pytest.fixture
-def passed(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Passed:
-    """A function that runs a command up to the call that would do its work, and returns the arguments of that call."""
-    calls = []
-
-    def stop(*arguments: Any) -> None:
-        calls.append(arguments)
-        raise ClusterError(Code.CONFLICT, "stopped by the test")
-
-    for owner, name in [
-        (launcher, "start"), (fresh_cluster, "fresh_cluster"), (exploration, "explore"), (certification, "certify"),
-        (runner, "run"), (ShellFixture, "begin_watch"), (ShellFixture, "end_watch"),
-    ]:  # fmt: skip
-        monkeypatch.setattr(owner, name, stop)
-
-    def run(line: str) -> tuple[Any, ...]:
-        ran = cli(line)
-        assert "stopped by the test" in ran.err, ran.err
-        return calls.pop()
-
-    return run
 
 
 def assert_changes(before: object, after: object, expected: dict[str, Any]) -> None:

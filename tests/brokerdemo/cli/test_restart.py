@@ -12,7 +12,7 @@ from confluent_kafka import Producer
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes.security_files import read_client_settings
-from tests.brokerdemo.cli.test_witness import Lecture, no_cluster_is_left  # noqa: F401 (fixture)
+from tests.brokerdemo.cli.lecture import Lecture, no_cluster_is_left  # noqa: F401 (fixture)
 from tests.brokerdemo.cli.witness_producers import Writer
 
 

@@ -14,7 +14,7 @@ from confluent_kafka import Consumer, Producer
 from brokerdemo.cluster import state_dir
 from coordination.testing.apache import free_ports
 from tests.brokerdemo.cli.conftest import Cli, Ran, environ_of, stop_all_clusters
-from tests.brokerdemo.cli.test_terminal import Terminal
+from tests.brokerdemo.cli.terminal import Terminal
 
 RUN = [sys.executable, "-m", "brokerdemo", "run", "--session-timeout", "8s"]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
-from tests.brokerdemo.cluster.test_processes import are_free
+from tests.brokerdemo.cluster.ports import are_free
 
 UP = "up -d -n 1 --load 0 --topic none --json"
 

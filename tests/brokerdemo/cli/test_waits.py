@@ -9,7 +9,7 @@ import pytest
 
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.observe.statements import answers
-from tests.brokerdemo.cli.test_witness import no_cluster_is_left  # noqa: F401 (fixture)
+from tests.brokerdemo.cli.lecture import no_cluster_is_left  # noqa: F401 (fixture)
 from tests.brokerdemo.cli.witness_producers import PATTERNS, Writer
 
 LATE_S = 0.5

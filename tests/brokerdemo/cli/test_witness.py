@@ -7,229 +7,22 @@ suggests, and compares with the witness's record: `witness_statements` each stat
 `SEQUENCES=40:60` selects the seeds of the long test. A sequence mostly waits, so several can run on each core.
 """
 
-import json
 import os
 import random
-import resource
-import signal
-import time
-from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
-from typing import Self, get_args
+from typing import get_args
 
 import pytest
 
-from brokerdemo.cluster import health, state_dir
-from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.dashboard.headline import headline
-from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.fault_kinds import KINDS
-from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements.types import PartitionsAre, PartitionState, Statement
-from brokerdemo.observe.timeline import summary_of, timeline_of, timeline_of_stop
-from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
-from tests.brokerdemo.cli.witness import Witness
-from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_fields
-from tests.brokerdemo.cli.witness_statements import CHECKS, false_statements, unchecked_lines
+from tests.brokerdemo.cli.conftest import Cli
+from tests.brokerdemo.cli.lecture import FAULTS, PAUSES_S, SESSION_TIMEOUT_S, Lecture
+from tests.brokerdemo.cli.lecture import no_cluster_is_left as no_cluster_is_left
+from tests.brokerdemo.cli.witness_statements import CHECKS
 
 pytestmark = pytest.mark.timeout(400, method="signal")
 
-SESSION_TIMEOUT_S = 2.0
 PARTITIONS = 4
-PAUSES_S = (0, 0.5, 3.5, 3.5, 5.5)
-"""The times between a step and its snapshot."""
-HEALTHY_WITHIN_S = 60
-FAULTS = {
-    "kill": ["kill {a}", "kill {a}", "kill {a},{b}", "kill {a} -s TERM", "kill all", "kill {server}"],
-    "lose-disk": ["kill {a} --lose-disk"],
-    "power-cut": ["kill {a} --power-cut"],
-    "pause": ["pause {a}", "pause {a} --for 300ms", "pause {a} --for 3s", "pause all", "pause {server}"],
-    "exit": ["!signal {a} KILL", "!signal {a} TERM"],
-    "exit disk": ["!break-disk {a}"],
-    "delete": ["zk delete /master", "zk delete /workers/{a}"],
-    "restart": ["restart {server}"],
-    "cut": [
-        "cut {a}", "cut {a} {b}", "cut {a} {b} --one-way", "cut {a} clients", "cut {a} {servers}", "cut {server}",
-        "cut 1,2 {others}", "cut {a} --for 3s",
-    ],
-    "slow": ["slow {a} 20ms", "slow {a} {b} 2s", "slow {a} clients 2s", "slow {a} {servers} 900ms"],
-    "disk slow": ["disk {a} slow 5ms", "disk {a} slow 3s", "disk {server} slow 50ms"],
-    "disk full": ["disk {a} full"],
-    "disk failing": ["disk {a} failing"],
-    "request": ["on Produce#2:after:drop --topic demo", "on Produce#2:after:kill_broker --topic demo"],
-}  # fmt: skip
-"""The commands for each kind of fault. One that begins with `!` is done to the process from outside."""
-OPERATIONS = ["add", "remove {a}", "remove {a} --drain", "restart {a}", "!reassign {a}"]
-OPERATIONS += ["restart all --rolling", "restart {a} --down-for 2s --new-port", "!signal {a} STOP"]
-REPAIRS = ["heal", "resume all", "restart dead", "restart dead", "elect --unclean demo"]
-WAITING = ("kill", "pause", "resume", "restart", "add", "remove", "reassign", "elect")
-
-
-class Lecture:
-    """A cluster on which commands are run, with a witness and with snapshots of its displays."""
-
-    def __init__(self, cli: Cli, options: str, settings: str = "") -> None:
-        self._cli = cli
-        started = cli(f"up -d --base-port auto --wait 90s {options}")
-        assert started.code == 0, started.err
-        assert not settings or cli(f"config set cluster {settings}").code == 0
-        self._client, self._recording = ControlClient.find(), Recording()
-        self._place = state_dir.select()
-        self.status = self._client.call("status")
-        addresses, data = self.status["coordination"]["connect"].split(","), state_dir.select().coordination_dir
-        servers = len(addresses)
-        directories = [data / str(number) for number in range(1, servers + 1)] if servers > 1 else [data]
-        self.witness = Witness(
-            dict(zip(addresses, directories, strict=True)), "demo", len(self.status["topics"][0]["partitions"])
-        )
-        self.steps: list[Step] = []
-        self.snapshots: list[Snapshot] = []
-        self._log: list[str] = []
-        self._until(
-            lambda: self.witness.reads and bool(self._client.call("status")["prober"]) != ("--load 0" in options)
-        )
-        self._until(self._is_healthy)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
-        if error is not None:
-            error.add_note("\n".join([*self._log, f"events: {self._place.events}"]))
-        self._cli("heal")  # so that the witness's consumer can leave its group
-        self._cli("resume all")
-        self.witness.close()
-
-    def _until(self, holds) -> None:
-        deadline = time.monotonic() + HEALTHY_WITHIN_S
-        while not holds():
-            assert time.monotonic() < deadline, self._cli("status").out
-            time.sleep(0.2)  # the witness has no event to wait for
-
-    def _is_healthy(self) -> bool:
-        status, now = self._client.call("status"), time.monotonic()
-        is_written = all(now - max(self.witness.acks(name), default=0) < LATE_S for name in self.witness.partitions)
-        return is_written and not health.problems(status) and not health.under_replicated(status)
-
-    def step(self, command: str, pause_s: float) -> None:
-        """Run a command, let `pause_s` pass, and take a snapshot."""
-        began, (verb, *arguments) = time.monotonic(), command.split()
-        if verb.startswith("!"):
-            with suppress(ProcessLookupError):  # the previous step has killed the broker, just before its snapshot
-                self._from_outside(verb, *arguments)
-            self._log.append(f"$ {command}")
-        else:
-            if "--rolling" in arguments and self.snapshots:
-                state = self._recording.model.state
-                self.snapshots[-1].conditions.extend(filter(None, [conditions.would_block(state, [*state.brokers])]))
-            no_wait = " --no-wait" if verb in ("kill", "pause") and not pause_s else ""
-            ran = self._cli(command + (" --within 6s" if verb in WAITING else "") + no_wait)
-            assert ran.code in (0, 3, 4, 5, 6, 7) or verb == "zk", f"{command}: {ran.err}"
-            self._log.append(f"$ brokerdemo {command}   (exit {ran.code})\n{ran.out}{ran.err}")
-        self.steps.append(Step(command.lstrip("!"), began, time.monotonic()))
-        time.sleep(pause_s)  # part of the sequence
-        self._snapshot()
-
-    def _from_outside(self, verb: str, broker: str, name: str = "") -> None:
-        pid = next(one["pid"] for one in self.status["brokers"] if one["id"] == int(broker))
-        if pid is None and verb != "!reassign":
-            raise ProcessLookupError(f"broker {broker} has exited")
-        if verb == "!signal":
-            os.kill(pid, signal.Signals[f"SIG{name}"])
-        elif verb == "!break-disk":
-            resource.prlimit(pid, resource.RLIMIT_FSIZE, (1, 1))
-        else:
-            others = [one["id"] for one in self.status["brokers"] if one["id"] != int(broker)]
-            plan = {"version": 1, "partitions": [{"topic": "demo", "partition": 0, "replicas": others[-3:]}]}
-            self._cli("reassign apply - --within 2s", stdin=json.dumps(plan).encode())
-
-    def _snapshot(self) -> None:
-        began, self.status = time.monotonic(), self._client.call("status")
-        count = int((self.status["last_fault"] or "f0")[1:])
-        reports = {f"f{n}": self._client.call("timeline", fault=f"f{n}") for n in range(1, count + 1)}
-        self._client.call("events", lambda one: self._recording.apply(one["event"]), since=self._recording.last_seq)
-        status, page = self.status, self._recording.values
-        state = health.as_model(status)
-        shown = [*health.unhealthy(status, state), *health.planned(status, state), *health.stalled(status)]
-        shown += conditions.under_replicated(state)
-        incidents = {name: self._client.call("incident", fault=name) for name in reports}
-        timelines = [
-            select([reports[one] for one in report.get("injected_with", [name])], incidents[name])
-            for name, report in reports.items()
-            for select in (timeline_of, summary_of)
-        ]
-        stops = [self._client.call("stop_report", stop=name) for name in self._recording.model.stops]
-        timelines += map(timeline_of_stop, stops)
-        shot = Snapshot(began, time.monotonic(), status, shown, timelines, reports, headline(page, status), page, stops)
-        self._log.append(f"--- snapshot {len(self.snapshots)} at {began:.2f}: {health.lines_of(shown)}")
-        self.snapshots.append(shot)
-
-    def random_commands(self, rng: random.Random) -> Iterator[str]:
-        """Yield three to five commands that make sense in the state in which each is run. The first is a fault."""
-        for number in range(rng.randint(3, 5)):
-            ids = [broker["id"] for broker in self.status["brokers"]]
-            live = [broker["id"] for broker in self.status["brokers"] if broker["state"] == "live"]
-            servers = list(self.status["coordination"]["members"]) or ["coordination"]
-            choice = rng.random() if number else 1
-            if len(live) < 2 or self.status["coordination"]["state"] != "connected" or choice < 0.2:
-                yield rng.choice(REPAIRS)
-                continue
-            commands = (
-                OPERATIONS if choice < 0.35 else FAULTS[rng.choice([*KINDS, "kill", "kill", "pause", "cut", "cut"])]
-            )
-            (a, b), others = rng.sample(live, 2), ",".join(map(str, ids[2:])) or "clients"
-            command = rng.choice(commands).format(
-                a=a, b=b, others=others, server=rng.choice(servers), servers=",".join(servers)
-            )
-            is_possible = not command.startswith(("remove", "!reassign")) or len(ids) > 3
-            yield command.replace("1,2", ",".join(map(str, ids[:2]))) if is_possible else "add"
-
-    def repair(self) -> None:
-        """Run the commands that `timeline` suggests, which must let clients write again. Then repair the rest."""
-        self.step("heal" if any(one["kind"] == "request" for one in self.status["faults"]) else "status", PAUSES_S[2])
-        for _ in range(3):  # a broker that returns may reveal another cause
-            reports = [
-                report for report in self.snapshots[-1].reports.values() if report.get("moments", {}).get("outages")
-            ]
-            for hint in reports[-1]["repair"] if reports else ():
-                self.step(hint.removeprefix("brokerdemo "), LATE_S)
-        for command in ("heal", "resume all", "restart dead"):
-            self.step(command, 0)
-        if any("remove" in step.command and "drain" not in step.command for step in self.steps):
-            self.step("config set cluster reassign.delay.ms=500", 0)
-            self.step("elect --unclean", 0)
-        self._until(lambda: self._cli("restart dead --within 2s") and self._is_healthy())
-        self.step("status", SESSION_TIMEOUT_S)
-
-    def check(self) -> list[dict]:
-        """Stop the cluster, assert that nothing false was said, and return the cluster's events."""
-        self.witness.stop()
-        lost, ended = self.witness.lost(), self.snapshots[-1].ended
-        assert self._cli("down --keep-data").code == 0
-        events = state_dir.recorded_events(self._place)
-        given_up = [one for event in events if event["event"] == "records_given_up" for one in event["records"]]
-        wrong = [
-            f"{name} has lost offset {offset}, which was not reported as given up"
-            for name, offset in sorted(lost)
-            if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in given_up)
-        ]
-        counted = [one for event in events if event["event"] == "records_lost" for one in event["records"]]
-        wrong += [
-            f"{name} has lost offset {offset}, which was not counted as lost"
-            for name, offset in sorted(lost)
-            if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in counted)
-        ]
-        printed = {name: self._cli(f"timeline {name}").out for name in self.snapshots[-1].reports}
-        self._log += printed.values()
-        witnessed = [event for event in events if event["t_ns"] / 1e9 < ended]
-        timeout_s = self.status["session_timeout_ms"] / 1000
-        sequence = Sequence(
-            self.witness, self.steps, self.snapshots, witnessed, lost, self.status["certificates"], timeout_s
-        )
-        false = [*wrong[:3], *false_fields(sequence), *false_statements(sequence), *unchecked_lines(events, printed)]
-        assert not false, "\n".join(dict.fromkeys(false))
-        return witnessed
 
 
 def quick_lecture(cli: Cli, *, brokers: int, servers: int, load: int, certificates: bool, moves: bool) -> Lecture:
@@ -239,12 +32,6 @@ def quick_lecture(cli: Cli, *, brokers: int, servers: int, load: int, certificat
     delay_s = 1 if moves else 600
     delays = f"reassign.delay.ms={delay_s}000 leader.imbalance.check.interval.seconds={delay_s}"
     return Lecture(cli, options, f"replica.lag.time.max.ms=1500 {delays}")
-
-
-@pytest.fixture(autouse=True)
-def no_cluster_is_left(home: Path) -> Iterator[None]:
-    yield
-    stop_all_clusters()
 
 
 def test_the_sequences_draw_from_every_kind_of_fault() -> None:

@@ -18,6 +18,7 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.cluster.conftest import HAS_PROC, Up, alive, wait_gone
+from tests.brokerdemo.cluster.ports import are_free
 
 needs_proc = pytest.mark.skipif(not HAS_PROC, reason="only /proc tells when a process started, and who has a port")
 
@@ -83,16 +84,6 @@ def test_the_ports_of_an_ensemble_lie_before_those_of_the_brokers(up: Up) -> Non
     cluster = up(brokers=2, coordination=3, base_port=base, topics=())
     assert cluster.call("status")["coordination"]["connect"].endswith(f"127.0.0.1:{base - 1}")
     assert [broker["port"] for broker in cluster.call("status")["brokers"]] == [base, base + 1]
-
-
-def are_free(ports: range) -> bool:
-    for port in ports:
-        with socket.socket() as one:
-            try:
-                one.bind(("127.0.0.1", port))
-            except OSError:
-                return False
-    return True
 
 
 @pytest.mark.long

@@ -30,8 +30,8 @@ from brokerdemo.kafka.api.reassignments import ReassignablePartition, Reassignab
 from brokerdemo.kafka.api.topics import CreatePartitionsTopic
 from brokerdemo.znodes import Config, PartitionState, Topic, Worker
 
+from .controller_loops import SESSION_TIMEOUT_S, Cluster
 from .simulated_zookeeper import Operation, SimulatedZooKeeper
-from .test_controller_loop import SESSION_TIMEOUT_S, Cluster
 
 DRAIN_WITHIN_S = 90
 NAMES = ("a", "b", "c")

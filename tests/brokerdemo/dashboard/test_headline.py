@@ -3,19 +3,9 @@
 import pytest
 
 from brokerdemo.dashboard.headline import DETAIL_MAX, headline
-from tests.brokerdemo.cli.conftest import STATUS
+from tests.brokerdemo.dashboard.inputs import status
 
 UP = {"cluster": {"state": "up"}}
-
-
-def status(states=("live",) * 3, *, registered=(1, 2, 3), leaders=None, **fields):
-    brokers = [
-        {**broker, "state": state, "epoch": broker["epoch"] if broker["id"] in registered else None}
-        for broker, state in zip(STATUS["brokers"], states, strict=True)
-    ]
-    isr = list(registered) or [1, 2, 3]
-    partitions = [{**one, "leader": leaders or one["leader"], "isr": isr} for one in STATUS["topics"][0]["partitions"]]
-    return STATUS | {"brokers": brokers, "topics": [{"name": "demo", "partitions": partitions}]} | fields
 
 
 ALL_DEAD = status(("dead",) * 3, registered=(), leaders=-1, controller={"id": None, "epoch": None})

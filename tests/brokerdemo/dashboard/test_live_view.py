@@ -8,21 +8,10 @@ from brokerdemo.dashboard.traffic import update_delays
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.statements.answers import gap_of
 from brokerdemo.observe.statements.wording import say
-from tests.brokerdemo.dashboard.test_headline import status
-from tests.brokerdemo.dashboard.test_sample_values import truncation
+from tests.brokerdemo.dashboard.inputs import WRITING, heal_and_truncate, sample, status
 from tests.brokerdemo.observe.recorded import START_MS, Log, t_ns
 
 SERVED = "Every partition is served."
-WRITING = {"shop": {"records_per_s": 5.0, "errors": {}, "longest_gap": None}}
-
-
-def sample(ms, ends=(5, 5, 5), watermark=5, *, members=(), stable=None, producers=WRITING, **of_leader):
-    logs = [
-        {"broker": broker, "t_ns": t_ns(ms), "partitions": {"t/0": [0, end, watermark, []]}, "stable": stable or {}}
-        for broker, end in enumerate(ends, 1)
-    ]
-    logs[0] |= {name: {"t/0": value} for name, value in of_leader.items()}
-    return {"logs": logs, "groups": {"g": {"members": members, "offsets": {"t/0": 2}}}, "producers": producers}
 
 
 def member(name, *partitions, expires_ms=None):
@@ -87,12 +76,6 @@ def cut_leader(**of_leader):
     page.elect(1_510, 2, [2, 3])
     page.check(1_600)
     return page
-
-
-def heal_and_truncate(page):
-    page.heal(4_000, "f1")
-    page.register(4_010, 1)
-    page.events.append({**truncation(4_100), "seq": len(page.events) + 1})
 
 
 def test_acknowledged_records_are_followed_until_they_are_lost():

@@ -9,7 +9,7 @@ from confluent_kafka import Consumer, Producer
 
 from brokerdemo.cli.status import bootstrap
 from tests.brokerdemo.dashboard.conftest import up_with_dashboard
-from tests.brokerdemo.dashboard.test_page import serious
+from tests.brokerdemo.dashboard.pages import serious
 
 expect = pytest.importorskip("playwright.sync_api").expect
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]

@@ -14,6 +14,7 @@ import pytest
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import CUT, Dashboard
+from tests.brokerdemo.dashboard.pages import serious
 
 SHARED_HOST = "" if sys.platform == "darwin" else "127.0.0.2"  # macOS has only one loopback address
 
@@ -104,20 +105,6 @@ def test_until_down_ends_the_dashboard_with_its_cluster(tmp_path: Path, monkeypa
 
 
 # --- in the browser
-
-
-def serious(page: Any, theme: str) -> list[str]:
-    """Return the serious and critical accessibility violations that axe finds in this colour scheme."""
-    from axe_playwright_python.sync_playwright import Axe
-
-    page.emulate_media(color_scheme=theme, reduced_motion="reduce")
-    violations = Axe().run(page).response["violations"]
-    return [
-        f"{violation['id']}: {node['html']}"
-        for violation in violations
-        if violation["impact"] in ("serious", "critical")
-        for node in violation["nodes"]
-    ]
 
 
 def test_each_button_gives_its_command(page: Any, dashboard: Dashboard) -> None:

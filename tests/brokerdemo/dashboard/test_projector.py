@@ -4,9 +4,8 @@ import pytest
 
 from brokerdemo.dashboard.recording import Recording
 from tests.brokerdemo.dashboard.conftest import cut_texts
-from tests.brokerdemo.dashboard.test_drawing import draw, draw_shop, send
-from tests.brokerdemo.dashboard.test_live_view import heal_and_truncate, sample
-from tests.brokerdemo.dashboard.test_page import serious
+from tests.brokerdemo.dashboard.inputs import heal_and_truncate, sample
+from tests.brokerdemo.dashboard.pages import draw, draw_shop, send, serious
 from tests.brokerdemo.observe.recorded import Log
 
 ARROWS = """() => [...document.querySelectorAll(".arrow")].map((arrow) => {

@@ -19,7 +19,7 @@ from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from brokerdemo.cli.status import bootstrap
 from tests.brokerdemo.dashboard.conftest import cut_texts, up_with_dashboard
-from tests.brokerdemo.dashboard.test_page import serious
+from tests.brokerdemo.dashboard.pages import serious
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -2,19 +2,13 @@
 
 import json
 import re
-from itertools import takewhile
 from typing import Any
 
 import pytest
 
 from brokerdemo.dashboard.recording import Recording, page_with
-from tests.brokerdemo.observe.recorded import GOLDEN, Log, load, t_ns
-
-
-def golden(name: str) -> list[dict[str, Any]]:
-    """Return a recorded log up to its second fault or its shutdown."""
-    first, *events = load(name)
-    return [first, *takewhile(lambda one: one["event"] != "fault_injected" and one.get("reason") != "stopping", events)]
+from tests.brokerdemo.dashboard.inputs import golden
+from tests.brokerdemo.observe.recorded import GOLDEN, Log, t_ns
 
 
 def recording(name: str) -> Recording:

@@ -4,6 +4,7 @@ import pytest
 
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.sample_values import SampleValues
+from tests.brokerdemo.dashboard.inputs import truncation
 from tests.brokerdemo.observe.recorded import Log, t_ns
 
 
@@ -12,11 +13,6 @@ def sample(ms, ends, members=()):
     logs = [{"broker": b, "t_ns": t_ns(ms), "partitions": {"t/0": [0, end, 5, [[0, 0]]]}} for b, end in ends.items()]
     listed = [{"member_id": name, "client_id": "same", "partitions": []} for name in members]
     return {"logs": logs, "groups": {"g": {"members": listed}}, "producers": {}}
-
-
-def truncation(ms):
-    fields = {"topic": "t", "partition": 0, "from_offset": 5, "to_offset": 9, "high_watermark": 5}
-    return {"event": "log_truncated", "t_ns": t_ns(ms), "broker": 1, **fields}
 
 
 def test_a_replay_starts_from_a_sample_only_if_that_is_current():

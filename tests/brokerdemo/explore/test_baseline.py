@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.explore.run_states import Step
-from tests.brokerdemo.explore.test_run import DROPPED, REJECTED, Service, clean_runs, faulty, slow
+from tests.brokerdemo.explore.simulated_service import DROPPED, REJECTED, Service, clean_runs, faulty, slow
 
 
 def test_a_commit_at_sigterm_does_not_make_later_runs_wait_for_one():

@@ -23,9 +23,9 @@ from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.runner_pool import HeadStart
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.programs.feed import Feed
-from tests.brokerdemo.explore.test_execution import ScriptedKafka
-from tests.brokerdemo.explore.test_run import REJECTED, Service, healthy
-from tests.brokerdemo.explore.test_shapes import NUMBERS, OFFERED, learned, ship
+from tests.brokerdemo.explore.scripted_kafka import ScriptedKafka
+from tests.brokerdemo.explore.simulated_service import REJECTED, Service, healthy
+from tests.brokerdemo.explore.simulated_shapes import NUMBERS, OFFERED, learned, ship
 
 
 class KafkaForCommands(ScriptedKafka):

@@ -6,47 +6,15 @@ import pytest
 import trio
 import trio.testing
 
-from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError
 from brokerdemo.explore import report
 from brokerdemo.explore.capacity import Load, affordable_jobs, free_bytes, waiting_jobs
-from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL, CleanRuns
-from brokerdemo.explore.controls import Controls
-from brokerdemo.explore.execution import Subject
-from brokerdemo.explore.exploration import Exploration
-from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.runner_pool import Turns
 from brokerdemo.harness.zookeeper.history import Call, Operation
-from tests.brokerdemo.explore.test_run import ORDERS, Service, healthy
-
-
-class SimulatedPool:
-    def __init__(self, subject, clean, work, control_fails):
-        self.subject, self.runners, self.lingered, self.controls = subject, [None], [], 0
-        self._clean, self._work, self._control_fails = clean, work, control_fails
-
-    async def execute(self, runner, run, references):
-        service = Service(self._clean, run=run)
-        service.gets_zookeeper_variable, run.seconds = self.subject.gets_zookeeper_variable, 1
-        service.join()
-        self._work(service)
-        service.compare()
-        self.lingered.append(round(run.kafka.lingering.linger.always_ns / NS_PER_S))
-
-    async def check_without_program(self, runner, run):
-        self.controls += 1
-        run.check_failure = "no rows" * self._control_fails
-
-
-async def calibrated(work, *, command="app", control_fails=True, **options):
-    plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, **options)
-    subject, clean = Subject(command=command, plan=plan, check="check" * plan.has_check), CleanRuns(plan)
-    exploration = Exploration(subject=subject, clean=clean, cluster=UpOptions(), directory=None)
-    pool = SimulatedPool(subject, clean, work, control_fails)
-    await Controls(pool, clean, exploration.notes).establish_baseline()
-    return exploration, pool
+from tests.brokerdemo.explore.simulated_pool import calibrated, sink
+from tests.brokerdemo.explore.simulated_service import Service, healthy
 
 
 def delaying(seconds, *, heartbeat=False):
@@ -83,10 +51,6 @@ async def test_a_clean_run_waits_for_inputs_without_an_output_and_later_ones_use
     exploration, pool = await calibrated(work)
     assert pool.lingered == lingered
     assert f"clean run  {counts}" in report.conclusion(exploration)
-
-
-def sink(service):
-    service.work(skip=range(12))
 
 
 @pytest.mark.parametrize("control_fails", [False, True])

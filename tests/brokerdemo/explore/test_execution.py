@@ -2,7 +2,6 @@
 
 import sys
 import time
-from contextlib import nullcontext
 from itertools import count
 from pathlib import Path
 
@@ -19,8 +18,9 @@ from brokerdemo.explore.zookeeper import interference
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.zookeeper.points import parse_point
-from tests.brokerdemo.explore.test_run import ORDERS, healthy
-from tests.brokerdemo.judge.clients import TRANSACTION, Clients
+from tests.brokerdemo.explore.scripted_kafka import ScriptedKafka
+from tests.brokerdemo.explore.simulated_service import ORDERS, healthy
+from tests.brokerdemo.judge.clients import TRANSACTION
 
 PROGRAM = """
 import os, signal, sys
@@ -37,45 +37,6 @@ has_znode = zk.retry(zk.exists, "/owner") is not None
 print("same" if zk.client_id[0] == session else "new", "session", "with" if has_znode else "without", "znode", file=log)
 zk.stop()
 """
-
-
-class ScriptedKafka(Clients):
-    """Stands in for `KafkaDriver`. `program` is a generator that sends the program's next requests at each poll."""
-
-    def __init__(self, run, program=lambda kafka: ()):
-        super().__init__()
-        self.run, self.actions, self._program = run, [], iter(program(self))
-        run.kafka.history = self.history
-
-    now_ns = property(lambda self: time.monotonic_ns())
-
-    def access(self, *, is_under_test=False):
-        return "127.0.0.1:1", {}
-
-    def armed(self):
-        return nullcontext()
-
-    def read_requests(self):
-        if self.run.instances[FIRST].is_running:
-            next(self._program, None)
-
-    async def read_records(self):
-        self.run.kafka.output.logs = self.read_logs()
-
-    async def feed(self, indexes):
-        self.write("orders", *(100_001 + index for index in indexes), client_id="prober")
-
-    async def remove_members(self, only=None):
-        self.actions.append("remove members")
-
-    async def abort(self, transactional_id):
-        self.actions.append(f"abort {transactional_id}")
-
-    def release(self):
-        self.actions.append("release")
-
-    def disarm(self):
-        pass
 
 
 @pytest.fixture

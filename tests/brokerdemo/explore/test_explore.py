@@ -10,10 +10,9 @@ from xml.etree import ElementTree
 
 import pytest
 
+from tests.brokerdemo.explore.billing import BILLING, FIXED
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
-BILLING = (Path(__file__).parents[3] / "examples/explore/billing.py").read_text()
-FIXED = BILLING.replace("commit()\n        producer.flush()", "producer.flush()\n        commit()")
 COMMAND = [
     sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} billing.py {{bootstrap}}",
     "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "10s",

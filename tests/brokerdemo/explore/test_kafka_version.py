@@ -4,7 +4,7 @@ import pytest
 
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore import report
-from tests.brokerdemo.explore.test_controls import calibrated
+from tests.brokerdemo.explore.simulated_pool import calibrated
 
 
 @pytest.mark.parametrize(

@@ -15,8 +15,8 @@ from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.outcomes import Results
 from brokerdemo.explore.progress import Progress
 from brokerdemo.judge.verdict import Evidence
-from tests.brokerdemo.explore.test_controls import calibrated, sink
-from tests.brokerdemo.explore.test_shapes import failed_at_held_write
+from tests.brokerdemo.explore.simulated_pool import calibrated, sink
+from tests.brokerdemo.explore.simulated_shapes import failed_at_held_write
 
 OPTIONS = Options(command="./sink", topic=["orders"], feed_from="orders.txt", destination="127.0.0.1:1", check="true")
 

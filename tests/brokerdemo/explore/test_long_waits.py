@@ -8,25 +8,12 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore import failure_details
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.exploration import Exploration, _Explorer
-from brokerdemo.explore.finishing import needs_comparison
-from brokerdemo.explore.run_states import Step
 from brokerdemo.kafka.request_faults import Point
-from tests.brokerdemo.explore.test_run import Service, clean_runs
-from tests.brokerdemo.explore.test_shapes import Api, api
+from tests.brokerdemo.explore.simulated_service import Service, clean_runs, idle_for
+from tests.brokerdemo.explore.simulated_shapes import Api, api
 
 POINT = Point.parse("Fetch:after:drop")
 NEVER = 1000
-
-
-def idle_for(service, seconds):
-    """Let the program be silent for this long. Return False if its run ends before that."""
-    for _ in range(int(seconds * 10)):
-        if needs_comparison(service.run.kafka, service.now_ns) and service.now_ms % 1000 < 100:
-            service.compare()
-        if service.run.next_step(service.now_ns) is Step.END:
-            return False
-        service.now_ms += 100
-    return True
 
 
 def inbox(service, delay_s):

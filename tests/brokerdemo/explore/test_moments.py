@@ -5,7 +5,7 @@ import pytest
 from brokerdemo.explore.points import early_commit_points
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.known_bugs import hangs_by_chance
-from tests.brokerdemo.explore.test_run import Service, clean_runs, faulty, healthy
+from tests.brokerdemo.explore.simulated_service import Service, clean_runs, faulty, healthy
 from tests.brokerdemo.judge.clients import Clients
 
 

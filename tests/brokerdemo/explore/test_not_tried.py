@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.explore import report
-from tests.brokerdemo.explore.test_controls import calibrated
+from tests.brokerdemo.explore.simulated_pool import calibrated
 
 
 @pytest.mark.parametrize("uses_transactions", [True, False])

@@ -14,12 +14,13 @@ from brokerdemo.explore.description import described
 from brokerdemo.explore.evidence import evidence_of, refusals_in_outage
 from brokerdemo.explore.failure_details import advice
 from brokerdemo.explore.outcomes import Results
+from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.pytest_plugin.explored_run import default_points
-from tests.brokerdemo.explore.test_run import FIRST, Service, faulty, healthy
+from tests.brokerdemo.explore.simulated_service import Service, faulty, healthy
 
 OUTAGE, DEATH = "Produce#1:before:kill_broker=10s", "Produce#1:after:kill_broker"
 FETCH_OUTAGE = "Fetch#2:before:kill_broker=10s"

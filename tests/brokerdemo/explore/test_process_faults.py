@@ -8,7 +8,15 @@ from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.plan import Baseline, Kind
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.matching import TopicRecord
-from tests.brokerdemo.explore.test_run import KILLED, Service, clean_runs, faulty, healthy, restart, with_baseline
+from tests.brokerdemo.explore.simulated_service import (
+    KILLED,
+    Service,
+    clean_runs,
+    faulty,
+    healthy,
+    restart,
+    with_baseline,
+)
 
 STOPPED, PAUSED, JOINED = (
     "Produce:before:stop_client",

@@ -10,9 +10,9 @@ from brokerdemo.explore.failure_details import _named, _on_wrong_content
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import Point
-from tests.brokerdemo.explore.test_controls import calibrated
-from tests.brokerdemo.explore.test_run import Service
-from tests.brokerdemo.judge.test_reference import NUMBERS, reference
+from tests.brokerdemo.explore.simulated_pool import calibrated
+from tests.brokerdemo.explore.simulated_service import Service
+from tests.brokerdemo.judge.examples import NUMBERS, reference
 
 
 def random_id():

@@ -1,7 +1,6 @@
 """The decisions of a run and its evidence, for a simulated service that reads 12 orders and writes their invoices."""
 
 from dataclasses import replace
-from functools import cache
 
 import pytest
 
@@ -9,135 +8,28 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_run_problems import problem_of
 from brokerdemo.explore.clean_runs import CleanRuns
-from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing, surplus, twice
-from brokerdemo.explore.finishing import needs_comparison
-from brokerdemo.explore.plan import FIRST, Baseline, Kind, Linger, Plan, instalments
+from brokerdemo.explore.evidence import may_depend_on_timing, surplus, twice
+from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, instalments
 from brokerdemo.explore.run_states import Step
-from brokerdemo.harness.zookeeper.points import parse_point
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT, Difference
 from brokerdemo.kafka.request_faults import Point
-from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, Clients
-
-ORDERS = tuple(TopicRecord("orders", 0, offset, b"k", b"%d" % (100_001 + offset)) for offset in range(12))
-REJECTED, DROPPED, KILLED = "Produce:before:MESSAGE_TOO_LARGE", "Produce:after:drop", "Produce:before:kill_client"
-
-
-class Service(Clients):
-    """Plays both the program and the runner. A method that waits returns the first step that is not `WAIT`."""
-
-    def __init__(self, clean, point=None, sample=None, run=None):
-        super().__init__()
-        self.now_ms = 1_000_000  # the monotonic clock does not begin with the run
-        self.clean = clean
-        self.run = run or clean.new_run(point and parse_point(point), sample)
-        self.run.kafka.history = self.history
-        self.starts_ns = self.run.instances[FIRST].starts_ns
-        self.fed = 0
-        if not clean.baseline.starts_at_end:
-            self.feed_next()
-        self.start()
-
-    def feed_next(self):
-        if indexes := self.run.next_instalment:
-            self.feed(*(100_001 + index for index in indexes))
-            self.run.kafka.fed(indexes, self.now_ns)
-            self.fed = indexes.stop
-
-    def start(self):
-        if self.starts_ns:
-            self.history.killed(self.now_ns)
-        for name in list(self.run.to_start):
-            self.run.started(name, self.now_ns)
-        self.now_ms += 1
-
-    def wait(self):
-        began_ms, is_compared = self.now_ms, False
-        while True:
-            if not is_compared and (is_compared := needs_comparison(self.run.kafka, self.now_ns)):
-                self.compare()
-            if (step := self.run.next_step(self.now_ns)) is not Step.WAIT:
-                self.waited_ms = self.now_ms - began_ms
-                self.waited_s = round(self.waited_ms / 1000)
-                return step
-            self.now_ms += 100
-
-    def exit(self, code, name=FIRST):
-        self.run.ended(name, code, self.now_ns)
-        return self.run.next_step(self.now_ns)
-
-    def bill(self, begin, end=None, *, skip=(), topic="invoices", commits=True):
-        end = self.fed if end is None else end
-        self.read(begin, end, connection=f"process {len(self.starts_ns)}")
-        if values := [f"invoice {100_001 + offset}" for offset in range(begin, end) if offset not in skip]:
-            self.write(topic, *values, key=None)
-        if commits:
-            self.commit(end)
-
-    def work(self, begin=0, **how):
-        """Process all input from an offset on, and wait for the end of the run."""
-        while True:
-            self.bill(begin, **how)
-            begin = self.fed
-            while (step := self.wait()) is Step.INSPECT:
-                self.compare()
-                self.run.inspected(self.now_ns)
-            if step is Step.END:
-                return
-            self.feed_next()
-
-    def compare(self):
-        self.run.kafka.output.logs = self.read_logs()
-        self.run.compare(self.clean.references, self.now_ns)
-
-    def failures(self):
-        self.compare()
-        evidence = evidence_of(self.run, is_compared=not self.clean.doubt)
-        return evidence.failures or evidence.verdict
-
-
-def clean_runs(work=Service.work, *, inputs=ORDERS, **plan):
-    clean = CleanRuns(Plan(inputs=inputs, partitions=1, within_ns=15 * NS_PER_S, **plan))
-    runs = []
-    for sample in range(2):
-        service = Service(clean, sample=sample)
-        service.join()
-        work(service)
-        service.compare()
-        assert clean.learn(service.run)
-        runs.append(service.run)
-    clean.add(*runs)
-    return clean
-
-
-@cache
-def healthy(**plan):
-    """Return the clean runs of the usual service, which the tests share."""
-    return clean_runs(**plan)
-
-
-def faulty(point, clean=None, **plan):
-    """Return a service that has joined its group and triggered the fault."""
-    service = Service(clean or healthy(**plan), point)
-    service.join()
-    service.strike(point)
-    return service
-
-
-def with_baseline(point, *, strikes=True, **baseline):
-    """Return a service with these baseline that has joined its group, in a clean run if there is no point."""
-    service = Service(replace(healthy(), baseline=replace(Baseline(), **baseline)), point, None if point else 0)
-    service.join()
-    if point and strikes:
-        service.strike(point)
-    return service
-
-
-def restart(service, offset):
-    service.start()
-    service.join(offset=offset)
-
+from tests.brokerdemo.explore.simulated_service import (
+    DROPPED,
+    KILLED,
+    ORDERS,
+    REJECTED,
+    Service,
+    clean_runs,
+    faulty,
+    healthy,
+    produce,
+    restart,
+    slow,
+    with_baseline,
+)
+from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE
 
 # --- input
 
@@ -392,21 +284,6 @@ def test_a_service_that_keeps_writing_without_finishing_is_stuck():
     assert (service.now_ns - service.starts_ns[0]) // NS_PER_S == 240
 
 
-def slow(service, begin=0):
-    """Start in 40 s, and commit every 30 s."""
-    service.now_ms += 40_000
-    while True:
-        assert service.run.next_step(service.now_ns) is not Step.END
-        service.bill(begin, commits=False)
-        service.run.next_step(service.now_ns)
-        service.now_ms += 30_000
-        assert service.run.next_step(service.now_ns) is not Step.END
-        service.commit(begin := service.fed)
-        if service.wait() is Step.END:
-            return
-        service.feed_next()
-
-
 def test_the_time_limits_come_from_the_healthy():
     clean = clean_runs(slow)
     assert [round(t_ns / NS_PER_S) for t_ns in (clean.baseline.startup_ns, clean.baseline.pause_ns)] == [40, 30]
@@ -464,11 +341,6 @@ def test_a_crash_after_a_restart_is_a_failure(inputs):
     service.start()
     assert service.exit(1) is Step.END
     assert service.failures() == ["crashed"]
-
-
-def produce(service, numbers=range(12)):
-    service.write("payments", *(f"payment-{number}" for number in numbers), key=None)
-    assert service.exit(0) is Step.END
 
 
 @pytest.mark.parametrize(("point", "verdict"), [(DROPPED, ["twice"]), (KILLED, "passed")])

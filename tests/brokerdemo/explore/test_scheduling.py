@@ -20,7 +20,7 @@ from brokerdemo.explore.outcomes import Status
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.verdict import Verdict
-from tests.brokerdemo.explore.test_run import ORDERS, Service
+from tests.brokerdemo.explore.simulated_service import ORDERS, Service
 
 POINTS = [parse_point(f"Produce#{nth}:after:drop") for nth in range(1, 41)]
 RUN_S, USUAL_JOBS, WAITING_JOBS = 10, 4, 12

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bench import postgres
-from tests.brokerdemo.explore.test_explore import BILLING, FIXED
+from tests.brokerdemo.explore.billing import BILLING, FIXED
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]

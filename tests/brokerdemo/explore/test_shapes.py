@@ -9,31 +9,23 @@ from brokerdemo.explore import failure_details
 from brokerdemo.explore.clean_run_problems import problem_of
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.destination import parse_point
-from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.failure_diagram import diagram
 from brokerdemo.explore.feeding import reaction_wait_ns, wants_input_before_fault
-from brokerdemo.explore.offers import offered_records
-from brokerdemo.explore.outcomes import Results
 from brokerdemo.explore.plan import Baseline, Kind, Plan
 from brokerdemo.explore.points import destination_points, early_commit_points_at_destination, mid_batch_points
 from brokerdemo.explore.run_states import State, Step
-from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, Service, clean_runs
-
-NUMBERS = range(100_001, 100_013)
-OFFERED = offered_records((None, b"%d" % number) for number in NUMBERS)
-
-
-def learned(program, work, **plan):
-    """Return the clean runs of a program, and the simulation of each."""
-    clean = CleanRuns(Plan(within_ns=15 * NS_PER_S, **plan))
-    services = []
-    for sample in range(2):
-        services.append(service := program(clean, sample=sample))
-        work(service)
-        service.compare()
-        assert clean.learn(service.run)
-    clean.add(*(service.run for service in services))
-    return clean, services
+from tests.brokerdemo.explore.simulated_service import DROPPED, KILLED, Service, clean_runs
+from tests.brokerdemo.explore.simulated_shapes import (
+    NUMBERS,
+    OFFERED,
+    Api,
+    Sink,
+    api,
+    failed_at_held_write,
+    learned,
+    ship,
+    sink_runs,
+)
 
 
 def crash(service):
@@ -44,11 +36,6 @@ def crash(service):
 
 
 # --- sources
-
-
-def ship(service, numbers=NUMBERS):
-    service.write("lines", *numbers)
-    assert service.wait() is Step.END
 
 
 @pytest.mark.parametrize(("has_setup", "first_wait_s"), [(False, 60), (True, 15)])
@@ -90,37 +77,6 @@ def test_a_restarted_source_is_compared_with_its_clean_runs(after_restart, once,
 
 
 # --- a feed command
-
-
-class Api(Service):
-    """A service that gets its input from the feed command, and numbers the records that it writes."""
-
-    sequence = 0
-
-    def feed_next(self):
-        if indexes := self.run.next_instalment:
-            self.run.kafka.fed(indexes, self.now_ns)
-
-    def store(self, index):
-        self.sequence += 1
-        self.write("events", f'{{"id": {NUMBERS[index]}, "sequence": {self.sequence}}}')
-
-    def accept(self, *, skip=()):
-        kafka = self.run.kafka
-        while kafka.input.is_offering:
-            if len(kafka.input.offers.accepted) not in skip:
-                self.store(len(kafka.input.offers.accepted))
-            kafka.accepted(self.now_ns)
-
-    def work(self, **how):
-        self.accept(**how)
-        while self.wait() is not Step.END:
-            self.feed_next()
-            self.accept(**how)
-
-
-def api(point, program=Api, **plan):
-    return program(learned(program, program.work, inputs=OFFERED, has_feed_command=True, **plan)[0], point)
 
 
 def first_run(**baseline):
@@ -304,45 +260,6 @@ def test_input_that_the_feed_command_writes_to_a_topic_must_be_read_and_committe
 # --- a destination
 
 
-class Sink(Service):
-    """Writes each batch of orders with BEGIN, one INSERT for each order, and COMMIT."""
-
-    done = 0
-
-    def __init__(self, clean, point=None, sample=None):
-        super().__init__(clean, run=clean.new_run(point and parse_point(point), sample))
-        self.join()
-        self.request()  # its login
-
-    def request(self):
-        destination = self.run.destination
-        self.now_ms += 1
-        request = destination.requested(self.now_ns)
-        return not destination.is_injecting and destination.replied(request, self.now_ns)
-
-    def batch(self, *, commits_first=False, commits=True):
-        self.read(self.done, self.fed, connection=f"process {len(self.starts_ns)}")
-        if commits_first:
-            self.commit(self.fed)
-        if all(self.request() for _ in range(self.fed - self.done + 2)):
-            if commits:
-                self.commit(self.fed)
-            self.done = self.fed
-
-    def work(self, until=Step.END, **how):
-        while True:
-            self.batch(**how)
-            if (step := self.wait()) is until:
-                return
-            assert step is Step.FEED
-            self.feed_next()
-
-
-def sink_runs(**how):
-    plan = {"inputs": ORDERS, "partitions": 1, "has_check": True, "has_destination": True}
-    return learned(Sink, lambda sink: sink.work(**how), **plan)[0]
-
-
 def test_each_request_of_the_write_of_one_record_gets_points():
     points = destination_points(sink_runs().probed_destination.probe_requests, pause_ns=5 * NS_PER_S)
     assert [str(point).removeprefix("Destination") for point in points] == [
@@ -358,14 +275,6 @@ def test_a_connection_is_lost_after_the_second_row_of_a_batch_however_the_input_
     points = mid_batch_points(sink_runs().probed_destination)
     assert [str(point) for point in points] == ["Destination#6:after:drop", "Destination#9:after:drop"]
     assert 2 in [statements[point.nth - 1] for point in points]
-
-
-def failed_at_held_write(*, commits_first=True):
-    sink = Sink(sink_runs(), "Destination#3:before:kill_client=1s")
-    sink.work(until=Step.KILL, commits_first=commits_first)
-    sink.run.destination.ended(sink.now_ns)
-    sink.run.check_failure = "rows are missing"
-    return Results().outcome(sink.run.point, evidence_of(sink.run, is_compared=True), sink.run, "")
 
 
 @pytest.mark.parametrize(("commits_first", "offsets"), [(True, [6, 7, 8, 9]), (False, [])])

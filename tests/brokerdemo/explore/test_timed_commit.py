@@ -11,7 +11,7 @@ from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.run_states import Step
 from brokerdemo.kafka.request_faults import Point
-from tests.brokerdemo.explore.test_run import Service, clean_runs, healthy
+from tests.brokerdemo.explore.simulated_service import Service, clean_runs, healthy
 
 KILL = "OffsetCommit#2:after:kill_client=1ms"
 

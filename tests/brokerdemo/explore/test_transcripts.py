@@ -12,9 +12,8 @@ import pytest
 
 from brokerdemo.explore.long_waits import control_linger
 from brokerdemo.explore.run_states import Step
-from tests.brokerdemo.explore.test_long_waits import idle_for
-from tests.brokerdemo.explore.test_run import ORDERS, Service, clean_runs
-from tests.brokerdemo.explore.test_shapes import NUMBERS, Api, api, learned, ship
+from tests.brokerdemo.explore.simulated_service import ORDERS, Service, clean_runs, idle_for
+from tests.brokerdemo.explore.simulated_shapes import NUMBERS, Api, api, learned, ship
 
 FILES = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
 

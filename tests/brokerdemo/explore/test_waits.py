@@ -10,7 +10,7 @@ from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.finishing import needs_comparison
 from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan
 from brokerdemo.explore.run_states import Step
-from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, with_baseline
+from tests.brokerdemo.explore.simulated_service import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, with_baseline
 
 EXPELLED = "OffsetCommit:before:expel"
 PAUSES, SLOW = {"pause_ns": 2 * NS_PER_S}, {"pause_ns": 20 * NS_PER_S}

@@ -10,39 +10,15 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.explore.outcomes import Results
-from brokerdemo.explore.plan import FIRST, Plan
+from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.zookeeper.causes import may_be_harmless
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
 from brokerdemo.explore.zookeeper.points import winner_for, zookeeper_points
-from brokerdemo.explore.zookeeper.tree import TreeReference, Znode, pattern
-from brokerdemo.harness.zookeeper.history import Call, Operation
+from brokerdemo.explore.zookeeper.tree import TreeReference, pattern
 from brokerdemo.harness.zookeeper.points import parse_point
-from brokerdemo.judge.verdict import Evidence
+from tests.brokerdemo.explore.zookeeper_runs import STUCK, UUID, S, is_over, observations, run_of, tree
 
-MS, S = 10**6, 10**9
-UUID = "0f8fad5bd9cb469fa16570867728950e"
-STUCK = Evidence(is_triggered=True, is_finished=False, is_compared=True)
 CHANGED = replace(STUCK, is_finished=True, changed=1)
-
-
-def observations(instances=1, has_check=False, **fields):
-    return ZooKeeperObservations(Plan(within_ns=15 * S, instances=instances, has_check=has_check), **fields)
-
-
-def is_over(run, now_ns, is_complete=True):
-    return run.may_have_settled(now_ns) and (run.has_finished(now_ns, is_complete=is_complete) or run.is_stuck(now_ns))
-
-
-def run_of(*requests, **fields):
-    """Return a run in which instance 1 sent requests such as `create /a ephemeral -> NodeExists`, 1 ms apart."""
-    run = observations(**fields)
-    for index, text in enumerate(requests):
-        request, _, error = text.partition(" -> ")
-        verb, path, *flags = request.split()
-        call = Call(FIRST, 1, [Operation(verb, path, **dict.fromkeys(flags, True))], error)
-        run.history.sent(call)
-        run.times_ns[call] = index * MS
-    return run
 
 
 @pytest.mark.parametrize(
@@ -75,10 +51,6 @@ def test_each_kind_of_request_gets_its_faults_and_a_waiters_request_needs_anothe
 def test_only_a_few_of_many_siblings_get_points():
     run = run_of(*(f"create /tasks/{name}" for name in "vwxyz"), "set /tasks/count")
     assert {point.path for point in zookeeper_points([run])} == {"/tasks/v", "/tasks/w", "/tasks/x", "/tasks/count"}
-
-
-def tree(*znodes):
-    return [Znode(text.lstrip("~").partition("=")[0], text.partition("=")[2], text[0] == "~") for text in znodes]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from brokerdemo.explore.zookeeper.points import winner_for, zookeeper_points
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode, pattern, shortened
 from brokerdemo.harness.zookeeper.history import Call, Operation, Session
 from brokerdemo.harness.zookeeper.points import parse_point
-from tests.brokerdemo.explore.test_zookeeper import MS, STUCK, UUID, S, is_over, observations, run_of, tree
+from tests.brokerdemo.explore.zookeeper_runs import MS, STUCK, UUID, S, is_over, observations, run_of, tree
 
 SECOND = "instance 2"
 KNOWN = ZooKeeperBaseline(is_known=True)

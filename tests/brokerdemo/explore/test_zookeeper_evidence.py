@@ -12,8 +12,8 @@ from brokerdemo.explore.plan import FIRST, Baseline, Plan
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode
-from tests.brokerdemo.explore.test_run import DROPPED, Service, clean_runs, faulty, healthy, produce
-from tests.brokerdemo.explore.test_zookeeper import tree
+from tests.brokerdemo.explore.simulated_service import DROPPED, Service, clean_runs, faulty, healthy, produce
+from tests.brokerdemo.explore.zookeeper_runs import tree
 
 KNOWN = ZooKeeperBaseline(is_known=True)
 CONFIG = Znode("/config", "on")

@@ -16,7 +16,7 @@ from tests.brokerdemo.judge.clients import (
     TRANSACTION,
     Clients,
 )
-from tests.brokerdemo.judge.test_judge import invoices
+from tests.brokerdemo.judge.examples import invoices
 
 IDEMPOTENT = TRANSACTION | {"is_transactional": False}
 

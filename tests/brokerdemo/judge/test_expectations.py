@@ -4,7 +4,7 @@ import pytest
 
 from brokerdemo.judge.expectations import WrongExpectationError
 from tests.brokerdemo.judge.clients import TRANSACTION, Clients
-from tests.brokerdemo.judge.test_judge import invoices
+from tests.brokerdemo.judge.examples import invoices
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from brokerdemo.judge.reference import Difference, Reference
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 from tests.brokerdemo.judge.clients import NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
-from tests.brokerdemo.judge.test_judge import invoices, offsets
+from tests.brokerdemo.judge.examples import invoices, offsets
 
 IDEMPOTENT = TRANSACTION | {"is_transactional": False}
 FAILS = {"error": NOT_ENOUGH_REPLICAS}

@@ -12,6 +12,7 @@ from brokerdemo.judge.expectations import WrongExpectationError
 from brokerdemo.judge.reads import OffsetRanges
 from brokerdemo.kafka import record_batch
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, NOT_LEADER, TRANSACTION, Clients
+from tests.brokerdemo.judge.examples import invoices, offsets
 
 
 @pytest.fixture
@@ -27,14 +28,6 @@ def billing(clients):
     clients.join()
     clients.read(0, 10)
     return clients
-
-
-def invoices(numbers):
-    return [f"invoice {100 + number}" for number in numbers]
-
-
-def offsets(records):
-    return [record.offset for record in records]
 
 
 # --- writes

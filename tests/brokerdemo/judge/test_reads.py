@@ -4,7 +4,7 @@ import pytest
 
 from brokerdemo.judge.reads import OffsetRanges
 from tests.brokerdemo.judge.clients import Clients
-from tests.brokerdemo.judge.test_judge import offsets
+from tests.brokerdemo.judge.examples import offsets
 
 ORDERS = ("orders", 0)
 

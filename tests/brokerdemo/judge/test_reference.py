@@ -8,10 +8,8 @@ import pytest
 
 from brokerdemo.judge.content import fields
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT, BY_COUNTING, BY_LAST_VALUE, Reference
-
-NUMBERS = range(100_001, 100_013)
-INPUTS = [TopicRecord("orders", 0, offset, None, b"%d" % number) for offset, number in enumerate(NUMBERS)]
+from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT, BY_COUNTING, BY_LAST_VALUE
+from tests.brokerdemo.judge.examples import INPUTS, NUMBERS, reference
 
 
 def topic(values, key=lambda value: None):
@@ -34,10 +32,6 @@ def noise():
 
 def opaque(count):
     return topic(noise() for _ in range(count))
-
-
-def reference(*samples, inputs=INPUTS, has_check=False, id_field=None):
-    return Reference("out", inputs, samples, id_field, has_check=has_check)
 
 
 def offsets(records):

@@ -5,7 +5,7 @@ import pytest
 from brokerdemo.judge.advice import advise_on_symptoms
 from brokerdemo.judge.unsent_records import Downtime
 from tests.brokerdemo.judge.clients import Clients
-from tests.brokerdemo.judge.test_judge import invoices
+from tests.brokerdemo.judge.examples import invoices
 
 
 class Billing(Clients):

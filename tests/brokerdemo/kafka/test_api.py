@@ -14,7 +14,6 @@ from contextlib import suppress
 from functools import cache
 from importlib import resources
 from itertools import count
-from types import NoneType
 from typing import Any, get_args, get_origin
 
 import pytest
@@ -50,6 +49,7 @@ from brokerdemo.kafka.api.topics import DELETE_TOPICS, DeleteTopicsRequest, Dele
 from brokerdemo.kafka.errors import ProtocolError
 from brokerdemo.kafka.schema import Float64, Int8, Int16, Int32, Int64, Records, RecordsOrSlice, Uuid
 from tests.brokerdemo.histories import examples
+from tests.brokerdemo.kafka.example_messages import OWN_TAG, example, without_none
 
 
 def all_apis() -> list[Api[Any, Any]]:
@@ -62,7 +62,6 @@ def all_apis() -> list[Api[Any, Any]]:
 APIS = all_apis()
 DELEGATION_TOKENS = (38, 39, 40, 41)
 ONLY_IN_KIO = (*DELEGATION_TOKENS, 68, 69)
-OWN_TAG = 10_000  # of the one field that Kafka lacks, which only a follower sends to its leader
 MESSAGES = [
     pytest.param(api, kind, id=f"{api.name}{kind.title()}")
     for api in APIS
@@ -85,11 +84,6 @@ def write(api: Api[Any, Any], kind: str, version: int, message: Any) -> bytes:
 
 def read(api: Api[Any, Any], kind: str, version: int, data: bytes) -> Any:
     return getattr(api, f"read_{kind}")(version, memoryview(data))
-
-
-def without_none(annotation: Any) -> tuple[Any, bool]:
-    arguments = get_args(annotation)
-    return (arguments[0], True) if NoneType in arguments else (annotation, False)
 
 
 # The fields, against Kafka's own schema files.
@@ -150,29 +144,6 @@ def test_fields_match_kafkas_schemas(api: Api[Any, Any], kind: str) -> None:
 
 
 # The bytes, against two other codecs.
-
-
-def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool) -> Any:
-    """Return an example value of a type: with every field filled in if `full`, otherwise as empty as possible."""
-    annotation, _ = without_none(annotation)
-    if get_origin(annotation) is list:
-        return [example(get_args(annotation)[0], version, numbers, full=full) for _ in range(2 if full else 0)]
-    if hasattr(annotation, "__fields__"):
-        values = {}
-        for name, field in annotation.__fields__.items():
-            if field.since <= version <= field.until:
-                _, nullable = without_none(field.type)
-                absent = nullable and field.nullable_since <= version and not full
-                values[name] = None if absent else example(field.type, version, numbers, full=full)
-                if field.tag == OWN_TAG or (field.tag is not None and not full):
-                    values[name] = field.default
-        return annotation(**values)
-    number = next(numbers) % 100
-    if annotation in (Records, RecordsOrSlice):
-        return memoryview(b"r" * number)
-    return {bool: full, str: f"name-{number}" if full else "", bytes: b"b" * number, Uuid: bytes([number] * 16)}.get(
-        annotation, number
-    )
 
 
 @cache

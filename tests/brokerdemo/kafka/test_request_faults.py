@@ -12,7 +12,7 @@ from brokerdemo.kafka.error_responses import error_response
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import LEGAL_ERRORS, Point, RequestFacts, Rule, unmet_condition
 from brokerdemo.kafka.server_connection import Request
-from tests.brokerdemo.kafka.test_api import example
+from tests.brokerdemo.kafka.example_messages import example
 
 POINTS = [
     "Produce#3:after:drop",

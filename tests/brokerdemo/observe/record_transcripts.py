@@ -13,8 +13,8 @@ import re
 import pytest
 
 from tests.brokerdemo.cli.conftest import cli, home  # noqa: F401 (fixtures)
-from tests.brokerdemo.cli.test_witness import Lecture, no_cluster_is_left  # noqa: F401 (fixture)
-from tests.brokerdemo.observe.test_transcripts import TRANSCRIPTS
+from tests.brokerdemo.cli.lecture import Lecture, no_cluster_is_left  # noqa: F401 (fixture)
+from tests.brokerdemo.observe.example_events import TRANSCRIPTS
 
 FIVE, THREE = "-n 5", "-n 3"
 SEQUENCES = {

@@ -7,8 +7,8 @@ from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line
+from tests.brokerdemo.observe.example_events import load
 from tests.brokerdemo.observe.recorded import Log, text_of
-from tests.brokerdemo.observe.test_transcripts import load
 
 COUNTED = {"counts_acks": True}
 

@@ -4,18 +4,10 @@ from brokerdemo.observe.fault_chart import headline
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements.types import LongestWait, RecordsChecked, Verdict
 from tests.brokerdemo.cli.conftest import FAULT
+from tests.brokerdemo.observe.example_events import CHECK
 
 NO_STAGES = dict.fromkeys(FAULT["stages_ms"])
 OTHER = {**FAULT, "fault": "f8", "target": 3, "roles": ["leader"], "led": ["__consumer_offsets/0", "demo/10"]}
-CHECK = {
-    "ms": 60,
-    "longest_wait_ms": 50,
-    "is_waiting": False,
-    "acked": 130,
-    "lost": 9,
-    "unreadable": 0,
-    "duplicates": 0,
-}
 
 
 def test_a_stage_is_reached_with_the_last_process_and_counts_from_the_first_signal():

@@ -5,11 +5,8 @@ and every number in the reports and metrics of the faults.
 Set `TRANSCRIPTS=write` to regenerate them, and read the difference. `record_transcripts.py` makes the recordings.
 """
 
-import json
-import lzma
 import os
 import textwrap
-from pathlib import Path
 
 import pytest
 
@@ -24,16 +21,12 @@ from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements.types import FaultActive, MovesDue
 from brokerdemo.observe.timeline import timeline_of_stop
 from brokerdemo.observe.waterfall import render
+from tests.brokerdemo.observe.example_events import TRANSCRIPTS, load
 from tests.brokerdemo.observe.recorded import text_of
 
-TRANSCRIPTS = Path(__file__).parent / "transcripts"
 LATE_NS = 30_000_000
 
 pytestmark = pytest.mark.parametrize("name", sorted(path.name.split(".")[0] for path in TRANSCRIPTS.glob("*.xz")))
-
-
-def load(name):
-    return json.loads(lzma.decompress((TRANSCRIPTS / f"{name}.json.xz").read_bytes()))
 
 
 def conditions_of(state, now_ns):

@@ -9,8 +9,8 @@ from brokerdemo.observe import waterfall
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.timeline import ROWS_MAX, lines_of, summary_of, timeline_of
 from brokerdemo.observe.waterfall import bar
+from tests.brokerdemo.observe.example_events import CHECK
 from tests.brokerdemo.observe.recorded import load, text_of
-from tests.brokerdemo.observe.test_measurements import CHECK
 
 KILL: dict[str, Any] = {
     "fault": "f1", "kind": "kill", "signal": "KILL", "target": 2, "pid": 7, "roles": ["controller", "leader"],

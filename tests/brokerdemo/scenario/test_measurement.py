@@ -19,7 +19,7 @@ from brokerdemo.scenario.report import Run
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster, StoppedLoad, StoredRecord
 from tests.brokerdemo.cli.conftest import FAULT as SHORT_REPORT
 from tests.brokerdemo.cli.conftest import STATUS
-from tests.brokerdemo.harness.control.test_requests import Supervisor
+from tests.brokerdemo.harness.control.fake_supervisor import Supervisor
 
 FAULT = SHORT_REPORT | {"healed_ms": None, "settled": True, "detected_by": None}
 CHECK = {

@@ -35,7 +35,7 @@ from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.segment import CLEANED
 from tests.brokerdemo.histories import examples
-from tests.brokerdemo.storage.test_partition_log import DAY_MS, files_end_at
+from tests.brokerdemo.storage.log_operations import DAY_MS, files_end_at
 
 SETTINGS = LogSettings(segment_bytes=260, compact=True, delete_retention_ms=1000, retention_ms=-1)
 KEYS = st.sampled_from([*(b"%d" % number for number in range(9)), b"longer than its digest"])

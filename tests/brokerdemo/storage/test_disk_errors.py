@@ -11,8 +11,7 @@ from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.storage.producer_snapshots import StoredProducers
 from brokerdemo.storage.segment import LogFile, Segment
-from tests.brokerdemo.storage.test_partition_log import DAY_MS, Open, append, values
-from tests.brokerdemo.storage.test_transactions import end_transaction, write_in_transaction
+from tests.brokerdemo.storage.log_operations import DAY_MS, Open, append, end_transaction, values, write_in_transaction
 
 IO_ERROR = OSError(errno.EIO, "Input/output error")
 

@@ -2,13 +2,11 @@
 
 import errno
 import os
-import resource
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -20,26 +18,7 @@ from brokerdemo.storage.log_directory import read_topic_id, remove_discarded
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from coordination.faults import disk
-
-Open = Callable[..., PartitionLog]
-DAY_MS = 24 * 3600 * 1000
-FOREVER = 1 << 60
-
-
-def append(log: PartitionLog, value: bytes = b"v", timestamp_ms: int = 0, leader_epoch: int = 0) -> int:
-    batch = build([Record(value, timestamp_ms=timestamp_ms)])
-    return log.append_as_leader(memoryview(batch), leader_epoch).first_offset
-
-
-def values(log: PartitionLog) -> list[bytes | None]:
-    found: list[bytes | None] = []
-    offset = log.log_start_offset
-    while (part := log.read(offset, 1 << 20, FOREVER)) is not None:
-        for header, batch in batches(part.read_bytes()):
-            found += [record.value for record in records(batch)]
-            offset = header.last_offset + 1
-    return found
-
+from tests.brokerdemo.storage.log_operations import DAY_MS, FOREVER, Open, append, files_end_at, values
 
 GOOD = build([Record(b"value")] * 2)
 ONE_RECORD_LESS = GOOD[:57] + (1).to_bytes(4, "big") + GOOD[61:]
@@ -221,17 +200,6 @@ def test_a_slice_of_truncated_records_ends_early(open_log: Open) -> None:
 
 
 # --- disks
-
-
-@contextmanager
-def files_end_at(size: int) -> Iterator[None]:
-    """Make writes beyond the file size `size` fail as on a full disk, after writing the part that fits."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
 def test_a_full_disk_rejects_records_and_loses_none(open_log: Open) -> None:

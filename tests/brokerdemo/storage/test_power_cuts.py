@@ -14,7 +14,7 @@ from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import discard_unsynced, repair_log, stored_end_offset, sync_logs
 from coordination.faults import disk as disk_faults
 from tests.brokerdemo.histories import seeds
-from tests.brokerdemo.storage.test_partition_log import Open, append, values
+from tests.brokerdemo.storage.log_operations import Open, append, values
 
 
 class Disk:

@@ -8,18 +8,8 @@ import pytest
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
-from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.segment import Segment
-from tests.brokerdemo.storage.test_partition_log import DAY_MS, Open, append
-
-
-def write_in_transaction(log: PartitionLog, producer_id: int = 7) -> None:
-    batch = build([Record(b"v")], producer_id=producer_id, producer_epoch=0, is_transactional=True)
-    log.append_as_coordinator(memoryview(batch), 0)
-
-
-def end_transaction(log: PartitionLog, *, committed: bool, producer_id: int = 7) -> None:
-    log.append_marker(producer_id, 0, TxnMarker(committed, 0), 0, 0)
+from tests.brokerdemo.storage.log_operations import DAY_MS, Open, append, end_transaction, write_in_transaction
 
 
 def test_the_last_stable_offset_never_exceeds_the_high_watermark(open_log: Open) -> None:

@@ -29,7 +29,7 @@ from coordination.discovery import (
 from coordination.discovery.dns_server import respond, services_of
 from coordination.discovery.instance import decode, encode
 from coordination.recipes import Znode
-from tests.coordination.recipes.test_cache import lose_session
+from tests.coordination.recipes.steps import lose_session
 
 DOMAIN = dns.name.from_text("services.test")
 SHOP = [ServiceInstance("shop", "10.0.0.1", 80, id="One"), ServiceInstance("shop", "::1", ssl_port=443, id="two")]

@@ -7,7 +7,6 @@ import pytest
 import trio
 
 import coordination
-from coordination import ConnectionState
 from coordination.client.operations import Stat
 from coordination.recipes.base import OwnZnode
 from coordination.recipes.cache import (
@@ -49,12 +48,6 @@ async def next_change(changes: Any) -> tuple[Kind, str, bytes]:
     with trio.fail_after(10):
         change: Change = await anext(changes)
     return change.kind, change.znode.path, change.znode.value
-
-
-async def lose_session(zk: coordination.Client) -> None:
-    await coordination.close_session(zk.hosts, zk.session_id, zk.session_password)
-    with trio.fail_after(10):
-        await zk.wait_for(ConnectionState.LOST)
 
 
 async def test_a_tree_cache_follows_a_subtree(zk: coordination.Client, other: coordination.Client, path: str) -> None:

@@ -1,13 +1,11 @@
 """Tests that `MasterWorker` assigns every task to one worker, including after workers join or die."""
 
-from typing import Any
-
-import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import coordination
 from coordination.recipes.master_worker import MasterWorker, assign
+from tests.coordination.recipes.steps import read_until
 
 names = st.lists(st.sampled_from("abcdefghijkl"), unique=True)
 
@@ -22,14 +20,6 @@ def test_assignments_are_complete_even_and_sticky(tasks: list[str], workers: lis
     after = assign(tasks, {*workers, *joined}, before)
     assert sorted(task for mine in after.values() for task in mine) == sorted(tasks)
     assert max(map(len, after.values())) - min(map(len, after.values())) <= 1
-
-
-async def read_until(stream: Any, count: int) -> dict[str, bytes]:
-    with trio.fail_after(20):
-        async for tasks in stream:
-            if len(tasks) == count:
-                return dict(tasks)
-    raise AssertionError("the stream ended")
 
 
 async def test_tasks_move_when_workers_join_and_die(

@@ -26,7 +26,7 @@ from coordination.recipes import (
 )
 from tests.coordination.client.conftest import own
 from tests.coordination.recipes.conftest import GRANTS, grants, until_children
-from tests.coordination.recipes.test_cache import lose_session
+from tests.coordination.recipes.steps import lose_session
 
 __all__ = ["own"]
 

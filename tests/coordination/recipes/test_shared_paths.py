@@ -19,7 +19,7 @@ from coordination.recipes import (
 )
 from coordination.recipes.base import OwnZnode
 from tests.coordination.forked_server import serve
-from tests.coordination.recipes.test_master_worker import read_until
+from tests.coordination.recipes.steps import read_until
 
 
 async def test_the_server_deletes_the_parents_of_locks_but_not_queues_or_the_chroot(tmp_path: Path) -> None:

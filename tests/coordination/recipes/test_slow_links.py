@@ -23,7 +23,7 @@ from coordination.recipes import (
     SimpleLock,
 )
 from tests.coordination.recipes.conftest import Link
-from tests.coordination.recipes.test_master_worker import read_until
+from tests.coordination.recipes.steps import read_until
 
 Client = coordination.Client
 

@@ -26,8 +26,8 @@ from coordination.wire import replies, requests
 from coordination.wire.records import ConnectRequest
 from coordination.wire.replies import frame
 
+from .configurations import IN_MEMORY
 from .conftest import other_authority
-from .test_server_config import IN_MEMORY
 
 AUTHORITY = trustme.CA()
 

@@ -9,7 +9,7 @@ from coordination.cli import main
 from coordination.properties import ConfigError
 from coordination.server.ensemble_config import write_dynamic_configuration
 from coordination.zab.membership import parse_configuration
-from tests.coordination.server.test_operators_files import REMOTE, configure
+from tests.coordination.server.configurations import REMOTE, configure
 
 
 @pytest.mark.parametrize(

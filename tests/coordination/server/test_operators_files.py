@@ -8,18 +8,13 @@ from typing import Any
 import pytest
 
 from coordination.cli import main
-from coordination.server.server_config import Config, ConfigError, build
+from coordination.server.server_config import ConfigError
 from coordination.testing.raw_client import RawClient
 from coordination.testing.server import serve
+from tests.coordination.server.configurations import ENSEMBLE, REMOTE, configure
 
-ENSEMBLE = {"dataDir": "/x", "clientPort": "2181", "initLimit": "10", "syncLimit": "5"}
-REMOTE = ENSEMBLE | {f"server.{n}": f"zk{n}.example.org:2888:3888" for n in (1, 2, 3)}
 LOCAL = ENSEMBLE | {f"server.{n}": f"127.0.0.1:288{n}:388{n}" for n in (1, 2, 3)}
 PROMETHEUS = {"metricsProvider.className": "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider"}
-
-
-def configure(zoo_cfg: dict[str, str], **options: Any) -> Config:
-    return build(zoo_cfg, {}, options, my_id="1")
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """zoo.cfg, properties and options: precedence, Java's syntax, all keys of ZooKeeper, ranges, errors and warnings."""
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,8 +16,7 @@ from coordination.server.server_config import (
     MetricsSettings,
     build,
 )
-
-IN_MEMORY: dict[str, Any] = {"in_memory": True}
+from tests.coordination.server.configurations import IN_MEMORY
 
 
 def test_a_zoo_cfg() -> None:

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -16,15 +15,9 @@ from coordination.tools.shell.zkcli_client import Client
 from coordination.wire import opcodes
 from tests.coordination import forked_server
 from tests.coordination.forked_server import ForkedServer
+from tests.coordination.tools.masking import masked
 
 from .conftest import LINES, PROPERTIES, Run
-
-
-def masked(text: str) -> str:
-    """Return `text` with the parts that differ between runs masked."""
-    text = re.sub(r"0x[0-9a-f]+", "0xN", text)
-    text = re.sub(r"time = .*", "time = T", text)
-    return re.sub(r"zxid: \d+", "zxid: N", text)
 
 
 def test_a_long_script_gives_the_same_output_as_zkcli(tmp_path: Path, run: Run) -> None:

@@ -13,7 +13,7 @@ from coordination.testing import apache
 from coordination.tools import log_scan
 
 from .conftest import LINES, Run
-from .test_cli import masked
+from .masking import masked
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(300)]
 EXTENDED = (*apache.QUICK_JVM, "-Dzookeeper.extendedTypesEnabled=true")

@@ -11,7 +11,7 @@ from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.fetch import PartitionData
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
-from tests.brokerdemo.broker.coordinators.test_group_coordinator_service import SEGMENT_BYTES, TOPIC_ID, Broker
+from tests.brokerdemo.broker.coordinators.group_broker import SEGMENT_BYTES, TOPIC_ID, Broker
 
 
 @pytest.mark.parametrize(("topic", "is_usable_alone"), [(TRANSACTIONS_TOPIC, False), (OFFSETS_TOPIC, True)])

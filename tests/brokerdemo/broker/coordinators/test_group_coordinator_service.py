@@ -8,14 +8,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from brokerdemo import znodes
-from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.coordinators.group_coordinator_service import DEAD_GROUPS_INTERVAL_S, GroupCoordinatorService
-from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache
-from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.request_handlers.group_offsets import offset_fetch
-from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
+from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
 from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat
 from brokerdemo.coordinator.group.group import Join, Write
@@ -44,49 +40,9 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
+from tests.brokerdemo.broker.coordinators.group_broker import ORDERS_ID, SEGMENT_BYTES, TOPIC_ID, Broker
 
-TOPIC_ID, ORDERS_ID = b"x" * 16, b"o" * 16
-SEGMENT_BYTES = 4096
 PRODUCER = Producer(7, 0)
-
-
-class Broker:
-    """Broker 1, whose __consumer_offsets topic has one partition and one replica."""
-
-    def __init__(self, data_dir: Path, nursery: trio.Nursery) -> None:
-        live = LiveSettings({}, 1)
-        live.put(znodes.topic_config_path(OFFSETS_TOPIC), {"segment.bytes": SEGMENT_BYTES})
-        self.metadata = MetadataCache()
-        self.replicas = ReplicaManager(
-            1, str(data_dir), Channel(1), self.metadata, live, nursery, may_serve=lambda: True
-        )
-        self.replicas.broker_epoch = 100
-        topics = CurrentTopics(self.metadata)
-        self.groups = GroupCoordinatorService(self.replicas, Timers(), nursery, live, topics)
-        self.metadata.put_topic(OFFSETS_TOPIC, TOPIC_ID, {0: ReplicaAssignment((1,))})
-
-    def reads(self, leader: int, epoch: int) -> None:
-        """Give the broker a partition state with this leader and leader epoch."""
-        state = PartitionState(leader, epoch, (1,), 1, {1: 100})
-        self.metadata.put_state(OFFSETS_TOPIC, 0, state)
-        self.replicas.become_leader_or_follower(OFFSETS_TOPIC, TOPIC_ID, 0, ReplicaAssignment((1,)), state, epoch)
-
-    async def shard(self) -> GroupMetadataManager | ErrorCode:
-        """Wait for the result of a group request's shard lookup, and return it."""
-        found: list[GroupMetadataManager | ErrorCode] = []
-        self.groups.when_ready("g", found.append, found.append)
-        while not found:
-            await trio.lowlevel.checkpoint()
-        return found[0]
-
-    def commit(
-        self, shard: GroupMetadataManager, offset: int, group: str = "g", producer: Producer = NO_PRODUCER
-    ) -> list[ErrorCode]:
-        outcomes: list[ErrorCode] = []
-        key = OffsetKey(group=group, topic="orders", partition=0)
-        value = OffsetValue(offset=offset, metadata="", commit_timestamp_ms=1, topic_id=ORDERS_ID)
-        self.groups.commit(shard, [(key, value)], outcomes.append, producer)
-        return outcomes
 
 
 @pytest.fixture

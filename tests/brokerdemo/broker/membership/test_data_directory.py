@@ -27,7 +27,7 @@ from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import sync_files
 from coordination.faults import disk
 from tests.brokerdemo.broker.conftest import Cluster
-from tests.brokerdemo.storage.test_partition_log import append, values
+from tests.brokerdemo.storage.log_operations import append, values
 
 TOPIC_ID = b"x" * 16
 FIRST_EPOCH = 7

@@ -11,33 +11,12 @@ import trio
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.replicas import log_cleaner
 from brokerdemo.broker.replicas.log_cleaner import LogCleaner
-from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.kafka.record_batch import HEADER_BYTES, Record, build
-from brokerdemo.replication.partition import Partition, ReplicationSettings
-from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
-from tests.brokerdemo.storage.test_partition_log import values
-
-SETTINGS = LogSettings(segment_bytes=200, compact=True, min_cleanable_dirty_ratio=0.4)
-
-
-@pytest.fixture(autouse=True)
-def sync_without_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Sync files inline, because the mock clock would jump ahead while a thread works."""
-
-    async def run_sync(function: Callable[..., None], *args: object) -> object:
-        return function(*args)
-
-    monkeypatch.setattr(trio.to_thread, "run_sync", run_sync)
-
-
-def replica(directory: Path, topic: str, records: int, committed: int) -> Replica:
-    topic_id = topic.encode().ljust(16)
-    log = PartitionLog.open(directory, topic, 0, topic_id, SETTINGS)
-    for number in range(records):
-        log.append_as_leader(memoryview(build([Record(b"%d" % number, b"key")])), 0)
-    return Replica(topic, topic_id, 0, Partition(1, ReplicationSettings(1, 1000), committed, records, live={}), log)
+from tests.brokerdemo.broker.replicas.local_replica import SETTINGS, replica
+from tests.brokerdemo.broker.replicas.local_replica import sync_without_thread as sync_without_thread
+from tests.brokerdemo.storage.log_operations import values
 
 
 def damage_first_record(log: PartitionLog) -> None:

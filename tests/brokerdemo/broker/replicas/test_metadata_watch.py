@@ -17,7 +17,7 @@ from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.znodes import Config, ReplicaAssignment, Topic, Worker
 from coordination.client.watches import TreeWatch
 from tests.brokerdemo.broker.conftest import Cluster
-from tests.brokerdemo.broker.serving.test_administration import Client, client  # noqa: F401 - a fixture
+from tests.brokerdemo.broker.serving.admin_requests import Client, client  # noqa: F401 - a fixture
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ from brokerdemo.storage.log_directory import HIGH_WATERMARKS, read_offsets, writ
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
-from tests.brokerdemo.storage.test_partition_log import append
+from tests.brokerdemo.storage.log_operations import append
 
 TOPIC_ID = b"x" * 16
 

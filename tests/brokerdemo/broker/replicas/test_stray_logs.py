@@ -14,9 +14,9 @@ from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import log_directories
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
-from tests.brokerdemo.broker.replicas.test_log_cleaner import sync_without_thread  # noqa: F401 - a fixture
-from tests.brokerdemo.broker.replicas.test_replica_manager import OTHER_ID, TOPIC_ID, Broker
-from tests.brokerdemo.storage.test_partition_log import append
+from tests.brokerdemo.broker.replicas.local_replica import sync_without_thread  # noqa: F401 - a fixture
+from tests.brokerdemo.broker.replicas.replica_broker import OTHER_ID, TOPIC_ID, Broker
+from tests.brokerdemo.storage.log_operations import append
 
 
 @pytest.mark.parametrize("has_had_topics", [True, False])

@@ -1,14 +1,9 @@
 """Admin requests: with a broker down, at the partition limits, and for topics that need a recursive watch."""
 
-from typing import Any
-
 import pytest
-import trio
 
 from brokerdemo import znodes
 from brokerdemo.broker.replicas import metadata_watch
-from brokerdemo.client.admin import AdminClient
-from brokerdemo.client.connection import Connections
 from brokerdemo.controller import limits
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.metadata import (
@@ -20,58 +15,10 @@ from brokerdemo.kafka.api.metadata import (
     MetadataRequest,
     MetadataRequestTopic,
 )
-from brokerdemo.kafka.api.topics import (
-    CREATE_TOPICS,
-    CreatableReplicaAssignment,
-    CreatableTopic,
-    CreateTopicsRequest,
-)
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
-
-
-class Client:
-    """A Kafka client connected to broker 1."""
-
-    def __init__(self, cluster: Cluster, nursery: trio.Nursery) -> None:
-        self.broker = cluster.brokers[1].broker
-        (registered,) = cluster.events.all(event="broker_registered", broker=1)
-        self.connections = Connections([("127.0.0.1", registered["port"])], "test", nursery)
-        self.admin = AdminClient(self.connections)
-
-    async def ask(self, api: Any, request: Any) -> Any:
-        return await (await self.connections.to_broker(1)).request(api, request)
-
-    async def create(self, *topics: tuple[str, int, int] | tuple[str, list[int]]) -> list[ErrorCode]:
-        asked = [
-            CreatableTopic(name=name, num_partitions=size[0], replication_factor=size[1], assignments=[], configs=[])
-            if len(size) == 2
-            else CreatableTopic(
-                name=name,
-                num_partitions=-1,
-                replication_factor=-1,
-                assignments=[CreatableReplicaAssignment(partition_index=0, broker_ids=size[0])],
-                configs=[],
-            )
-            for name, *size in topics
-        ]
-        response = await self.ask(CREATE_TOPICS, CreateTopicsRequest(topics=asked, timeout_ms=30_000))
-        return [ErrorCode(topic.error_code) for topic in response.topics]
-
-    async def knows(self, condition: Any) -> None:
-        assert await self.broker.metadata.until(lambda: condition(self.broker.metadata), PATIENCE_S)
-
-
-@pytest.fixture
-async def client(cluster: Cluster, nursery: trio.Nursery) -> Client:
-    for broker in (1, 2, 3):
-        cluster.start(broker, session_timeout_ms=10_000)
-    for broker in (1, 2, 3):
-        await cluster.events.first(event="broker_registered", broker=broker)
-    client = Client(cluster, nursery)
-    await client.knows(lambda cache: len(cache.brokers) == len(cache.joined) == 3)
-    await client.connections.metadata(None)
-    return client
+from tests.brokerdemo.broker.conftest import Cluster
+from tests.brokerdemo.broker.serving.admin_requests import Client
+from tests.brokerdemo.broker.serving.admin_requests import client as client
 
 
 async def test_administration_while_a_broker_is_down(cluster: Cluster, client: Client) -> None:

@@ -17,7 +17,7 @@ from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.schema import RecordsOrSlice
 from brokerdemo.kafka.server_connection import Request, ServerConnection
 from brokerdemo.storage.segment import LogFile, LogSlice
-from tests.brokerdemo.kafka.test_api import example
+from tests.brokerdemo.kafka.example_messages import example
 
 
 class Sent:

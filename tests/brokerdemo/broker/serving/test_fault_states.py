@@ -8,7 +8,7 @@ import trio
 from brokerdemo.broker.serving import fault_states
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest, FetchTopic
-from tests.brokerdemo.broker.coordinators.test_group_coordinator_service import Broker
+from tests.brokerdemo.broker.coordinators.group_broker import Broker
 
 
 async def test_offset_out_of_range_deletes_no_committed_offsets(tmp_path: Path, nursery: trio.Nursery) -> None:

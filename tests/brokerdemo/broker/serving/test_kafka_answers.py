@@ -3,19 +3,13 @@
 The only difference is that Kafka's fetch responses to old consumers end with a partial message.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 import trio
 
 from brokerdemo.client.connection import Connection
-from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.configs import (
-    ALTER_CONFIGS,
     DESCRIBE_CONFIGS,
-    AlterableConfig,
-    AlterConfigsRequest,
-    AlterConfigsResource,
     ConfigResource,
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -56,11 +50,10 @@ from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.message_set import from_batches
 from brokerdemo.kafka.record_batch import Record, build
 from tests.brokerdemo.broker.conftest import Cluster
+from tests.brokerdemo.broker.serving.admin_requests import Ask, alter
 
 RECORDS = [Record(b"one", b"a", 1000), Record(b"two", b"b", 2000), Record(b"three", b"c", 3000)]
 BATCH = build(RECORDS)
-
-Ask = tuple[Api[Any, Any], int, Any, Callable[[Any], object]]
 
 
 def create(version: int, name: str, settings: dict[str, str | None] | None = None, **asked: Any) -> Ask:
@@ -158,14 +151,6 @@ def describe_all(topic: str) -> Ask:
     """Build a check that returns the number of a topic's settings, all of which mirroring tools copy."""
     api, version, request, _ = describe(4, TOPIC, topic)
     return api, version, request, lambda response: len(response.results[0].configs)
-
-
-def alter(kind: int, name: str, **settings: str | None) -> Ask:
-    """Build a check that alters settings. Underscores in their names stand for dots."""
-    configs = [AlterableConfig(name=key.replace("_", "."), value=value) for key, value in settings.items()]
-    resource = AlterConfigsResource(resource_type=kind, resource_name=name, configs=configs)
-    request = AlterConfigsRequest(resources=[resource], validate_only=False)
-    return ALTER_CONFIGS, 2, request, lambda response: response.responses[0].error_code
 
 
 def operations(version: int, asked: bool) -> Ask:

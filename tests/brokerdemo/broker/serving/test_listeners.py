@@ -15,7 +15,7 @@ from brokerdemo.kafka.api.metadata import DESCRIBE_CLUSTER, METADATA, DescribeCl
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.errors import ErrorCode
 from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
-from tests.brokerdemo.broker.serving.test_kafka_answers import alter
+from tests.brokerdemo.broker.serving.admin_requests import alter
 
 Addresses = dict[int, tuple[str, int]]
 

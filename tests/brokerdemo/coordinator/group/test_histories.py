@@ -31,8 +31,8 @@ from brokerdemo.kafka.api.group_membership import (
 from brokerdemo.kafka.errors import ErrorCode
 from tests.brokerdemo.histories import seeds
 
+from .classic_consumers import CooperativeConsumer
 from .consumer_members import GROUP, REBALANCE_MS, SESSION_MS, Asked, Consumer, Coordinator
-from .test_mixed_group import CooperativeConsumer
 
 PARTITIONS = range(6)
 TOPIC_ID = b"orders".ljust(16)

@@ -17,7 +17,7 @@ from brokerdemo.coordinator.transaction import (
 )
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.transaction_versions import V1, V2
-from tests.brokerdemo.coordinator.transaction.test_transaction import P0, TIMEOUT_MS, Coordinator
+from tests.brokerdemo.coordinator.transaction.coordinator import P0, TIMEOUT_MS, Coordinator
 
 UNUSED_ID = 900
 LOSS = DataLoss(last_epoch=3, current_epoch=3)

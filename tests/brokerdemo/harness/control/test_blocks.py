@@ -12,7 +12,7 @@ from brokerdemo.harness.observation.convergence import Activity
 from brokerdemo.harness.observation.view import Fault, View
 from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
 from tests.brokerdemo.cli.conftest import FAULT, STATUS
-from tests.brokerdemo.harness.control.test_requests import Supervisor
+from tests.brokerdemo.harness.control.fake_supervisor import Supervisor
 
 
 class Obliging(Supervisor):

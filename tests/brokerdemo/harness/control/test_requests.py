@@ -3,44 +3,18 @@
 The methods of the `brokers` fixture are wrappers of these. No cluster starts here.
 """
 
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from copy import deepcopy
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import pytest
-import trio
 
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.selected_request import SelectedRequest
 from brokerdemo.harness.observation.view import Fault
 from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
-from tests.brokerdemo.cli.conftest import FAULT, STATUS
-
-
-class Supervisor:
-    """Stands in for the client of the control socket. It has no events, and rejects every request for a change."""
-
-    def __init__(self) -> None:
-        self.replies = {"status": deepcopy(STATUS), "events": {"last_seq": 0}, "timeline": FAULT | {"recovered": False}}
-        self.rejected: list[dict[str, Any]] = []
-
-    async def call(self, call: Any, *callback: object) -> Any:
-        return await self.reply(call.verb, *callback, **call.arguments)
-
-    async def reply(self, verb: str, *_: object, **arguments: Any) -> Any:
-        await trio.lowlevel.checkpoint()
-        if verb in self.replies:
-            return self.replies[verb]
-        self.rejected.append({"verb": verb} | {name: value for name, value in arguments.items() if value is not None})
-        raise ClusterError(Code.CONFLICT, "the supervisor objects")
-
-    @asynccontextmanager
-    async def request(self, *_: object, **__: object) -> AsyncIterator[Any]:
-        with trio.open_memory_channel(0)[1] as no_events:
-            yield no_events
-
+from tests.brokerdemo.cli.conftest import FAULT
+from tests.brokerdemo.harness.control.fake_supervisor import Supervisor
 
 KILL = {"verb": "kill", "targets": [2], "signal": "KILL", "wait": False}
 RESTART = {"verb": "restart", "targets": [2], "rolling": False, "clean": False, "within_ms": 20_000}

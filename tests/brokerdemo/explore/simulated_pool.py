@@ -1,0 +1,41 @@
+"""A pool of runners that simulates its runs."""
+
+from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.controls import Controls
+from brokerdemo.explore.execution import Subject
+from brokerdemo.explore.exploration import Exploration
+from brokerdemo.explore.plan import Plan
+from tests.brokerdemo.explore.simulated_service import ORDERS, Service
+
+
+class SimulatedPool:
+    def __init__(self, subject, clean, work, control_fails):
+        self.subject, self.runners, self.lingered, self.controls = subject, [None], [], 0
+        self._clean, self._work, self._control_fails = clean, work, control_fails
+
+    async def execute(self, runner, run, references):
+        service = Service(self._clean, run=run)
+        service.gets_zookeeper_variable, run.seconds = self.subject.gets_zookeeper_variable, 1
+        service.join()
+        self._work(service)
+        service.compare()
+        self.lingered.append(round(run.kafka.lingering.linger.always_ns / NS_PER_S))
+
+    async def check_without_program(self, runner, run):
+        self.controls += 1
+        run.check_failure = "no rows" * self._control_fails
+
+
+async def calibrated(work, *, command="app", control_fails=True, **options):
+    plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, **options)
+    subject, clean = Subject(command=command, plan=plan, check="check" * plan.has_check), CleanRuns(plan)
+    exploration = Exploration(subject=subject, clean=clean, cluster=UpOptions(), directory=None)
+    pool = SimulatedPool(subject, clean, work, control_fails)
+    await Controls(pool, clean, exploration.notes).establish_baseline()
+    return exploration, pool
+
+
+def sink(service):
+    service.work(skip=range(12))

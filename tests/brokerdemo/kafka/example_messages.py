@@ -1,0 +1,37 @@
+"""Build example messages from their schemas."""
+
+from collections.abc import Iterator
+from types import NoneType
+from typing import Any, get_args, get_origin
+
+from brokerdemo.kafka.schema import Records, RecordsOrSlice, Uuid
+
+OWN_TAG = 10_000  # of the one field that Kafka lacks, which only a follower sends to its leader
+
+
+def without_none(annotation: Any) -> tuple[Any, bool]:
+    arguments = get_args(annotation)
+    return (arguments[0], True) if NoneType in arguments else (annotation, False)
+
+
+def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool) -> Any:
+    """Return an example value of a type: with every field filled in if `full`, otherwise as empty as possible."""
+    annotation, _ = without_none(annotation)
+    if get_origin(annotation) is list:
+        return [example(get_args(annotation)[0], version, numbers, full=full) for _ in range(2 if full else 0)]
+    if hasattr(annotation, "__fields__"):
+        values = {}
+        for name, field in annotation.__fields__.items():
+            if field.since <= version <= field.until:
+                _, nullable = without_none(field.type)
+                absent = nullable and field.nullable_since <= version and not full
+                values[name] = None if absent else example(field.type, version, numbers, full=full)
+                if field.tag == OWN_TAG or (field.tag is not None and not full):
+                    values[name] = field.default
+        return annotation(**values)
+    number = next(numbers) % 100
+    if annotation in (Records, RecordsOrSlice):
+        return memoryview(b"r" * number)
+    return {bool: full, str: f"name-{number}" if full else "", bytes: b"b" * number, Uuid: bytes([number] * 16)}.get(
+        annotation, number
+    )
