@@ -134,7 +134,12 @@ def with_zookeeper(brokers: int = 3, jvm: Sequence[str] = SMALL_JVM) -> Iterator
 
 @contextmanager
 def with_kraft(
-    *, separate_controller: bool = False, has_acls: bool = False, count: int = 3, jvm: Sequence[str] = SMALL_JVM
+    *,
+    separate_controller: bool = False,
+    has_acls: bool = False,
+    count: int = 3,
+    jvm: Sequence[str] = SMALL_JVM,
+    settings: Mapping[str, str] | None = None,
 ) -> Iterator[Kafka]:
     """Run `count` brokers of Kafka 4.3 during the block. By default, each of them is also a controller.
 
@@ -150,7 +155,8 @@ def with_kraft(
     with tempfile.TemporaryDirectory(prefix="kafka-") as scratch, ExitStack() as stack:
         cluster = Kafka(Path(scratch), ",".join(plain.values()), ",".join(sasl.values()))
         for node in {*brokers, *voters}:
-            settings = {
+            own = {
+                **(settings or {}),
                 "node.id": node,
                 "process.roles": ",".join(role for role, nodes in roles.items() if node in nodes),
                 "listeners": ",".join(f"{name}://{at[node]}" for name, at in listeners.items() if node in at),
@@ -162,9 +168,9 @@ def with_kraft(
                 "listener.name.sasl_plaintext.plain.sasl.jaas.config": f'{_PLAIN} user_tester="for-tests";',
             }
             if has_acls:
-                settings["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-                settings["super.users"] = "User:ANONYMOUS"
-            config = cluster.add_node(node, java, settings)
+                own["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+                own["super.users"] = "User:ANONYMOUS"
+            config = cluster.add_node(node, java, own)
             format_storage = [*java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(config)]
             subprocess.run(format_storage, check=True, stdout=subprocess.DEVNULL)
         cluster.start(stack)

@@ -1,0 +1,121 @@
+"""Measures every request, and a whole test, on a new cluster, on a full one, and on a full Apache Kafka 4.3.
+
+    python -m bench.request_costs          # five minutes; compares with Apache Kafka if Java and Maven are there
+    python -m bench.request_costs --quick  # our two clusters only
+
+Each request is about one topic or group (`every_request.py`). A full cluster has 300 other topics of three partitions
+and 300 other groups, and the measured group has offsets for all of those topics. The whole test uses confluent-kafka:
+it creates a topic, writes ten records, reads them in a new group, commits, and deletes the topic.
+
+The clusters have three brokers and no rebalance delay. They run all the time and are measured in turn, so that other
+load on the machine affects all. The table shows medians. The rounds that warm up the JVMs do not count.
+"""
+
+import argparse
+import os
+import statistics
+import sys
+import time
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
+
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from bench.every_request import PARTITIONS, TIMEOUT_MS, Client
+from bench.failover import Cluster
+from bench.kafka_peer import JVM, with_kraft
+from bench.load import load_average
+from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from coordination.testing import apache
+
+SETTINGS = {"group.initial.rebalance.delay.ms": "0"}
+RECORDS = 10
+REPEATS = 10
+"""How often a round sends the requests that change no topic."""
+PAUSE_S = 0.05
+"""The time in which a cluster finishes the work that follows its responses, before the next measurement."""
+
+
+def whole_test(client: Client) -> None:
+    """Time what a typical test does, with clients of its own."""
+    name, timeout_s = str(uuid.uuid4()), TIMEOUT_MS / 1000
+    settings = {"bootstrap.servers": client.bootstrap, "log_level": 0}
+    began_s = time.perf_counter()
+    admin = AdminClient(settings)
+    admin.create_topics([NewTopic(name, PARTITIONS, 3)])[name].result()
+    producer = Producer(settings)
+    for number in range(RECORDS):
+        producer.produce(name, b"value", partition=number % PARTITIONS)
+    assert producer.flush(timeout_s) == 0
+    consumer = Consumer({**settings, "group.id": name, "auto.offset.reset": "earliest"})
+    consumer.subscribe([name])
+    assert [record.value() for record in consumer.consume(RECORDS, timeout_s)] == [b"value"] * RECORDS
+    consumer.commit(asynchronous=False)
+    consumer.close()
+    admin.delete_topics([name])[name].result()
+    client.times_ms["the whole test"].append((time.perf_counter() - began_s) * 1000)
+
+
+def repeat_requests(client: Client) -> None:
+    for _ in range(REPEATS):
+        client.transact()
+        client.write_and_read()
+        client.use_classic_group()
+        client.use_consumer_group()
+        client.describe_cluster()
+
+
+def measure(clients: Sequence[Client], rounds: int) -> None:
+    """Replace each client's times with those of `rounds` new rounds."""
+    for client in clients:
+        client.times_ms.clear()
+    for step in [repeat_requests, Client.administer_topic, Client.delete_records, whole_test] * rounds:
+        for client in clients:
+            step(client)
+            time.sleep(PAUSE_S)
+
+
+def table(clients: Mapping[str, Client]) -> Iterator[str]:
+    """Yield a Markdown table, with the request that is slowest on our full cluster first."""
+    others = [name for name in clients if name != "full"]
+    yield f"| request | {' | '.join([*(f'{name}, ms' for name in clients), *(f'full / {name}' for name in others)])} |"
+    yield "|---" * (1 + len(clients) + len(others)) + "|"
+    medians = {
+        request: {name: statistics.median(client.times_ms[request]) for name, client in clients.items()}
+        for request in clients["full"].times_ms
+    }
+    for request, ms in sorted(medians.items(), key=lambda row: -row[1]["full"]):
+        figures = [*ms.values(), *(ms["full"] / ms[name] for name in others)]
+        yield f"| {request} | {' | '.join(f'{figure:.2f}' for figure in figures)} |"
+
+
+def start_ours(name: str, stack: ExitStack) -> Client:
+    options = UpOptions(name=f"bench-{name}-{os.getpid()}", brokers=3, base_port=0, settings=(*SETTINGS.items(),))
+    return Client(Cluster(stack.enter_context(fresh_cluster(options))).bootstrap(), stack)
+
+
+def main(arguments: Sequence[str]) -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--quick", action="store_true", help="leave out Apache Kafka")
+    parser.add_argument("--topics", type=int, default=300, help="the other topics and groups of a full cluster")
+    parser.add_argument("--rounds", type=int, default=21)
+    options = parser.parse_args(arguments)
+    with ExitStack() as stack:
+        clients = {name: start_ours(name, stack) for name in ("new", "full")}
+        clients["full"].fill(options.topics)
+        if not options.quick and not apache.why_unavailable():
+            kafka = stack.enter_context(with_kraft(jvm=JVM, settings=SETTINGS))
+            clients["Kafka"] = Client(kafka.bootstrap, stack)
+            clients["Kafka"].fill(options.topics)
+            measure([clients["Kafka"]], 3 * options.rounds)
+        for rounds in 1, options.rounds:
+            measure([*clients.values()], rounds)
+    print(*table(clients), f"\nload average: {load_average():.1f}", sep="\n")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
