@@ -30,6 +30,8 @@ LEADER = REPLICAS[0]
 PARTITIONS = 3
 TIMEOUT_MS = 60_000
 RETRY_S = 0.01
+READ_ONLY = ("ApiVersions", "Metadata", "Describe", "List", "Find", "Fetch", "OffsetF", "Heartbeat", "ConsumerGroupD")
+"""The prefixes of the requests that change nothing."""
 SUCCESS = {ErrorCode.NONE, ErrorCode.MEMBER_ID_REQUIRED, ErrorCode.ELECTION_NOT_NEEDED}
 
 
@@ -64,6 +66,8 @@ class Client:
     def __init__(self, bootstrap: str, stack: ExitStack) -> None:
         self.bootstrap = bootstrap
         self.times_ms: dict[str, list[float]] = defaultdict(list)
+        self.repeats = 0
+        """How often each request that changes nothing is repeated. A JVM needs thousands to reach its full speed."""
         addresses = zip(REPLICAS, (address.split(":") for address in bootstrap.split(",")), strict=True)
         self._sockets = {
             broker: stack.enter_context(socket.create_connection((host, int(port))))
@@ -75,22 +79,26 @@ class Client:
 
     def send(self, api_name: str, broker: int = LEADER, variant: str = "", /, **fields: Any) -> Any:
         """Send a request until it succeeds, and return the response. The time excludes encoding and decoding."""
-        api, link, deadline_s = APIS[api_name], self._sockets[broker], time.monotonic() + TIMEOUT_MS / 1000
+        api, deadline_s = APIS[api_name], time.monotonic() + TIMEOUT_MS / 1000
         while True:
-            frame, responses = self._protocol.request(api, build(api.request, fields)), []
-            began_s = time.perf_counter()
-            link.sendall(frame)
-            while not responses:
-                data, ended_s = link.recv(1 << 16), time.perf_counter()
-                if not data:
-                    raise ConnectionError(f"{api_name}: broker {broker} has closed the connection")
-                responses = self._protocol.receive(data)
-            if SUCCESS.issuperset(error_codes(responses)):
-                self.times_ms[f"{api_name} {variant}".strip()].append((ended_s - began_s) * 1000)
-                return responses[0]
+            frame = self._protocol.request(api, build(api.request, fields))
+            data, took_ms = self._exchange(broker, frame)
+            (response,) = self._protocol.receive(data)
+            if SUCCESS.issuperset(error_codes(response)):
+                break
             if time.monotonic() > deadline_s:
-                raise RuntimeError(f"{api_name} keeps failing: {responses[0]}")
+                raise RuntimeError(f"{api_name} keeps failing: {response}")
             time.sleep(RETRY_S)
+        repeats = [self._exchange(broker, frame) for _ in range(self.repeats if api_name.startswith(READ_ONLY) else 0)]
+        self.times_ms[f"{api_name} {variant}".strip()] += [took_ms, *(ms for _, ms in repeats)]
+        return response
+
+    def _exchange(self, broker: int, frame: bytes) -> tuple[bytes, float]:
+        """Send a request, and return the response's frame and the duration in milliseconds."""
+        link, began_s = self._sockets[broker], time.perf_counter()
+        link.sendall(frame)
+        size = link.recv(4, socket.MSG_WAITALL)
+        return size + link.recv(int.from_bytes(size), socket.MSG_WAITALL), (time.perf_counter() - began_s) * 1000
 
     def coordinator(self, key: str, key_type: int = GROUP) -> int:
         return self.send("FindCoordinator", key_type=key_type, coordinator_keys=[key]).coordinators[0].node_id

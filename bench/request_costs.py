@@ -33,8 +33,6 @@ from coordination.testing import apache
 
 SETTINGS = {"group.initial.rebalance.delay.ms": "0"}
 RECORDS = 10
-REPEATS = 10
-"""How often a round sends the requests that change no topic."""
 PAUSE_S = 0.05
 """The time in which a cluster finishes the work that follows its responses, before the next measurement."""
 
@@ -59,8 +57,8 @@ def whole_test(client: Client) -> None:
     client.times_ms["the whole test"].append((time.perf_counter() - began_s) * 1000)
 
 
-def repeat_requests(client: Client) -> None:
-    for _ in range(REPEATS):
+def send_quick_requests(client: Client) -> None:
+    for _ in range(3):
         client.transact()
         client.write_and_read()
         client.use_classic_group()
@@ -68,11 +66,12 @@ def repeat_requests(client: Client) -> None:
         client.describe_cluster()
 
 
-def measure(clients: Sequence[Client], rounds: int) -> None:
+def measure(clients: Sequence[Client], rounds: int, repeats: int = 10) -> None:
     """Replace each client's times with those of `rounds` new rounds."""
     for client in clients:
         client.times_ms.clear()
-    for step in [repeat_requests, Client.administer_topic, Client.delete_records, whole_test] * rounds:
+        client.repeats = repeats
+    for step in [send_quick_requests, Client.administer_topic, Client.delete_records, whole_test] * rounds:
         for client in clients:
             step(client)
             time.sleep(PAUSE_S)
@@ -110,7 +109,7 @@ def main(arguments: Sequence[str]) -> int:
             kafka = stack.enter_context(with_kraft(jvm=JVM, settings=SETTINGS))
             clients["Kafka"] = Client(kafka.bootstrap, stack)
             clients["Kafka"].fill(options.topics)
-            measure([clients["Kafka"]], 3 * options.rounds)
+            measure([clients["Kafka"]], options.rounds, repeats=200)
         for rounds in 1, options.rounds:
             measure([*clients.values()], rounds)
     print(*table(clients), f"\nload average: {load_average():.1f}", sep="\n")

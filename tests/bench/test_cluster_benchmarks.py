@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from bench import differences, idle, latency, like_kafka, many_partitions, prober
+from bench import differences, idle, latency, like_kafka, many_partitions, prober, request_costs
+from brokerdemo.broker.serving.connection import HANDLERS
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -62,3 +63,10 @@ def test_latency(capsys: pytest.CaptureFixture[str]) -> None:
 def test_prober(capsys: pytest.CaptureFixture[str]) -> None:
     assert prober.main(["--rounds", "1", "--json"]) == 0
     assert [len(kills) for kills in json.loads(capsys.readouterr().out)["serving_ms"].values()] == [4, 4]
+
+
+def test_request_costs_covers_every_api_of_clients(capsys: pytest.CaptureFixture[str]) -> None:
+    assert request_costs.main(["--quick", "--topics", "2", "--rounds", "1"]) == 0
+    measured = {line.split()[1] for line in capsys.readouterr().out.splitlines() if line.startswith("| ")}
+    served = {api.name for api, handler in HANDLERS.items() if not handler.__module__.endswith(("unsupported", "sasl"))}
+    assert served - measured == {"CreateAcls", "DeleteAcls", "DescribeAcls", "WriteTxnMarkers"}
