@@ -22,7 +22,7 @@ from brokerdemo.client.undo import Settings, Snapshot, Topic
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.waiting import NotInTime
-from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC
 from brokerdemo.kafka.api.list_offsets import LATEST
 
 _WITHIN_S = 20.0
@@ -45,8 +45,8 @@ async def snapshot(cluster: Cluster) -> Snapshot:
         return await without_groups.with_groups(admin)
 
 
-async def heal(cluster: Cluster, before: Snapshot, *, within: str = "20s") -> None:
-    """Heal the cluster and restore its settings.
+async def heal(cluster: Cluster, before: Snapshot, *, within: str = "20s") -> bool:
+    """Heal the cluster and restore its settings. Return True if a cluster-wide setting had been changed.
 
     The settings are written before any broker is needed, because they may be what keeps the brokers from starting or
     from getting in sync. Afterwards they are written again, and this time every broker has to confirm them.
@@ -61,27 +61,36 @@ async def heal(cluster: Cluster, before: Snapshot, *, within: str = "20s") -> No
         for znode, data in changed.items():
             if await zk.exists(znode):
                 await _restore_znode(cluster, zk, znode, data)
+    return znodes.CONFIG_CLUSTER in changed
 
 
 async def restore(cluster: Cluster, before: Snapshot, *, keep_records: bool) -> None:
     """Delete new topics and groups, recreate deleted topics, and restore the settings.
 
     Unless `keep_records` is set, existing topics are also recreated if they contain records, or if their replicas or
-    leaders have moved. With `keep_records`, transactional ids are kept too, because a long-lived producer cannot
-    recover from losing its id. The topic of a running prober is not touched.
+    leaders have moved. With `keep_records`, the internal topics are kept, as in a container that a suite shares: a
+    long-lived producer cannot recover from losing its transactional id, and a consumer would wait for its coordinator.
+    The topic of a running prober is not touched.
     """
     topics = await _topics(cluster)
     unwanted = topics.keys() - before.topics.keys() - ({PROBER_TOPIC} if cluster.view.status["prober"] else set())
-    unwanted = unwanted - {TRANSACTIONS_TOPIC} if keep_records else unwanted | await _used(cluster, before, topics)
+    unwanted = unwanted - set(INTERNAL_TOPICS) if keep_records else unwanted | await _used(cluster, before, topics)
     async with coordination.connect(cluster.zookeeper) as zk:
         await _delete(zk, unwanted)
-        for name in before.topics.keys() - (topics.keys() - unwanted):
+        for name in before.topics.keys() - (topics.keys() - unwanted) - {OFFSETS_TOPIC}:
             await cluster.create_topic(name, partitions=before.topics[name].partitions, rf=before.topics[name].rf)
         for znode, data in (await _changed_znodes(cluster, zk, before)).items():
             await _restore_znode(cluster, zk, znode, data)
-    if OFFSETS_TOPIC in before.topics:  # otherwise the groups were deleted along with the offsets topic
+    if OFFSETS_TOPIC in topics.keys() - unwanted:  # otherwise the groups were deleted along with the offsets topic
         async with _admin(cluster) as admin:
             await before.remove_new_groups(admin)
+
+
+async def delete_offsets_topic(cluster: Cluster) -> None:
+    """Delete the offsets topic, and with it all groups. The next consumer creates it again."""
+    if OFFSETS_TOPIC in await _topics(cluster):
+        async with coordination.connect(cluster.zookeeper) as zk:
+            await _delete(zk, [OFFSETS_TOPIC])
 
 
 async def _used(cluster: Cluster, before: Snapshot, topics: Mapping[str, Topic]) -> set[str]:

@@ -220,6 +220,40 @@ def test_session_fixtures_keep_their_topics_and_groups(project: Path) -> None:
     assert "add `session_brokers` to the test's arguments" in out
 
 
+AS_A_CONTAINER = """
+import pytest
+from confluent_kafka import Consumer, TopicPartition
+
+
+@pytest.fixture(scope="session")
+def brokers_arguments():
+    return {"n": 1, "session_timeout": "8s", "topics": {"orders": (1, 1)}}
+
+
+@pytest.mark.parametrize(
+    ("found", "change"), [([], "settings"), ([], ""), ([8], ""), ([8], "brokers"), ([], "")]
+)
+def test_it(session_brokers, found, change):
+    assert [len(topic["partitions"]) for topic in session_brokers.view().status["internal_topics"]] == found
+    if change == "settings":
+        session_brokers.configure("cluster", {"offsets.topic.num.partitions": "1"})
+    consumer = Consumer({"bootstrap.servers": session_brokers.bootstrap, "group.id": "shop"})
+    assert consumer.committed([TopicPartition("orders", 0)], 20)[0].offset < 0
+    consumer.commit(offsets=[TopicPartition("orders", 0, 0)], asynchronous=False)
+    consumer.close()
+    if change == "brokers":
+        session_brokers.add_broker()
+        session_brokers.until(lambda view: len(view.isr("__consumer_offsets", 0)) == 2)
+"""
+
+
+def test_the_sessions_cluster_keeps_an_unaltered_offsets_topic_but_not_its_groups(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_suite.py").write_text(AS_A_CONTAINER)
+    code, out = run(project, *PLAIN, "test_suite.py")
+    assert (code, "5 passed" in out) == (0, True), out
+
+
 ORDERED = """
 import pytest
 import trio
