@@ -205,6 +205,15 @@ class WatchStream(Generic[T]):
     def __aiter__(self) -> "WatchStream[T]":
         return self
 
+    @property
+    def is_caught_up(self) -> bool:
+        """True if a task is waiting for the next item, and no change has been reported since the last one.
+
+        A server sends a watch event before any later reply. If this is true after `Client.sync`, the task has
+        therefore processed every change that was committed before that call.
+        """
+        return self._stale.statistics().tasks_waiting > 0
+
     async def wait(self) -> None:
         """Wait until a new item may be available, without reading it."""
         await self._stale.wait()

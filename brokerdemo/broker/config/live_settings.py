@@ -7,10 +7,13 @@ that registers again does not fall back to its startup values meanwhile.
 Kafka counterpart: DynamicBrokerConfig.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 import trio
 
+import coordination
 from brokerdemo.settings.model import Settings, Value, Values
 
 
@@ -29,6 +32,10 @@ class LiveSettings:
     """The settings in effect. This is an immutable snapshot, which each change replaces."""
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced by a new event, whenever `present` changes."""
+    listeners: list[Callable[[str], None]] = field(default_factory=list)
+    """Callbacks that receive the path of each znode whose settings change."""
+    watches: "dict[str, coordination.WatchStream[Any]]" = field(default_factory=dict)
+    """The watches on the config znodes, and on the children of /config/topics and /config/groups, by path."""
 
     def __post_init__(self) -> None:
         self.present = Settings.of(self.start, {}, self.broker_id)
@@ -37,8 +44,15 @@ class LiveSettings:
         """Replace the settings of one znode, and wake the tasks that wait for a change."""
         self.znodes[znode] = values
         self.present = self.present.with_znode(znode, values, self.broker_id)
+        for listener in self.listeners:
+            listener(znode)
         self.changed.set()
         self.changed = trio.Event()
+
+    def is_caught_up(self, znode: str) -> bool:
+        """Return True if each reported change of a znode has been applied. Its parent's watch reports its creation."""
+        watch = self.watches.get(znode) or self.watches.get(znode.rpartition("/")[0])
+        return watch is not None and watch.is_caught_up
 
     async def applied(self, znode: str, values: Values) -> None:
         """Wait until this broker has applied exactly `values` from `znode`."""

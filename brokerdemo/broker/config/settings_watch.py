@@ -92,37 +92,46 @@ class ConfigWatch:
 
     async def run(self) -> None:
         """Watch all config znodes until cancelled. Raise `SessionExpiredError` if the session expires."""
+        self._live.watches.clear()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch, CLUSTER, znodes.CONFIG_CLUSTER, trio.CancelScope())
-            nursery.start_soon(self._watch, BROKER, self._broker_znode, trio.CancelScope())
+            self._start_watch(CLUSTER, znodes.CONFIG_CLUSTER, nursery)
+            self._start_watch(BROKER, self._broker_znode, nursery)
             nursery.start_soon(self._watch_children, GROUP, znodes.CONFIG_GROUPS, nursery)
             await self._watch_children(TOPIC, znodes.CONFIG_TOPICS, nursery)
 
-    async def _watch(self, scope: str, znode: str, cancel: trio.CancelScope) -> None:
-        """Apply the znode's current value, and then each later one, until `cancel` is cancelled."""
-        with cancel:
-            async with self._zk.watch_data(znode) as versions:
-                async for version in versions:
-                    if version is None:
-                        await self._revert(znode)
-                    else:
-                        value, stat = version
-                        await self._apply_version(scope, znode, value, stat)
-                    self._was_read(znode)
-        self._was_read(znode)  # it may have been deleted before its first read
+    def _start_watch(self, scope: str, znode: str, nursery: trio.Nursery) -> trio.CancelScope:
+        """Start a task that applies the znode's current value, and then each later one. Return its cancel scope."""
+        versions = self._live.watches[znode] = self._zk.watch_data(znode)
+        cancel = trio.CancelScope()
+
+        async def apply_each() -> None:
+            with cancel:
+                async with versions:
+                    async for version in versions:
+                        if version is None:
+                            await self._revert(znode)
+                        else:
+                            value, stat = version
+                            await self._apply_version(scope, znode, value, stat)
+                        self._was_read(znode)
+            self._was_read(znode)  # it may have been deleted before its first read
+
+        nursery.start_soon(apply_each)
+        return cancel
 
     async def _watch_children(self, scope: str, parent: str, nursery: trio.Nursery) -> None:
-        """Run one `_watch` for each child of `parent`, and revert the settings of a child that is deleted."""
+        """Watch each child of `parent`, and revert the settings of a child that is deleted."""
         watches: dict[str, trio.CancelScope] = {}
         async with self._zk.watch_children(parent) as changes:
+            self._live.watches[parent] = changes
             async for names in changes:
                 children = {f"{parent}/{name}" for name in names or ()}
                 for znode in children - watches.keys():
                     self._unread.add(znode)
-                    watches[znode] = trio.CancelScope()
-                    nursery.start_soon(self._watch, scope, znode, watches[znode])
+                    watches[znode] = self._start_watch(scope, znode, nursery)
                 for znode in watches.keys() - children:
                     watches.pop(znode).cancel()
+                    del self._live.watches[znode]
                 # A znode that was deleted between two sessions has no watch, but its settings are still in effect.
                 for znode in [path for path in self._live.znodes if path.startswith(f"{parent}/")]:
                     if znode not in children:

@@ -4,11 +4,12 @@
 """
 
 import uuid
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import trio
 
@@ -76,6 +77,13 @@ class TopicMetadata:
     first_leader_epoch: int = 0
     hashed_partitions: int = 0
     partitions: dict[int, PartitionMetadata] = field(default_factory=dict)
+    watch: "coordination.WatchStream[Any] | None" = None
+    """The watch on the topic's znode, unless that has been deleted."""
+
+    @property
+    def brokers(self) -> set[int]:
+        """The brokers that have a replica of the topic."""
+        return {broker for partition in self.partitions.values() for broker in partition.replicas}
 
     @property
     def led(self) -> bool:
@@ -111,6 +119,8 @@ class MetadataCache:
         """Brokers whose connection is broken. This reveals a death before the coordination service reports it."""
         self._departed: dict[int, tuple[LiveBroker, float]] = {}
         self.topics: dict[str, TopicMetadata] = {}
+        self.topics_per_broker = Counter[int]()
+        """For each broker that has replicas, the number of topics that they belong to."""
         self.being_created: dict[str, int] = {}
         """The partition counts of the topics that this broker is creating. They count toward the cluster's limit."""
         self.names: dict[bytes, str] = {}
@@ -136,8 +146,7 @@ class MetadataCache:
 
     def absent_brokers(self) -> list[int]:
         """Return the cluster's brokers that are down. Brokers of earlier releases are found through their replicas."""
-        holders = {b for topic in self.topics.values() for one in topic.partitions.values() for b in one.replicas}
-        return sorted((self.joined | holders) - self.brokers.keys())
+        return sorted(self.joined.union(self.topics_per_broker) - self.brokers.keys())
 
     def placement_candidates(self) -> tuple[dict[int, str], list[int]]:
         """Return the brokers that may receive replicas: the live ones with their racks, and those that are down."""
@@ -211,17 +220,20 @@ class MetadataCache:
             self.names[topic_id] = name
         topic.version, topic.first_leader_epoch = version, first_leader_epoch
         topic.hashed_partitions = hashed_partitions
+        self.topics_per_broker -= Counter(topic.brokers)
         before = topic.partitions
         topic.partitions = {}
         for number, assigned in sorted(assignments.items()):
             state = before[number].state if number in before else None
             topic.partitions[number] = PartitionMetadata(assigned, state)
+        self.topics_per_broker.update(topic.brokers)
         self._notify_topic(name)
 
     def remove_topic(self, *names: str) -> None:
         """Remove the named topics. The listeners are called once for all of them."""
-        removed = {name: self.topics.pop(name).topic_id for name in names if name in self.topics}
+        removed = {name: self.topics[name].topic_id for name in names if name in self.topics}
         for name, topic_id in removed.items():
+            self.topics_per_broker -= Counter(self.topics.pop(name).brokers)
             self.names.pop(topic_id, None)
             self.deleted_ms.pop(name, None)  # keep the oldest deletion first
             self.deleted_ms[name] = wall_ms()
@@ -268,6 +280,8 @@ class MetadataCache:
 
     async def until(self, reached: Callable[[], bool], timeout_s: float) -> bool:
         """Wait up to `timeout_s` for `reached()` to become true, and return its final value."""
+        if reached():
+            return True  # a cancel scope with a deadline costs as much as a simple request
         with trio.move_on_after(timeout_s):
             while not reached():
                 await self._waiting.park()
@@ -333,12 +347,16 @@ class CurrentTopics:
         return lookup.current.issuperset(names)
 
     async def _confirm(self, names: set[str]) -> set[str]:
-        """Read the topics' znodes concurrently, and return the names whose cache entries are at least as recent."""
+        """Return the names whose cache entries are at least as recent as this call.
+
+        One `sync` confirms all topics whose watch has nothing to report. The znodes of the others are read.
+        """
         zk = self.session
         if zk is None:
             return set()
         stored: dict[str, tuple[bytes, int] | None] = {}
         malformed: set[str] = set()
+        unchanged: set[str] = set()
 
         async def read(name: str) -> None:
             try:
@@ -348,12 +366,18 @@ class CurrentTopics:
 
         try:
             await _reply(zk, zk.sync(znodes.TOPICS))
-            await side_by_side([partial(read, name) for name in names])
+            unchanged = set(filter(self._is_caught_up, names))
+            await side_by_side([partial(read, name) for name in names - unchanged])
         except* NO_REPLY:
             pass  # the topics that were not read stay unconfirmed
         await self._metadata.until(lambda: all(self._knows(*topic) for topic in stored.items()), CATCH_UP_S)
+        known = {name for name in stored if self._knows(name, stored[name])}
         # A topic whose znode is malformed keeps its cache entry, if it has one.
-        return {name for name in stored if self._knows(name, stored[name])} | (malformed & self._metadata.topics.keys())
+        return unchanged | known | (malformed & self._metadata.topics.keys())
+
+    def _is_caught_up(self, name: str) -> bool:
+        topic = self._metadata.topics.get(name)
+        return topic is not None and topic.watch is not None and topic.watch.is_caught_up
 
     def _knows(self, name: str, topic: tuple[bytes, int] | None) -> bool:
         known = self._metadata.topics.get(name)

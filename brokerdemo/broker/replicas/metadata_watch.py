@@ -133,7 +133,10 @@ class MetadataWatch:
         with scope:
             async with trio.open_nursery() as nursery, self._zk.watch_data(path) as changes:
                 async for item in changes:
+                    cached = self._cache.topics.get(name)  # perhaps from an earlier session
                     if item is None:
+                        if cached is not None:
+                            cached.watch = None
                         continue  # the watch on /topics will cancel this task
                     value, stat = item
                     try:
@@ -142,7 +145,6 @@ class MetadataWatch:
                         self._rejected(error)
                         self._was_read(name)
                         continue
-                    cached = self._cache.topics.get(name)  # perhaps from an earlier session
                     if cached is not None and cached.topic_id != topic_id_bytes(topic.topic_id):  # it was recreated
                         _cancel_all(watches)
                         await self._forget({name})
@@ -153,6 +155,7 @@ class MetadataWatch:
                         name, topic_id_bytes(topic.topic_id), topic.partitions, stat.version,
                         topic.first_leader_epoch, topic.hashed_partitions,
                     )  # fmt: skip
+                    self._cache.topics[name].watch = changes
                     self._replicas.topic_changed(name)
                     self._watch_states(name, topic.partitions.keys() - before.partitions.keys(), watches, nursery)
                     for number, assignment in topic.partitions.items():

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import trio
 
+from brokerdemo import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache, topic_id_bytes
@@ -527,17 +528,25 @@ class ReplicaManager:
             fetcher.fetch_again()
 
     async def _follow_settings(self) -> None:
+        """Apply each change of the settings to the replicas that it affects."""
         previous_lag_ms = 0
+        defaults = {znodes.CONFIG_CLUSTER, znodes.broker_config_path(self.broker_id)}
+        changed_znodes = set(defaults)
+        self._live.listeners.append(changed_znodes.add)
         while True:
             changed = self._live.changed
             if (lag_ms := self._live.present.get(REPLICA_LAG_TIME_MAX_MS)) < previous_lag_ms:
                 self._end_idle_fetches()
             previous_lag_ms = lag_ms
-            self.cleaner.wake()
-            for replica in list(self.replicas.values()):
+            affects_all = not changed_znodes.isdisjoint(defaults)
+            topics = {znode.removeprefix(f"{znodes.CONFIG_TOPICS}/") for znode in changed_znodes}
+            changed_znodes.clear()
+            for replica in [one for one in self.replicas.values() if affects_all or one.topic in topics]:
                 replica.log.settings, replication = self._settings_of(replica.topic)
                 replica.partition.apply_settings(replication)
                 self._on_flushed(replica)
+                if replica.log.settings.compact:
+                    self.cleaner.wake()
             await changed.wait()
 
     async def _delete_old_records(self) -> None:

@@ -73,9 +73,12 @@ SOURCES = {
     "start": ConfigSource.BROKER_FILE,
     "default": ConfigSource.DEFAULT,
 }
-REPLICA_COUNTS = (
-    MIN_INSYNC_REPLICAS, TRANSACTIONS_TOPIC_MIN_ISR, DEFAULT_REPLICATION_FACTOR, *INTERNAL_REPLICATION_FACTORS.values(),
-)  # fmt: skip
+REPLICA_COUNTS = {
+    MIN_INSYNC_REPLICAS.name,
+    TRANSACTIONS_TOPIC_MIN_ISR.name,
+    DEFAULT_REPLICATION_FACTOR.name,
+    *(setting.name for setting in INTERNAL_REPLICATION_FACTORS.values()),
+}
 """The settings that are capped in effect. Health checks compare them with the number of brokers or replicas."""
 UNSUPPORTED_RESOURCES: dict[int, str] = {
     ConfigResource.BROKER_LOGGER: "broker loggers are not supported; set log.level for the broker instead",
@@ -87,6 +90,7 @@ UNSUPPORTED_RESOURCES: dict[int, str] = {
 async def describe_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     """Describe the current settings. Catch up with the znodes first, since another broker may have changed them."""
     results = []
+    is_synced = await _sync(apis)
     for asked in request.body.resources:
         result = DescribeConfigsResult(
             error_message="", resource_type=asked.resource_type, resource_name=asked.resource_name, configs=[]
@@ -94,9 +98,9 @@ async def describe_configs(apis: KafkaApis, request: Request, pending: PendingRe
         results.append(result)
         with errors_in(result):
             scope, znode = await scope_of(apis, asked.resource_type, asked.resource_name)
-            await _refresh(apis, CLUSTER, znodes.CONFIG_CLUSTER)
-            if scope != CLUSTER:
-                await _refresh(apis, scope, znode)
+            for source_scope, source in {CLUSTER: znodes.CONFIG_CLUSTER, scope: znode}.items():
+                if not (is_synced and apis.live.is_caught_up(source)):
+                    await _refresh(apis, source_scope, source)
             result.configs = _configs(apis, asked, scope)
         for config in result.configs:
             if not request.body.include_synonyms:
@@ -156,6 +160,15 @@ async def settings_applied(apis: KafkaApis, scope: str, znode: str, config: Mapp
         await apis.live.applied(znode, SETTINGS.check(scope, config)[0])
 
 
+async def _sync(apis: KafkaApis) -> bool:
+    """Wait briefly for the watch events of all earlier changes. Return False if some may still be missing."""
+    if apis.session is not None:
+        with suppress(*OUTCOME_UNKNOWN), trio.move_on_after(SETTINGS_WITHIN_S):
+            await apis.session.sync(znodes.CONFIG_CLUSTER)
+            return True
+    return False
+
+
 async def _refresh(apis: KafkaApis, scope: str, znode: str) -> None:
     if apis.session is not None:
         with suppress(*OUTCOME_UNKNOWN):
@@ -189,13 +202,14 @@ def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> lis
 
 def _cluster_size(cache: MetadataCache) -> int:
     """Return the number of brokers, including those that are down but still have replicas."""
-    partitions = (partition for topic in cache.topics.values() for partition in topic.partitions.values())
-    return len({*cache.brokers, *(broker for partition in partitions for broker in partition.assignment.replicas)})
+    return len({*cache.brokers, *cache.topics_per_broker})
 
 
 def _capped(setting: Setting[Any], replicas: int) -> Setting[Any]:
     """Return the setting with the default that is in effect where a partition can have only so many replicas."""
-    return replace(setting, default=min(setting.default, max(replicas, 1))) if setting in REPLICA_COUNTS else setting
+    if setting.name in REPLICA_COUNTS and setting.default > replicas:
+        return replace(setting, default=max(replicas, 1))
+    return setting
 
 
 def describe_topic(

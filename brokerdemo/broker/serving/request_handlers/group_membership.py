@@ -1,6 +1,7 @@
 """Handlers for FindCoordinator and for group membership: joining, syncing, heartbeats and leaving."""
 
 import uuid
+from collections.abc import Awaitable
 
 from brokerdemo.broker.metadata.metadata_cache import PartitionMetadata
 from brokerdemo.broker.serving.connection import PendingResponse, handles
@@ -25,6 +26,7 @@ from brokerdemo.kafka.api.group_membership import (
     TRANSACTION,
     ConsumerGroupHeartbeatRequest,
     Coordinator,
+    FindCoordinatorRequest,
     FindCoordinatorResponse,
     HeartbeatRequest,
     HeartbeatResponse,
@@ -45,49 +47,61 @@ from brokerdemo.settings.definitions import (
 from brokerdemo.settings.group_timing import lower_bound_ms
 
 MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
+TOPIC_BY_KEY_TYPE = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTIONS_TOPIC}
 
 
 @handles(FIND_COORDINATOR)
-async def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
     """Respond with the coordinator of each key. Create its internal topic or wait for an election if necessary."""
+    body: FindCoordinatorRequest = request.body
+    found = _find(apis, body, pending.listener)
+    if not apis.knows_cluster() or any(one.error_code for one in found):
+        return _find_later(apis, body, pending)
+    pending.answer(FindCoordinatorResponse.of(found))
+    return None
+
+
+async def _find_later(apis: KafkaApis, body: FindCoordinatorRequest, pending: PendingResponse) -> None:
+    def elected() -> bool:
+        partitions = (_partition_of(apis, body.key_type, key) for key in body.all_keys)
+        return not any(one is not None and apis.metadata.awaits_election(one) for one in partitions)
+
     if await apis.disconnect_if_fenced(pending):
         return
-    keys, key_type = request.body.all_keys, request.body.key_type
+    if topic := TOPIC_BY_KEY_TYPE.get(body.key_type):
+        is_new = topic not in apis.metadata.topics
+        await create_internal_topic(apis, topic)
+        if is_new and not apis.live.present.get(AUTO_CREATE_TOPICS_WAIT):
+            error, message = ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{topic} is being created"
+            pending.answer(FindCoordinatorResponse.of([_not_found(key, error, message) for key in body.all_keys]))
+            return
+        await apis.metadata.until(elected, ELECTION_WAIT_S)
+    pending.answer(FindCoordinatorResponse.of(_find(apis, body, pending.listener)))
 
-    def rejected(key: str, error: ErrorCode, message: str) -> Coordinator:
-        return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error, error_message=message)
 
-    if key_type not in (GROUP, TRANSACTION):
-        message = "brokers coordinate consumer groups (0) and transactions (1)"
-        found = [rejected(key, ErrorCode.INVALID_REQUEST, message) for key in keys]
-        pending.answer(FindCoordinatorResponse.of(found))
-        return
-    topic = OFFSETS_TOPIC if key_type == GROUP else TRANSACTIONS_TOPIC
-    is_new = topic not in apis.metadata.topics
-    await create_internal_topic(apis, topic)
-    if is_new and not apis.live.present.get(AUTO_CREATE_TOPICS_WAIT):
-        found = [rejected(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{topic} is being created") for key in keys]
-        pending.answer(FindCoordinatorResponse.of(found))
-        return
-
-    def partition_of(key: str) -> PartitionMetadata | None:
-        where = (apis.groups if key_type == GROUP else apis.transactions).partition_of(key)
-        return apis.metadata.partition(*where) if where is not None else None
-
+def _find(apis: KafkaApis, body: FindCoordinatorRequest, listener: str) -> list[Coordinator]:
     def find(key: str) -> Coordinator:
+        if body.key_type not in TOPIC_BY_KEY_TYPE:
+            message = "brokers coordinate consumer groups (0) and transactions (1)"
+            return _not_found(key, ErrorCode.INVALID_REQUEST, message)
         if not is_storable(key):
-            return rejected(key, ErrorCode.INVALID_REQUEST, f"an id can have at most {ID_BYTES_MAX} bytes")
-        partition = partition_of(key)
-        address = None if partition is None else apis.metadata.address_of(partition.leader, pending.listener)
+            return _not_found(key, ErrorCode.INVALID_REQUEST, f"an id can have at most {ID_BYTES_MAX} bytes")
+        partition = _partition_of(apis, body.key_type, key)
+        address = None if partition is None else apis.metadata.address_of(partition.leader, listener)
         if partition is None or address is None or partition.leader in apis.metadata.unreachable:
-            return rejected(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader at the moment")
+            return _not_found(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader at the moment")
         return Coordinator(key=key, node_id=partition.leader, host=address[0], port=address[1])
 
-    def elected() -> bool:
-        return not any(found is not None and apis.metadata.awaits_election(found) for found in map(partition_of, keys))
+    return [find(key) for key in body.all_keys]
 
-    await apis.metadata.until(elected, ELECTION_WAIT_S)
-    pending.answer(FindCoordinatorResponse.of([find(key) for key in keys]))
+
+def _partition_of(apis: KafkaApis, key_type: int, key: str) -> PartitionMetadata | None:
+    where = (apis.groups if key_type == GROUP else apis.transactions).partition_of(key)
+    return apis.metadata.partition(*where) if where is not None else None
+
+
+def _not_found(key: str, error: ErrorCode, message: str) -> Coordinator:
+    return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error, error_message=message)
 
 
 @handles(JOIN_GROUP)

@@ -36,6 +36,7 @@ from brokerdemo.kafka.api.group_offsets import (
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.leader_epochs import NO_EPOCH
+from brokerdemo.topic_partition import PartitionKey
 
 METADATA_LENGTH_MAX = 4096
 MEMBER_EPOCHS_SINCE = 9  # version of OffsetCommit
@@ -216,7 +217,7 @@ async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingRespon
     for group in groups:
         shard = await apis.groups.ready(group.group_id)
         if not isinstance(shard, ErrorCode):
-            names.update(topic for topic, _ in shard.offsets.get(group.group_id, ()))
+            names.update(topic for topic, _ in _requested_offsets(shard, group))
     if not names and not apis.metadata.takes_shortcuts:
         # A fenced broker serves too, and its successor may have the group's first offsets. Any lookup fails without a
         # session, so that the consumer retries instead of starting over.
@@ -226,7 +227,7 @@ async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingRespon
         _fetch(
             apis,
             group,
-            _shard_after_lookup(apis, group.group_id, names) if known else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+            _shard_after_lookup(apis, group, names) if known else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
             request,
         )
         for group in groups
@@ -234,13 +235,24 @@ async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingRespon
     pending.answer(OffsetFetchResponse.of(found))
 
 
-def _shard_after_lookup(apis: KafkaApis, group_id: str, looked_up: set[str]) -> GroupMetadataManager | ErrorCode:
-    """Return the group's shard, or a retriable error if the group has an offset whose topic still needs a lookup.
+def _requested_offsets(shard: GroupMetadataManager, group: OffsetFetchRequestGroup) -> dict[PartitionKey, OffsetValue]:
+    """Return the group's committed offsets that the request asks for. Some may belong to a deleted topic."""
+    offsets = shard.offsets.get(group.group_id, {})
+    if group.topics is None:
+        return offsets
+    requested = ((topic.name, number) for topic in group.topics for number in topic.partition_indexes)
+    return {partition: offsets[partition] for partition in requested if partition in offsets}
+
+
+def _shard_after_lookup(
+    apis: KafkaApis, group: OffsetFetchRequestGroup, looked_up: set[str]
+) -> GroupMetadataManager | ErrorCode:
+    """Return the group's shard, or a retriable error if the topic of a requested offset still needs a lookup.
 
     Such an offset was loaded or committed while the request waited. Its topic may be new to this broker, not deleted.
     """
-    shard = apis.groups.now(group_id)
-    offsets = {} if isinstance(shard, ErrorCode) else shard.offsets.get(group_id, {})
+    shard = apis.groups.now(group.group_id)
+    offsets = {} if isinstance(shard, ErrorCode) else _requested_offsets(shard, group)
     if any(topic not in looked_up and apis.groups.is_lost(topic, offset) for (topic, _), offset in offsets.items()):
         return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     return shard
@@ -257,7 +269,7 @@ def _fetch(
     if isinstance(shard, ErrorCode):
         error = shard
     else:
-        offsets = shard.offsets.get(group.group_id, {})
+        offsets = _requested_offsets(shard, group)
         stored = {(t, p): offset for (t, p), offset in offsets.items() if not apis.groups.is_lost(t, offset)}
         unstable = shard.unstable(group.group_id) if request.body.require_stable else set()
         error = shard.known_group(group.group_id).fetch_error(group.member_id, group.member_epoch)

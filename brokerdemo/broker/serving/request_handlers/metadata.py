@@ -195,10 +195,11 @@ def describe_cluster(apis: KafkaApis, request: Request, pending: PendingResponse
 def describe_log_dirs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     """Describe the broker's only log directory and the size of each replica in it."""
     body: DescribeLogDirsRequest = request.body
-    wanted = None if body.topics is None else {(t.topic, number) for t in body.topics for number in t.partitions}
+    replicas = apis.replica_manager.replicas
+    wanted = replicas if body.topics is None else {(t.topic, number) for t in body.topics for number in t.partitions}
     topics: dict[str, list[DescribeLogDirsPartition]] = {}
-    for (topic, number), replica in sorted(apis.replica_manager.replicas.items()):
-        if wanted is None or (topic, number) in wanted:
+    for topic, number in sorted(wanted):
+        if (replica := replicas.get((topic, number))) is not None:
             lag = max(0, replica.partition.high_watermark - replica.log.log_end_offset)
             partition = DescribeLogDirsPartition(
                 partition_index=number, partition_size=replica.log.size_bytes, offset_lag=lag, is_future_key=False

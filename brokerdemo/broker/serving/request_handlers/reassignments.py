@@ -112,7 +112,8 @@ def list_partition_reassignments(apis: KafkaApis, request: Request, pending: Pen
     body: ListPartitionReassignmentsRequest = request.body
     wanted = None if body.topics is None else {topic.name: topic.partition_indexes for topic in body.topics}
     topics = []
-    for name, topic in sorted(apis.metadata.topics.items()):
+    known = apis.metadata.topics
+    for name in sorted(known if wanted is None else wanted.keys() & known.keys()):
         moving = [
             OngoingPartitionReassignment(
                 partition_index=number,
@@ -120,8 +121,8 @@ def list_partition_reassignments(apis: KafkaApis, request: Request, pending: Pen
                 adding_replicas=list(partition.assignment.adding),
                 removing_replicas=list(partition.assignment.removing),
             )
-            for number, partition in topic.partitions.items()
-            if partition.assignment.moving and (wanted is None or number in wanted.get(name, ()))
+            for number, partition in known[name].partitions.items()
+            if partition.assignment.moving and (wanted is None or number in wanted[name])
         ]
         if moving:
             topics.append(OngoingTopicReassignment(name=name, partitions=moving))
