@@ -1,6 +1,7 @@
 """The lookup that confirms a broker's cached topics, behind a slow link to the coordination service."""
 
 import math
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -58,3 +59,10 @@ async def test_an_outdated_topic_does_not_fail_the_requests_that_share_its_looku
             nursery.start_soon(learn, name)
             await trio.sleep(0.1)
     assert results == {"first": True, "orders": True, "recreated": False}
+
+
+@pytest.mark.parametrize("is_caught_up", [True, False])
+async def test_only_a_watch_without_news_replaces_the_read(autojump_clock, is_caught_up):
+    topics = topics_behind(0.001, {"orders": "an earlier topic"})
+    topics._metadata.topics["orders"].watch = SimpleNamespace(is_caught_up=is_caught_up)
+    assert await topics.learn(["orders"]) == is_caught_up

@@ -10,6 +10,7 @@ from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.config.settings_watch import ConfigWatch
 from brokerdemo.broker.metadata.controller_context import ControllerContext
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.configs import (
     DESCRIBE_CONFIGS,
@@ -94,10 +95,12 @@ async def test_offset_fetch_looks_up_only_its_topics_and_reads_no_znode(client):
 
 async def test_offset_fetch_withholds_the_offset_of_a_deleted_topic_that_is_still_cached(cluster, client, monkeypatch):
     monkeypatch.setattr("brokerdemo.broker.metadata.metadata_cache.CATCH_UP_S", 0)
-    client.broker.metadata.remove_topic = Mock()
-    await cluster.zk.create(znodes.delete_topic_path("a"))
-    await cluster.events.first(event="topic_deleted", topic="a")
-    assert await offsets(client, ["a"]) == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    # The first deletion blocks the watch on /topics, so only the topic's own watch reports the second.
+    monkeypatch.setattr(MetadataWatch, "_forget", lambda *_: trio.Event().wait())
+    for name in "c", "a":
+        await cluster.zk.create(znodes.delete_topic_path(name))
+        await cluster.events.first(event="topic_deleted", topic=name)
+        assert [await offsets(client, [name]) for _ in range(3)] == [ErrorCode.COORDINATOR_LOAD_IN_PROGRESS] * 3
     assert await offsets(client, ["b"]) == [7]
 
 
