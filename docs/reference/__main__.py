@@ -2,8 +2,8 @@
 
 from docs.reference import DOCS, regenerate
 
-for path in sorted(DOCS.glob("*.md")):
+for path in sorted(DOCS.rglob("*.md")):
     old = path.read_text(encoding="utf-8")
     if (new := regenerate(old)) != old:
         path.write_text(new, encoding="utf-8")
-        print(f"updated docs/{path.name}")
+        print(f"updated docs/{path.relative_to(DOCS)}")

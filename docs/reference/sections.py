@@ -114,7 +114,7 @@ def describe_class(cls: type, siblings: Iterable[type]) -> Iterator[str]:
         return base in siblings or base.__name__ in SHARED_BASES
 
     name, lineage = cls.__name__, inherited(cls, is_separate)
-    yield f"### class {name}"
+    yield f"## class {name}"
     constructors = [entry.constructor for entry in inherited(cls, lambda _: False) if entry.constructor]
     if constructors and "Args" in lineage[0].doc.sections:
         yield signature(constructors[0], name)
@@ -137,7 +137,7 @@ def describe_class(cls: type, siblings: Iterable[type]) -> Iterator[str]:
     rows = [(code(item.name), code(item.type), code(item.default), item.doc or MISSING) for item in fields.values()]
     yield table((*header, "description"), rows)
     for method in methods.values():
-        yield f"#### {name}.{method.name}"
+        yield f"### {name}.{method.name}"
         yield signature(method, method.name)
         yield from prose(method.doc)
 
@@ -155,7 +155,7 @@ def exports(package: str, *others: str) -> Iterator[str]:
     links = [f"[`{function.name}`](#function-{function.name})" for function in functions]
     yield wrap(", ".join(links + [f"[`{cls.__name__}`](#class-{cls.__name__.lower()})" for cls in classes]))
     for function in functions:
-        yield f"### function {function.name}"
+        yield f"## function {function.name}"
         yield signature(function, function.name)
         yield from prose(function.doc)
     for cls in classes:
@@ -184,7 +184,7 @@ def fixtures() -> Iterator[str]:
     for name, node in source.nodes.items():
         decorators = " ".join(map(source.text, node.decorator_list))
         if "fixture" in decorators and not name.startswith("_"):
-            yield f"### fixture {name}"
+            yield f"## fixture {name}"
             yield from prose(source.function(node).doc)
             yield f"Scope: {'session' if 'session' in decorators else 'function'}."
 
@@ -258,16 +258,16 @@ def keys_table(typed_dict: type) -> str:
             re.sub(r"Literal\[(.*?)\]", lambda m: m[1].replace(",", " |"), optional[1] if optional else key.type)
         )
         if nested:
-            kind = f"[{kind}](#object-{nested[0].__name__.lower()})"
+            kind = f"[{kind}](json.md#object-{nested[0].__name__.lower()})"
         rows.append((code(key.name + ("?" if optional else "")), kind, key.doc))
     return table(("field", "type", "description"), rows)
 
 
 def events() -> Iterator[str]:
     for source, types in EVENTS.items():
-        yield f"### Events of the {source}"
+        yield f"## Events of the {source}"
         for event in types:
-            yield f"#### {event_types.name_of(event)}"
+            yield f"### {event_types.name_of(event)}"
             yield from prose(read_class(event).doc)
             yield keys_table(event)
 
@@ -284,7 +284,7 @@ def objects(*roots: str) -> Iterator[str]:
             by_name[typed_dict.__name__] = typed_dict
             pending += [nested for _, inner in keys_of(typed_dict) for nested in inner]
     for name, typed_dict in sorted(by_name.items()):
-        yield f"#### object {name}"
+        yield f"### object {name}"
         yield from prose(read_class(typed_dict).doc)
         yield keys_table(typed_dict)
 

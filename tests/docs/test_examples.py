@@ -16,7 +16,7 @@ from coordination.testing.apache import free_ports
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 from tests.docs.pages import PAGES, ROOT, blocks
 
-TEST_PAGES = ("testing.md", "faults.md", "security.md", "explore.md", "explore-zookeeper.md")
+TEST_PAGES = ("testing.md", "testing-zookeeper.md", "security.md", "explore.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/brokerdemo/pytest_plugin/test_plugin.py",

@@ -23,7 +23,9 @@ from coordination.tools.commands import COMMANDS as COORDINATION
 from tests.layers import LAYERS
 
 ROOT = Path(__file__).parents[2]
-PAGES = {path.relative_to(ROOT).as_posix(): path.read_text() for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"))}
+PAGES = {
+    path.relative_to(ROOT).as_posix(): path.read_text() for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"))
+}
 PROGRAMS = ("brokerdemo", "coordination")
 SEPARATORS = {"|", "||", "&", "&&", ";", "<", "<<", ">", ">>"}
 

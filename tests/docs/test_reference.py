@@ -9,7 +9,7 @@ from brokerdemo.observe.events import CATALOGUE
 from docs.reference import DOCS, regenerate
 from docs.reference.sections import MISSING
 
-REFERENCE = (DOCS / "reference.md").read_text(encoding="utf-8")
+REFERENCE = "\n".join(path.read_text(encoding="utf-8") for path in DOCS.glob("reference/*.md"))
 
 
 @pytest.fixture(scope="module")
@@ -19,7 +19,7 @@ def source() -> str:
 
 
 def test_generated_parts_are_current() -> None:
-    pages = {path.name: path.read_text(encoding="utf-8") for path in DOCS.glob("*.md")}
+    pages = {path: path.read_text(encoding="utf-8") for path in DOCS.rglob("*.md")}
     stale = [name for name, text in pages.items() if regenerate(text) != text]
     assert stale == [], "run `make reference`"
 
@@ -35,7 +35,7 @@ def test_every_public_name_has_a_docstring() -> None:
 
 
 def test_every_event_is_listed() -> None:
-    assert set(re.findall(r"^#### ([a-z_]+)$", REFERENCE, re.MULTILINE)) == CATALOGUE.keys()
+    assert set(re.findall(r"^### ([a-z_]+)$", REFERENCE, re.MULTILINE)) == CATALOGUE.keys()
 
 
 def test_every_json_schema_is_listed(source: str) -> None:
