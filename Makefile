@@ -10,6 +10,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/installed
 PRODUCT := $(VENV)/product
+DOCS_VENV := build/docs-venv
 
 # Compile in advance, so that no process has to when it starts, even if PYTHONDONTWRITEBYTECODE is set.
 COMPILE := $(BIN)/python -m compileall -q brokerdemo coordination
@@ -20,13 +21,18 @@ PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 # `make test` runs one scenario for each kind of fault, and `make test-long` runs all.
 SCENARIOS := config_change full_disk isolate_leader_from_coordination kill_coordination_leader kill_leader_under_load \
   kill_master lost_disk pause_leader_under_load power_cut reassign_while_killing slow_follower
+# The arguments that `make coverage` gives to pytest.
+TESTS ?= tests $(SCENARIOS:%=scenarios/%.py)
 
-.PHONY: up test test-long long-real long-simulated long-parts simulate unit check format examples bench reference \
-  pictures peers dist clean
+.PHONY: up help test test-long long-real long-simulated long-parts simulate unit coverage check format examples bench \
+  docs reference pictures peers dist clean
 
 up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
 	@trap : INT; $(BIN)/brokerdemo up -n $(N) || [ $$? -eq 130 ]  # Ctrl-C is not an error
+
+help:  ## list these targets
+	@awk -F ':.*  [#]# ' 'NF == 2 { sub("%", "PART", $$1); printf "%-16s%s\n", $$1, $$2 }' Makefile
 
 test: $(STAMP)  ## run the suite: unit tests, real processes, and then the scenarios, which assert times
 	@$(COMPILE)
@@ -84,14 +90,14 @@ $(SIMULATED_PARTS:%=test-long-%) test-long-seeds-2 test-long-recipe-seeds-2: LON
 # A browser without a GPU needs a core besides its cluster's. With less, the page skips states that last a few seconds.
 test-long-dashboard: LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print((os.cpu_count() or 1) // 2)')
 
-long-parts:  ## print all parts as JSON, for the nightly workflow
+long-parts:  ## print the parts of test-long as JSON, for the nightly workflow
 	@$(PYTHON) -c 'import json, sys; print(json.dumps(sys.argv[1:]))' $(LONG_PARTS) $(NIGHTLY_PARTS)
 
 test-long-scenarios: $(STAMP)
 	@$(COMPILE)
 	$(PYTEST) -n $(LONG_WORKERS) scenarios/
 
-test-long-%: $(STAMP)
+test-long-%: $(STAMP)  ## run one of those parts
 	$(if $(LONG.$*),,$(error there is no part $*; choose from $(LONG_PARTS) $(NIGHTLY_PARTS)))
 	@$(COMPILE)
 	$(PYTEST) -n $(LONG_WORKERS) --maxschedchunk 1 -m long $(LONG.$*)
@@ -100,17 +106,28 @@ simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once 
 	@$(COMPILE)
 	@$(BIN)/python -m tests.simulation $(SEEDS)
 
-unit: $(STAMP)  ## test the sans-IO cores only, without their long simulations
-	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \
-	  $(addprefix tests/coordination/,wire processors tree zab storage) \
-	  $(addprefix tests/brokerdemo/,kafka client storage replication controller coordinator judge)
+# A test that is skipped halfway may leave a socket open or a thread failing, so only `make test` reports those.
+unit: $(STAMP)  ## run all tests that start no process, with fewer random examples
+	HISTORIES=$${HISTORIES:-0:2} $(PYTEST) -n $(WORKERS) --dist worksteal -q -rfE --hypothesis-profile unit \
+	  -p tests.no_processes -p no:unraisableexception -p no:threadexception
+
+# Measuring slows every process, so a test that asserts a time may fail. The report is written all the same.
+coverage: export COVERAGE_ROOT := $(CURDIR)
+coverage: $(STAMP)  ## map the lines and branches that the TESTS reach, in all processes, to build/coverage
+	@$(COMPILE)
+	@rm -rf build/coverage
+	-env -u PYTHONDONTWRITEBYTECODE PYTHONPATH="$(CURDIR)/tests/coverage_hook" \
+	  $(BIN)/coverage run -m pytest -n $(WORKERS) --dist worksteal --timeout 600 $(TESTS)
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report
+	$(BIN)/coverage html
 
 check: $(STAMP)  ## check lint, formatting and types
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-format: $(STAMP)
+format: $(STAMP)  ## format the code, and fix what the linter can
 	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
 
@@ -138,7 +155,16 @@ bench: $(STAMP)  ## measure docs/performance.md, and compare with Apache's serve
 	$(BIN)/python -m bench.scale --svg docs/scale.svg
 	$(BIN)/python -m bench.storage
 
-reference: $(STAMP)  ## regenerate docs/reference.md and the generated tables of other pages
+docs: $(DOCS_VENV)/installed  ## build the manual as a site in build/site; fails on a broken link
+	$(DOCS_VENV)/bin/python -m docs.build_site
+	@echo "to read and search it: $(PYTHON) -m http.server --bind 127.0.0.1 --directory build/site"
+
+$(DOCS_VENV)/installed: docs/requirements.txt
+	$(PYTHON) -m venv --clear $(DOCS_VENV)
+	$(DOCS_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile -r $<
+	@touch $@
+
+reference: $(STAMP)  ## regenerate docs/reference/ and the generated tables of other pages
 	$(BIN)/python -m docs.reference
 
 pictures: $(STAMP)  ## regenerate the screenshots and the animation in docs/ (needs Chromium)
@@ -178,5 +204,5 @@ $(PRODUCT) $(STAMP): pyproject.toml constraints.txt
 	@$(COMPILE)
 	@touch $(PRODUCT) $@
 
-clean:
-	rm -rf $(VENV) dist .pytest_cache .mypy_cache .ruff_cache
+clean:  ## remove the virtual environment, the caches and everything that was built
+	rm -rf $(VENV) build dist .pytest_cache .mypy_cache .ruff_cache

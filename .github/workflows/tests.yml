@@ -21,6 +21,16 @@ jobs:
       # What a shell on a Mac allows; the runners allow far more.
       - run: ulimit -Sn 256 && make test
 
+  docs:
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - run: make docs
+
   simulate:
     runs-on: ubuntu-latest
     timeout-minutes: 30
