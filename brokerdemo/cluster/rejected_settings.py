@@ -4,8 +4,10 @@ from collections.abc import Container
 
 from brokerdemo import znodes
 from brokerdemo.cluster.replies import RejectedSetting
-from brokerdemo.observe.event_types import ConfigRejected, Event
+from brokerdemo.observe.event_types import ConfigApplied, ConfigRejected, ControllerElected, ProcessStarted
 
+SettingsEvent = ConfigRejected | ConfigApplied | ProcessStarted | ControllerElected
+"""The events that begin or end a rejection."""
 _SETTINGS, _REQUESTS = "/config/", "/admin/"
 
 
@@ -21,7 +23,7 @@ class RejectedSettings:
         self._by: dict[tuple[int, str], dict[str, ConfigRejected]] = {}
         """The rejections by broker and znode, then by the name of the setting."""
 
-    def listen(self, event: Event) -> None:
+    def listen(self, event: SettingsEvent) -> None:
         match event["event"]:
             case "config_rejected" if not event["znode"].startswith(_REQUESTS):
                 where = (event["broker"], event["znode"])
