@@ -24,9 +24,8 @@ from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.replies import ActiveFault
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.request_faults import HOLDS, Action, Rule
-from brokerdemo.observe.event_types import Event, FaultCause, RequestFaultStruck
+from brokerdemo.observe.event_types import FaultCause, RequestFaultStruck
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.fault import healed_event
 
 RULES_KEPT_MAX = 100
@@ -145,12 +144,12 @@ class RequestFaults:
         killing = (armed for armed in self._known.values() if armed.rule.point.kills_broker)
         return any(armed.name in self._armed or len(armed.faults) < armed.strikes for armed in killing)
 
-    def listen(self, event: Event, _update: Update) -> None:
+    def on_strike(self, event: RequestFaultStruck) -> None:
         """Start the supervisor's part of a request fault when a broker reports it.
 
         This is a listener of the event log.
         """
-        if event["event"] == "request_fault_struck" and (armed := self._known.get(event["rule"])):
+        if armed := self._known.get(event["rule"]):
             armed.strikes += 1
             point = armed.rule.point
             if point.error and point.ms:

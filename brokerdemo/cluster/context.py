@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -23,7 +24,7 @@ from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
 from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.fault_injection import FaultInjector
+from brokerdemo.cluster.fault_injection import FaultInjector, InjectorEvent
 from brokerdemo.cluster.partition_checks import PartitionChecks
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
@@ -32,7 +33,7 @@ from brokerdemo.cluster.processes.coordination_server import CoordinationServer,
 from brokerdemo.cluster.processes.demo_clients import DemoClients
 from brokerdemo.cluster.processes.host import check_ports_free, start_time
 from brokerdemo.cluster.processes.prober import ProberProcess
-from brokerdemo.cluster.rejected_settings import RejectedSettings
+from brokerdemo.cluster.rejected_settings import RejectedSettings, SettingsEvent
 from brokerdemo.cluster.replies import DownReply
 from brokerdemo.cluster.sampler import Sampler
 from brokerdemo.cluster.state_dir import StateDir
@@ -41,6 +42,7 @@ from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT, format_endpoints
+from brokerdemo.observe.event_types import BrokerFenced, ControllerResigned, RequestFaultStruck, UncleanElection
 from brokerdemo.observe.events import NO_FENCE
 from brokerdemo.settings.assignments import as_texts
 from coordination.connect_string import host_and_port
@@ -93,15 +95,12 @@ class ClusterContext:
         self.demo_clients = DemoClients(self.brokers, paths.state_dir / "demo-clients.log", nursery)
         self.sampler = Sampler(self.brokers, self.demo_clients.backlogs)
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
-        log.listeners += [
-            self.partition_checks.listen,
-            self.sampler.listen,
-            self.faults.listen,
-            self.request_faults.listen,
-            lambda event, _update: self.rejected_settings.listen(event),
-            lambda event, _update: lost_records.follow_elections(self.brokers, nursery, event),
-            lambda event, _update: deletions.record(self.brokers, self.faults, event),
-        ]
+        log.listeners += [self.partition_checks.listen, self.sampler.listen, self.faults.listen]
+        log.on(InjectorEvent, self.faults.on_event)
+        log.on(RequestFaultStruck, self.request_faults.on_strike)
+        log.on(SettingsEvent, self.rejected_settings.listen)
+        log.on(UncleanElection, partial(lost_records.follow_elections, self.brokers, nursery))
+        log.on(BrokerFenced | ControllerResigned, partial(deletions.record, self.brokers, self.faults))
         self._started_ns = time.monotonic_ns()
 
     @property

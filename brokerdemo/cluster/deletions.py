@@ -4,10 +4,13 @@ The coordination service does not say why an ephemeral znode is gone. We know th
 broker itself reads that it is gone, because a successful read proves that the broker's session is still alive.
 """
 
+from collections.abc import Sequence
+
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.model.failover import signs_of_deletion
 
 LOOK_BACK_EVENTS = 200
@@ -20,13 +23,11 @@ if they are at most this much older than the owner's report, and among the last 
 """
 
 
-def record(brokers: LocalBrokers, faults: FaultInjector, event: Event) -> None:
+def record(brokers: LocalBrokers, faults: FaultInjector, event: ev.BrokerFenced | ev.ControllerResigned) -> None:
     """Record a fault if a broker reports that its znode is gone. This is a listener of the event log."""
-    if event["event"] != "broker_fenced" and event["event"] != "controller_resigned":
-        return
     if (znode := event.get("deleted_znode")) is None:
         return
-    broker, epoch = event["broker"], event["controller_epoch"] if event["event"] == "controller_resigned" else None
+    broker, epoch = event["broker"], event["controller_epoch"] if is_a(event, ev.ControllerResigned) else None
     recent = _recent(brokers.log.kept(event["seq"] - LOOK_BACK_EVENTS), event["t_ns"] - LOOK_BACK_MS * NS_PER_MS)
     signs = list(signs_of_deletion(recent, broker, epoch))
     if epoch is not None and not signs and brokers.log.model.state.controller_epoch != epoch:
@@ -36,7 +37,7 @@ def record(brokers: LocalBrokers, faults: FaultInjector, event: Event) -> None:
         faults.note_deletion(broker, znode, t0_ns, [one for one in recent if one["t_ns"] >= t0_ns], epoch)
 
 
-def _recent(events: list[Event], since_ns: int) -> list[Event]:
+def _recent(events: Sequence[BaseEvent], since_ns: int) -> list[BaseEvent]:
     """Return the events after `since_ns`, except those that are part of another fault's recovery."""
-    ends = [one["seq"] for one in events if one["event"] in ("fault_injected", "fault_recovered")]
+    ends = [one["seq"] for one in events if is_a(one, ev.FaultInjected | ev.FaultRecovered)]
     return [one for one in events if one["t_ns"] > since_ns and one["seq"] > max(ends, default=0)]

@@ -17,21 +17,25 @@ import traceback
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol, Self, cast
+from typing import TYPE_CHECKING, Protocol, Self, cast
 
 import trio
 
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.event_types import BaseEvent, Event, EventT, is_a, names_of
 from brokerdemo.observe.events import matches
 from brokerdemo.observe.fault_report import FaultReport, Incident
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
 CAPACITY = 10_000
 _to_json = json.JSONEncoder(separators=(",", ":"), default=str).encode
+_Listener = Callable[[BaseEvent, Update], None]
 
 
 class FellBehindError(ClusterError):
@@ -96,9 +100,20 @@ class EventLog:
         self._writer_lot = trio.lowlevel.ParkingLot()
         self.last_seq = 0
         self.model = ClusterModel()
-        self.listeners: list[Callable[[Event, Update], None]] = []
+        self.listeners: list[_Listener] = []
         """Callbacks that `append` calls with each event, and with what it has changed in the model."""
-        self._unheard: deque[tuple[Event, Update]] = deque()
+        self._listeners_by_event: dict[str, list[_Listener]] = {}
+        self._unheard: deque[tuple[BaseEvent, Update]] = deque()
+
+    def on(self, event_type: "TypeForm[EventT]", handler: Callable[[EventT], None]) -> None:
+        """Add a listener for the events of one type, or of a union of types. It costs other events no time."""
+
+        def listen(event: BaseEvent, _update: Update) -> None:
+            assert is_a(event, event_type)
+            handler(event)
+
+        for name in names_of(event_type):
+            self._listeners_by_event.setdefault(name, []).append(listen)
 
     def write_to(self, path: Path) -> None:
         """Truncate the file at `path` and write all future events to it. Raises OSError."""
@@ -134,10 +149,10 @@ class EventLog:
         return kept
 
     def _call_listeners(self) -> None:
-        """Pass each unheard event to all listeners. The error of one goes to supervisor.log, and stops no other."""
+        """Pass each unheard event to its listeners. The error of one goes to supervisor.log, and stops no other."""
         while self._unheard:
             event, update = self._unheard[0]
-            for listener in self.listeners:
+            for listener in self.listeners + self._listeners_by_event.get(event["event"], []):
                 try:  # a context manager would cost more than most listeners do
                     listener(event, update)
                 except Exception:

@@ -26,7 +26,8 @@ from brokerdemo.cluster.processes.fault_table import network_rows
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.targets import COORDINATION, Target
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import Event, FaultCause, FaultInjected
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, FaultCause
 from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.model.cluster_model import Update, roles_of
 from brokerdemo.observe.model.entities import Leadership
@@ -38,6 +39,8 @@ SIGNALS = {"KILL": signal.SIGKILL, "TERM": signal.SIGTERM, "INT": signal.SIGINT,
 FOR_MS_MAX = 3_600_000
 DELAY_MS_MAX = 60_000
 _NO_DETAILS: FaultCause = {}
+InjectorEvent = ev.RecordsChecked | ev.ProcessExited | ev.FaultHealed | ev.DiskFailed | ev.BrokerStopping
+"""The events that `FaultInjector.on_event` handles."""
 
 
 class FaultInjector:
@@ -70,7 +73,7 @@ class FaultInjector:
         return max(filter(None, granted), default=self._session_timeout_ms)
 
     @property
-    def present(self) -> list[FaultInjected]:
+    def present(self) -> list[ev.FaultInjected]:
         """The network and disk faults that have not been healed."""
         return [fault for fault in self._model.state.faults.values() if kind_of(fault).part]
 
@@ -151,9 +154,11 @@ class FaultInjector:
 
     def _describe(
         self, target: Target, targets: Sequence[Target], kind: str, signum: signal.Signals | None, state: State
-    ) -> FaultInjected:
+    ) -> ev.FaultInjected:
         """Return the event for a fault. The caller fills in its id and its time."""
-        fields = FaultInjected(event="fault_injected", fault="", kind=kind, target=target, pid=self._child(target).pid)
+        fields = ev.FaultInjected(
+            event="fault_injected", fault="", kind=kind, target=target, pid=self._child(target).pid
+        )
         if signum is not None:
             fields["signal"] = signum.name.removeprefix("SIG")
         granted_ms = None if isinstance(target, str) else state.broker(target).session_timeout_ms
@@ -179,7 +184,7 @@ class FaultInjector:
         ):
             self.inject([target], "exit", None, t0_ns=t0_ns, fields={target: cause})
 
-    def note_deletion(self, broker: int, znode: str, t0_ns: int, earlier: list[Event], epoch: int | None) -> None:
+    def note_deletion(self, broker: int, znode: str, t0_ns: int, earlier: list[BaseEvent], epoch: int | None) -> None:
         """Record a fault for a znode of `broker` that a client has deleted: `/workers/<id>` or `/master`.
 
         `t0_ns` is the estimated time of the deletion, and `earlier` are the events since then. For `/master`, `epoch`
@@ -196,13 +201,16 @@ class FaultInjector:
 
     # --- recovery
 
-    def listen(self, event: Event, update: Update) -> None:
+    def listen(self, _event: BaseEvent, update: Update) -> None:
         """Request the prober's checks and emit the events that are due. This is a listener of the event log."""
         for fault in update.to_check if self._prober.alive else ():
             self.unchecked.add(fault.id)
             self._prober.read_back(fault.t0_ns, fault=fault.id)
         for fault in update.recovered:
             self._log.emit(fault.recovered_event(checking=self._prober.alive))
+
+    def on_event(self, event: InjectorEvent) -> None:
+        """Follow the prober's checks and healed faults, and record a fault for a broker that stops by itself."""
         match event["event"]:
             case "records_checked":
                 self.unchecked.discard(event.get("fault", ""))
@@ -281,7 +289,7 @@ class FaultInjector:
         """Make the network faults apply to the present ports of the brokers."""
         await self._announce(self.present)
 
-    async def _announce(self, changed: list[FaultInjected]) -> None:
+    async def _announce(self, changed: list[ev.FaultInjected]) -> None:
         for part in {kind_of(event).part for event in changed}:
             present = [event for event in self.present if kind_of(event).part == part]
             if part == "disk":
@@ -293,11 +301,11 @@ class FaultInjector:
 
     # --- paused processes
 
-    def pause_of(self, target: Target) -> FaultInjected | None:
+    def pause_of(self, target: Target) -> ev.FaultInjected | None:
         """Return the fault that has paused a process, or None if it is not paused."""
         return next((fault for fault in self._model.state.faults_of(target) if not kind_of(fault).part), None)
 
-    def resume(self, target: Target, only: str | None = None) -> FaultInjected | None:
+    def resume(self, target: Target, only: str | None = None) -> ev.FaultInjected | None:
         """Send SIGCONT to a paused process. Return the fault that paused it, or None if nothing was resumed.
 
         If `only` is given, resume the process only if the fault with that id has paused it.

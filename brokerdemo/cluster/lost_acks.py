@@ -15,7 +15,7 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.fault_table import is_client_end
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.api.produce import ACKS_ALL
-from brokerdemo.observe.event_types import Event, GivenUp, LeaderStarted, LogTruncated, Lost
+from brokerdemo.observe.event_types import BaseEvent, GivenUp, LeaderStarted, LogTruncated, Lost, RecordsGivenUp, is_a
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import PartitionChange, Process
 from brokerdemo.topic_partition import TopicPartition
@@ -55,19 +55,18 @@ class LostAcks:
         self._with_stale_leader: set[TopicPartition] = set()
         """The partitions whose former leader may not know that it was replaced, and so may acknowledge more."""
 
-    def listen(self, event: Event, update: Update) -> None:
+    def listen(self, event: BaseEvent, update: Update) -> None:
         for change in update.changes:
             if isinstance(change, PartitionChange) and change.after is None:
                 self._histories.pop(change.key, None)
         if event.get("source") == "runner":
             return
-        match event["event"]:
-            case "leader_started" if "log_end_offset" in event:
-                self._on_leader_started(event)
-            case "log_truncated":
-                self._on_log_truncated(event)
-            case "records_given_up" if "elected" not in event:
-                self._report([lost for given_up in event["records"] for lost in self._after_damage(given_up)])
+        if is_a(event, LeaderStarted) and "log_end_offset" in event:
+            self._on_leader_started(event)
+        elif is_a(event, LogTruncated):
+            self._on_log_truncated(event)
+        elif is_a(event, RecordsGivenUp) and "elected" not in event:
+            self._report([lost for given_up in event["records"] for lost in self._after_damage(given_up)])
 
     def note_log_starts(self, log_starts: Mapping[str, tuple[int, int]]) -> None:
         """Note the leader epoch and the log start offset that a leader has reported for some partitions."""

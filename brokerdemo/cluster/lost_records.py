@@ -15,7 +15,7 @@ from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.kafka.record_batch import CorruptBatchError
-from brokerdemo.observe.event_types import Event, GivenUp, UncleanElection
+from brokerdemo.observe.event_types import GivenUp, UncleanElection
 from brokerdemo.storage.segment import Segment
 from brokerdemo.topic_partition import TopicPartition
 
@@ -46,9 +46,9 @@ async def reporting_losses(
         brokers.log.emit({"event": "records_given_up", "records": given_up})
 
 
-def follow_elections(brokers: LocalBrokers, nursery: Background, event: Event) -> None:
+def follow_elections(brokers: LocalBrokers, nursery: Background, event: UncleanElection) -> None:
     """Report the records that an unclean election gives up. This is a listener of the event log."""
-    if event["event"] == "unclean_election" and event["leader"] in brokers.by_id:
+    if event["leader"] in brokers.by_id:
         nursery.start_soon(_report_election, brokers, event)
 
 

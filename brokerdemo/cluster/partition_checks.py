@@ -13,7 +13,7 @@ import trio
 
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import Event, PartitionsChecked
+from brokerdemo.observe.event_types import BaseEvent, PartitionsChecked
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import Process
 
@@ -59,7 +59,7 @@ class PartitionChecks:
         self._fault_seq = 0
         self._reported: PartitionsChecked | None = None
 
-    def listen(self, event: Event, update: Update) -> None:
+    def listen(self, event: BaseEvent, update: Update) -> None:
         if event["event"] in _OF_FAULTS:
             self._fault_seq = event["seq"]
         if update.changes or event["event"] in _OF_FAULTS or event["event"] in _WITHOUT_CHANGES:

@@ -16,7 +16,7 @@ from brokerdemo.cluster.lost_acks import LostAcks
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.event_types import BrokersSampled, Event
+from brokerdemo.observe.event_types import BaseEvent, BrokersSampled, FaultInjected, ProcessExited, StopBegan, is_a
 from brokerdemo.observe.events import some
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.disruptions import Disruptions
@@ -161,7 +161,7 @@ class Sampler:
             self._groups = {name: seen for name, seen in self._groups.items() if seen[1]["coordinator"] != broker}
             self._groups |= {name: (sample["logs"]["t_ns"], group) for name, group in groups.items()}
 
-    def listen(self, event: Event, update: Update) -> None:
+    def listen(self, event: BaseEvent, update: Update) -> None:
         """Forget the logs that a fault has made unknown, and schedule the samples for its replay."""
         self._lost_acks.listen(event, update)
         for change in update.changes:
@@ -169,15 +169,15 @@ class Sampler:
                 was_running = change.before is None or change.before.is_running
                 if was_running and event["t_ns"] - logs["t_ns"] > VALID_NS:
                     del self._logs[change.broker]  # if the broker has stopped, they are not its last offsets
-        if event["event"] == "fault_injected" and self._model.latest and self._model.latest[-1].id == event["fault"]:
+        if is_a(event, FaultInjected) and self._model.latest and self._model.latest[-1].id == event["fault"]:
             self._producers.begin(self._model.latest[0].period, self._connected_at(event["t_ns"]))
             self._fault_ns = event["t_ns"]
             if "damage" in event and isinstance(event["target"], int):
                 self._logs.pop(event["target"], None)
-        elif event["event"] == "stop_began" and update.stops:
+        elif is_a(event, StopBegan) and update.stops:
             self._producers.begin(self._model.stop(event["stop"]).period, self._connected_at(event["t_ns"]))
             self._fault_ns = event["t_ns"]
-        elif event["event"] == "process_exited" and "broker" in event:
+        elif is_a(event, ProcessExited) and "broker" in event:
             self._departed.difference_update(self._connected.pop(event["broker"], ()))
             self._unanswered.pop(event["broker"], None)
         if not self._fault_ns or self._changed.is_set() or not (update.changes or event["event"] in _WITHOUT_CHANGES):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.event_types import BrokerFenced, FaultHealed, FaultInjected, is_a
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import BrokerChange, ConditionChange
 from brokerdemo.observe.statements.conditions import grouped
@@ -72,9 +73,9 @@ def repeated_fencing(model: ClusterModel, session_timeout_ms: int) -> Iterator[K
     window_ms = max(FENCING_WINDOW_TIMEOUTS * session_timeout_ms, NO_PROGRESS_S * 1000)
     reasons = defaultdict[int, list[str]](list)
     for change in model.changes_since(time.monotonic_ns() - window_ms * NS_PER_MS):
-        if isinstance(change, BrokerChange) and change.evidence["event"] == "broker_fenced":
+        if isinstance(change, BrokerChange) and is_a(change.evidence, BrokerFenced):
             reasons[change.broker].append(change.evidence["reason"])
-        elif isinstance(change, ConditionChange) and change.evidence["event"] in ("fault_injected", "fault_healed"):
+        elif isinstance(change, ConditionChange) and is_a(change.evidence, FaultInjected | FaultHealed):
             reasons.clear()
     for broker in sorted(reasons):
         if len(reasons[broker]) >= REPEATED_FENCINGS:

@@ -5,7 +5,8 @@ from itertools import islice, zip_longest
 from typing import Final, NamedTuple, TypeAlias
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import BrokersSampled, Event
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.events import is_internal
 from brokerdemo.observe.fault_chart import roles_of
 from brokerdemo.observe.fault_report import FaultReport
@@ -40,7 +41,7 @@ _FREQUENT: Final = (t.ProcessChanged, t.ReplicaChanged, t.LeaderChanged, t.Trunc
 """The types of which only the first caption of each variant gets a label and the full time for reading."""
 _NEVER_SHOWN: Final = (t.SlowWrites, ProcessStep.STARTED, ProcessStep.DISCONNECTED, WritesStep.RESUMED)
 
-_Captioned: TypeAlias = tuple[Event, t.Statement]
+_Captioned: TypeAlias = tuple[BaseEvent, t.Statement]
 """A statement, and the event at which the replay shows it."""
 
 
@@ -66,13 +67,17 @@ def opening(reports: Sequence[FaultReport]) -> t.FaultBegan:
 
 
 def captions_of(
-    reports: Sequence[FaultReport], events: Sequence[Event], history: Sequence[Entry], state: State, has_writers: bool
+    reports: Sequence[FaultReport],
+    events: Sequence[BaseEvent],
+    history: Sequence[Entry],
+    state: State,
+    has_writers: bool,
 ) -> dict[int, list[Caption]]:
     """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes.
 
     `has_writers` is True if a user's producer was writing when the faults began.
     """
-    assert events[0]["event"] == "fault_injected", "a replay begins with its fault"
+    assert is_a(events[0], ev.FaultInjected), "a replay begins with its fault"
     changes = [one for one in observed_in(history, state) if one.evidence["t_ns"] >= reports[0]["t_ns"]]
     selected: list[_Captioned] = [
         (events[0], opening(reports)),
@@ -102,28 +107,28 @@ def captions_of(
     return captions
 
 
-def _losses(events: Sequence[Event]) -> Iterator[_Captioned]:
+def _losses(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     """Yield the total so far at each loss. Losses that are found together share a caption."""
-    found = [event for event in events if event["event"] == "records_lost"]
+    found = [event for event in events if is_a(event, ev.RecordsLost)]
     for number, (event, following) in enumerate(zip_longest(found, found[1:]), 1):
         if following is None or following["t_ns"] - event["t_ns"] > BURST_NS:
             yield event, answers.total_of(lost for earlier in found[:number] for lost in earlier["records"])
 
 
-def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:
+def _final_answers(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     """Yield the longest outage, wait and silence, and the losses, at the first sample at which all are final.
 
     An answer "so far" has no caption, because it would be outdated by the time that the replay gets to it.
     """
     gap, lost = answers.gaps(reports)[0], answers.loss(reports)
-    ends_ns = [event["t_ns"] for event in events if event["event"] == "records_lost"]
+    ends_ns = [event["t_ns"] for event in events if is_a(event, ev.RecordsLost)]
     for report in reports:
         outages = report["users"]["outages"].values()
         ends_ns += (report["t_ns"] + round((one["began_ms"] + one["ms"]) * NS_PER_MS) for one in outages)
     final_ns = max(ends_ns, default=0)
-    later = (event for event in events if event["event"] == "brokers_sampled" and event["t_ns"] >= final_ns)
+    later = (event for event in events if is_a(event, ev.BrokersSampled) and event["t_ns"] >= final_ns)
     # Without such a sample they come last, but before a fault that overlaps.
-    last = next((event for event in reversed(events) if event["event"] != "fault_injected"), events[-1])
+    last = next((event for event in reversed(events) if not is_a(event, ev.FaultInjected)), events[-1])
     if last["t_ns"] + BURST_NS < final_ns:
         return  # the replay ends with the next fault, and the outage goes on in the replay of that one
     event = next((sample for sample in later if _has_gap(sample, gap)), last)
@@ -137,7 +142,7 @@ def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> I
         yield event, lost
 
 
-def _has_gap(sample: BrokersSampled, gap: t.ProducerGap) -> bool:
+def _has_gap(sample: ev.BrokersSampled, gap: t.ProducerGap) -> bool:
     """Return True if this sample already shows the producer's gap at its final length."""
     producer = sample["producers"].get(gap.producer)
     return producer is not None and (sampled := producer["longest_gap"]) is not None and sampled["ms"] == gap.ms
@@ -234,7 +239,7 @@ def _can_be_caption(change: Observed, own_faults: set[str]) -> bool:
     match statement:
         case t.FaultBegan(_, injected):
             return injected["fault"] not in own_faults  # they share the opening caption
-        case t.WritesChanged(step=WritesStep.STOPPED) if event["event"] == "fault_injected":
+        case t.WritesChanged(step=WritesStep.STOPPED) if is_a(event, ev.FaultInjected):
             # It is news that a cut stops writes, but not that a kill does.
             return event["fault"] in own_faults and not ends_process(event)
         case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
@@ -242,17 +247,17 @@ def _can_be_caption(change: Observed, own_faults: set[str]) -> bool:
     return t.variant_of(statement) not in _NEVER_SHOWN
 
 
-def _timers(events: Sequence[Event], state: State) -> Iterator[_Captioned]:
+def _timers(events: Sequence[BaseEvent], state: State) -> Iterator[_Captioned]:
     """Yield the controller's timer for the replicas of each lost broker, if the replay also shows their moves."""
-    plans = (event for event in events if event["event"] == "assignment_planned" and event["moves"])
+    plans = (event for event in events if is_a(event, ev.AssignmentPlanned) and event["moves"])
     moved = {broker for plan in plans for broker in plan.get("brokers", ())}
     # A new controller corrects its first announcement once it has read since when the broker has been lost.
-    announced = (event for event in events if event["event"] == "replica_moves_scheduled")
+    announced = (event for event in events if is_a(event, ev.ReplicaMovesScheduled))
     latest = {event["broker"]: event for event in announced if event["reason"] == "broker_lost"}
     shown_ns = 0
     for event in events:
         shown_ns = max(shown_ns, event["t_ns"])
-        if event["event"] != "replica_moves_scheduled":
+        if not is_a(event, ev.ReplicaMovesScheduled):
             continue
         # The replay shows the timer after the failover. Example: after 6 s of a delay of 10 s, it says "in 4 s".
         in_ms = event["in_ms"] - (shown_ns - event["t_ns"]) / NS_PER_MS
@@ -260,32 +265,31 @@ def _timers(events: Sequence[Event], state: State) -> Iterator[_Captioned]:
             yield event, t.MovesDue(event["broker"], in_ms, is_lost=True, is_removed=event["broker"] in state.removed)
 
 
-def _checks(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:
+def _checks(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     """Yield each client's check of these faults, and those checks of the prober that have a new outcome."""
     own = {report["fault"] for report in reports}
     previous: tuple[int, bool] | None = None
     for event in events:
         ms = (event["t_ns"] - reports[0]["t_ns"]) / NS_PER_MS
-        match event["event"]:
-            case "client_checked" if event["fault"] in own:
-                yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])
-            case "records_checked" if event.get("fault") in own:
-                outcome = event["lost"], bool(event["unreadable"])
-                if outcome != previous:
-                    yield event, t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
-                previous = outcome
+        if is_a(event, ev.ClientChecked) and event["fault"] in own:
+            yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])
+        elif is_a(event, ev.RecordsChecked) and event.get("fault") in own:
+            outcome = event["lost"], bool(event["unreadable"])
+            if outcome != previous:
+                yield event, t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
+            previous = outcome
 
 
-def _first_ack(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:
+def _first_ack(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     """Yield the stage `first_ack`, at the last acknowledgement that it has waited for."""
     acked_ms = measurements.stage_ms(reports, "first_ack")
     if acked_ms is None:
         return
     by_ns = reports[0]["t_ns"] + (acked_ms + 0.01) * NS_PER_MS  # the report's times are rounded
     # The next fault may have ended the replay before that stage. Only the prober's checks are added after its end.
-    if not any(event["event"] != "records_checked" and event["t_ns"] > by_ns - NS_PER_MS for event in events):
+    if not any(not is_a(event, ev.RecordsChecked) and event["t_ns"] > by_ns - NS_PER_MS for event in events):
         return
-    if acks := [event for event in events if event["event"] == "first_ack" and event["t_ns"] <= by_ns]:
+    if acks := [event for event in events if is_a(event, ev.FirstAck) and event["t_ns"] <= by_ns]:
         yield acks[-1], t.FirstAck(acked_ms)
 
 

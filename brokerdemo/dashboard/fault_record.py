@@ -23,7 +23,8 @@ from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import has_writers, update_delays
 from brokerdemo.durations import NS_PER_S, readable_ms
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import STAGES, FaultReport
@@ -60,7 +61,7 @@ class FaultRecord:
         self._ids = set(injected.get("injected_with", [self.id]))
         self._before = before
         self._sampled = sampled
-        self._events: list[Event] = [injected, *injected.get("earlier", ())]
+        self._events: list[BaseEvent] = [injected, *injected.get("earlier", ())]
         self._complete_ns: int | None = None
         """Since when the replay can be played."""
         self._over_ns: int | None = None
@@ -74,40 +75,38 @@ class FaultRecord:
         self.is_ongoing = False
         """True if the last summary had an outage or a gap that has not ended."""
 
-    def feed(self, event: Event) -> bool:
+    def feed(self, event: BaseEvent) -> bool:
         """Add an event that the model has applied. Return True if it may have changed the summary."""
         is_own, before = event.get("fault") in self._ids, (self._complete_ns, self._over_ns)
-        if event["event"] in ("fault_injected", "cluster_stopping") and not is_own and not self._is_followed:
+        if is_a(event, ev.FaultInjected | ev.ClusterStopping) and not is_own and not self._is_followed:
             self._is_followed = True
-            if event["event"] == "fault_injected" and self._model.latest[0].incident is self._faults[0].incident:
+            if is_a(event, ev.FaultInjected) and self._model.latest[0].incident is self._faults[0].incident:
                 self._events.append(event)  # the last caption names the fault that overlaps
 
         is_late = self._over_ns is not None and event["t_ns"] > self._over_ns + OUTCOME_WITHIN_NS
         is_growing = not self._is_followed and not is_late
         # A check can find a loss long after the failover, so it is added even to a replay that has ended or is full.
-        is_check = is_own and event["event"] in ("records_checked", "client_checked")
+        is_check = is_own and is_a(event, ev.RecordsChecked | ev.ClientChecked)
         if is_check or (is_growing and len(self._events) < EVENTS_PER_FAULT_MAX):
             self._events.append(event)
         if is_growing:
             self._advance(event)
 
-        if event["event"] == "client_checked" and is_own:
+        if is_a(event, ev.ClientChecked) and is_own:
             at_ms = self._faults[0].ms(event["t_ns"])
             self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
             return True
         return before != (self._complete_ns, self._over_ns)
 
-    def _advance(self, event: Event) -> None:
+    def _advance(self, event: BaseEvent) -> None:
         """Note the checks that the replay waits for, and whether it is now complete or over."""
         is_settled = self._is_settled()
         # A check counts only after the failover, because an earlier one does not show its outcome.
-        match event["event"]:
-            case "records_checked" if is_settled and event.get("fault") in self._ids:
-                self._awaits_prober = False
-            case "process_exited" if event.get("process") == "prober":
-                self._awaits_prober = False
-            case "partitions_checked" if is_settled:
-                self._awaits_check = False
+        is_final_check = is_a(event, ev.RecordsChecked) and is_settled and event.get("fault") in self._ids
+        if is_final_check or is_prober_exit(event):
+            self._awaits_prober = False
+        elif is_a(event, ev.PartitionsChecked) and is_settled:
+            self._awaits_check = False
 
         is_writable = all(fault.moments.writable_ns is not None for fault in self._faults if fault.has_moments)
         # The verdict must know whether clients can write. After a check, "not recovered yet" is a verdict too.
@@ -200,7 +199,7 @@ class FaultRecord:
 
     def replay(self) -> dict[str, Any]:
         """Return the replay as JSON for the page."""
-        checks = [one for one in self._events if one["event"] == "records_checked" and one.get("fault") in self._ids]
+        checks = [one for one in self._events if is_a(one, ev.RecordsChecked) and one.get("fault") in self._ids]
         frames, wait = self.frames(), measurements.longest_wait(self._reports())
         gaps = (one for one in frames if one.caption and isinstance(one.caption.statement, t.ProducerGap))
         return {

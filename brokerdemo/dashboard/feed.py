@@ -13,7 +13,7 @@ from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Ack, Event
+from brokerdemo.observe.event_types import Ack, BaseEvent
 from brokerdemo.observe.fault_kinds import KINDS
 
 COALESCE_S: Final = 0.03
@@ -140,7 +140,7 @@ class Feed:
         async with self.client.request(verbs.events(follow=True, since=self.view.recording.last_seq)) as answers:
             self._notify(values=self._values())
             async for answer in answers:
-                event: Event = answer["event"]
+                event: BaseEvent = answer["event"]
                 changes = self.view.apply(event)
                 self._has_event.set()
                 if changes and self._viewers:

@@ -17,7 +17,7 @@ from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.sample_values import TRUNCATION_SHOWN_NS, Letters, SampleValues
 from brokerdemo.dashboard.traffic import Dated, Traffic, has_writers
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.event_types import BaseEvent, BrokersSampled, is_a
 from brokerdemo.observe.events import JSON, is_internal
 from brokerdemo.observe.incident import listed_changes
 from brokerdemo.observe.statements import types as t
@@ -43,9 +43,9 @@ class LiveView:
         self.status: Status | None = None
         self._sampled, self._traffic = SampleValues(self._letters), Traffic()
 
-    def apply(self, event: Event) -> Values:
+    def apply(self, event: BaseEvent) -> Values:
         changes = self.recording.apply(event)
-        if self._sampled.values and event["event"] != "brokers_sampled":  # the polled samples are complete
+        if self._sampled.values and not is_a(event, BrokersSampled):  # the polled samples are complete
             changes |= self._sampled.apply(event)
         return changes
 

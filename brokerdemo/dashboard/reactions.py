@@ -15,7 +15,8 @@ from typing import Final, TypeAlias
 from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,
@@ -50,7 +51,7 @@ class Reactions:
         """The lost brokers whose replicas the controller has planned to move."""
         self._last_leaders: dict[TopicPartition, int] = {}
 
-    def apply(self, event: Event, changes: Sequence[Change]) -> Values:
+    def apply(self, event: BaseEvent, changes: Sequence[Change]) -> Values:
         """Apply an event and its changes of the state, and return the values that differ. A deleted one is None."""
         changed: Values = {}
         for key, value in self._updates(event, changes) if is_evidence(event) else ():
@@ -60,11 +61,11 @@ class Reactions:
                     del self.values[key]
         return changed
 
-    def _updates(self, event: Event, changes: Sequence[Change]) -> _Updates:
+    def _updates(self, event: BaseEvent, changes: Sequence[Change]) -> _Updates:
         at_ms = event["t_ns"] / NS_PER_MS
-        if event["event"] == "fault_injected":
+        if is_a(event, ev.FaultInjected):
             yield from self._deleted("moved ", "notified ").items()
-        elif event["event"] == "assignment_planned" and event["moves"]:
+        elif is_a(event, ev.AssignmentPlanned) and event["moves"]:
             self._vacated |= {one for one in event.get("brokers", ()) if not self._state.broker(one).is_registered}
         for change in changes:
             match change:
@@ -74,13 +75,13 @@ class Reactions:
                     yield from self._of_controller(change, at_ms)
                 case PartitionChange(key) if key.topic not in OWN_TOPICS:
                     yield from self._of_partition(change, at_ms)
-        if event["event"] == "session_closed" and event["outcome"] == "closed" and changes:
+        if is_a(event, ev.SessionClosed) and event["outcome"] == "closed" and changes:
             yield f"ended {event['broker']}", "certificate"
-        if event["event"] in ("broker_lost", "registration_ended") and event["broker"] in self._controller_at_loss:
+        if is_a(event, ev.BrokerLost | ev.RegistrationEnded) and event["broker"] in self._controller_at_loss:
             broker, controller = event["broker"], self._state.controller
             yield f"ended {broker}", event.get("by")
             # A controller that was elected after the deletion has read the list of brokers, and got no watch event.
-            if event["event"] == "broker_lost" and controller and controller == self._controller_at_loss[broker]:
+            if is_a(event, ev.BrokerLost) and controller and controller == self._controller_at_loss[broker]:
                 yield f"notified {broker}", {"znode": "workers", "watcher": controller.broker, "at_ms": at_ms}
         if event["event"] in _CHANGES_TIMERS:
             due = self._state.moves_due().items()

@@ -19,7 +19,7 @@ from brokerdemo.dashboard.replay import Frame
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
 from brokerdemo.dashboard.traffic import update_delays
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import Event, FaultInjected
+from brokerdemo.observe.event_types import BaseEvent, FaultInjected, is_a
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.model.stop import Stop
@@ -45,8 +45,8 @@ class Recording:
         self._latest: FaultRecord | None = None
         self.last_seq = self._advanced_ns = 0
         for event in events:
-            update, _ = self._apply(cast("Event", event))
-            self._reactions.apply(cast("Event", event), update.changes)
+            update, _ = self._apply(cast("BaseEvent", event))
+            self._reactions.apply(cast("BaseEvent", event), update.changes)
         self._page = PageState(self.model.state)
         self._summaries: Values = {f"fault {name}": record.summary() for name, record in self._records.items()}
         self._show_stops(self.model.stops.values(), self.model.now_ns, {})
@@ -57,9 +57,9 @@ class Recording:
 
     def apply(self, event: JSON) -> Values:
         """Update the recording with an event, and return the changed values."""
-        update, changed = self._apply(cast("Event", event))
+        update, changed = self._apply(cast("BaseEvent", event))
         changes = self._page.update(update.changes) | self._show_stops(update.stops, self.model.now_ns, {})
-        changes |= self._reactions.apply(cast("Event", event), update.changes)
+        changes |= self._reactions.apply(cast("BaseEvent", event), update.changes)
         for name in changed:
             key = f"fault {name}"
             if name in self._records:
@@ -79,11 +79,11 @@ class Recording:
                 changes[key] = self._summaries[key] = summary
         return changes
 
-    def _apply(self, event: Event) -> tuple[Update, set[str]]:
+    def _apply(self, event: BaseEvent) -> tuple[Update, set[str]]:
         """Apply an event. Return what it has changed in the model, and the ids of the summaries that are outdated."""
         model, self.last_seq = self.model, event.get("seq", self.last_seq)
         before = None
-        if event["event"] == "fault_injected" and event["fault"] == _record_id(event):
+        if is_a(event, FaultInjected) and event["fault"] == _record_id(event):
             # A replay begins with the state before its command. A deleted znode becomes a fault only after its first
             # effects, which must be undone.
             before = model.state_before(event["t_ns"]) if "znode" in event else model.state.copy()

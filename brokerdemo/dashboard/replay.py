@@ -15,7 +15,8 @@ from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic, has_writers
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
@@ -48,7 +49,7 @@ class Frame(NamedTuple):
     """What the page shows at one event. `is_expiring` is True if a broker's session was running down before it."""
 
     t_ns: int
-    event: Event
+    event: BaseEvent
     changes: Values
     is_expiring: bool
     caption: Caption | None = None
@@ -57,7 +58,7 @@ class Frame(NamedTuple):
 class _Sampled(NamedTuple):
     """A condition of the cluster, and the sample that shows it."""
 
-    event: Event
+    event: BaseEvent
     condition: t.Statement
 
 
@@ -66,7 +67,7 @@ def frames_of(
     reports: Sequence[FaultReport],
     before: State,
     sampled: SampleValues,
-    events: Iterable[Event],
+    events: Iterable[BaseEvent],
 ) -> Iterator[Frame]:
     """Yield the frames of a replay, given the state and the sample from before the faults, and the events since."""
     state, sampled, ordered = before.copy(), sampled.copy(), list(_in_order(events, faults))
@@ -82,10 +83,10 @@ def frames_of(
         if is_evidence(event):
             history += entries_of(event, changed, outages.apply(event, changed))
         changes = page.update(changed) | reactions.apply(event, changed) | sampled.apply(event)
-        if frames and event["event"] == "fault_injected" and t_ns == faults[0].t0_ns:
+        if frames and is_a(event, ev.FaultInjected) and t_ns == faults[0].t0_ns:
             frames[0].changes.update(changes)  # the opening caption is about all processes
         frames.append(Frame(t_ns, event, changes, is_expiring))
-        if event["event"] == "brokers_sampled":
+        if is_a(event, ev.BrokersSampled):
             traffic.observe(page.values | sampled.values, t_ns)
             sampled_conditions += [_Sampled(event, condition) for condition in traffic.conditions]
     # Then add the captions. An event gets a frame for each, and none if it neither has one nor changes anything.
@@ -126,7 +127,7 @@ def steps(faults: Sequence[Fault], frames: Iterable[Frame]) -> list[dict[str, An
             waited_s += wait_s
         elif is_expiring:  # real time, while the ring of a session runs down
             wait_s = min(wait_ms / 1000, EXPIRY_MAX_S)
-        elif event["event"] == "brokers_sampled":  # the logs grow, so there is something to see
+        elif is_a(event, ev.BrokersSampled):  # the logs grow, so there is something to see
             wait_s = FAST_FORWARD_S
         else:
             wait_s, skipped_ms = SKIP_S, round(wait_ms, 1)
@@ -152,7 +153,7 @@ def steps(faults: Sequence[Fault], frames: Iterable[Frame]) -> list[dict[str, An
     return replay
 
 
-def _in_order(events: Iterable[Event], faults: Sequence[Fault]) -> Iterator[tuple[int, Event]]:
+def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[tuple[int, BaseEvent]]:
     """Yield the events since the fault in causal order, each with its time.
 
     A controller's write is dated no later than the first broker that acted on it. As in the fault's report, the
@@ -162,24 +163,23 @@ def _in_order(events: Iterable[Event], faults: Sequence[Fault]) -> Iterator[tupl
     known = list(events)
     ids = {fault.id for fault in faults}
     serving_ns = max(fault.failover.stages.serving or 0 for fault in faults)
-    checks_ns = [one["t_ns"] for one in known if one["event"] == "records_checked" and one.get("fault") in ids]
-    moves_ns = [one["t_ns"] for one in known if one["event"] == "assignment_planned" and one["moves"]]
+    checks_ns = [one["t_ns"] for one in known if is_a(one, ev.RecordsChecked) and one.get("fault") in ids]
+    moves_ns = [one["t_ns"] for one in known if is_a(one, ev.AssignmentPlanned) and one["moves"]]
     # The delay is shown once the failover is over and checked, or with the moves. Without moves, it keeps its time.
     delay_ns = min(max(serving_ns, min(checks_ns, default=0)), min(moves_ns, default=0))
     acted, followed_ns = _first_acted_ns(known), _first_followed_ns(known)
 
-    def happened_ns(event: Event) -> int:
+    def happened_ns(event: BaseEvent) -> int:
         t_ns = event["t_ns"]
-        match event["event"]:
-            case "fault_injected" if event["fault"] in ids:
-                return faults[0].t0_ns
-            case "first_ack":
-                return max(t_ns, serving_ns)
-            case "replica_moves_scheduled":
-                return max(t_ns, delay_ns)
-            case "assignment_written":
-                written = ((topic, number, epoch) for topic, number, _, epoch in event.get("changes", ()))
-                return min([followed_ns[t_ns], *(acted[key] for key in written if key in acted)])
+        if is_a(event, ev.FaultInjected) and event["fault"] in ids:
+            return faults[0].t0_ns
+        if is_a(event, ev.FirstAck):
+            return max(t_ns, serving_ns)
+        if is_a(event, ev.ReplicaMovesScheduled):
+            return max(t_ns, delay_ns)
+        if is_a(event, ev.AssignmentWritten):
+            written = ((topic, number, epoch) for topic, number, _, epoch in event.get("changes", ()))
+            return min([followed_ns[t_ns], *(acted[key] for key in written if key in acted)])
         return t_ns
 
     # At equal times, a write comes before its effects.
@@ -188,17 +188,17 @@ def _in_order(events: Iterable[Event], faults: Sequence[Fault]) -> Iterator[tupl
     return iter(sorted(dated, key=lambda entry: (entry[0], rank.get(entry[1]["event"], 0))))
 
 
-def _first_acted_ns(events: Iterable[Event]) -> dict[tuple[str, int, int], int]:
+def _first_acted_ns(events: Iterable[BaseEvent]) -> dict[tuple[str, int, int], int]:
     """Return when a broker first started to lead or to follow, keyed by topic, partition and leader epoch."""
     first_ns: dict[tuple[str, int, int], int] = {}
     for event in events:
-        if event["event"] in ("leader_started", "follower_started"):
+        if is_a(event, ev.LeaderStarted | ev.FollowerStarted):
             key = (event["topic"], event["partition"], event["leader_epoch"])
             first_ns[key] = min(event["t_ns"], first_ns.get(key, event["t_ns"]))
     return first_ns
 
 
-def _first_followed_ns(events: Iterable[Event]) -> dict[int, int]:
+def _first_followed_ns(events: Iterable[BaseEvent]) -> dict[int, int]:
     """Return when a broker first started to follow a partition of each assignment, keyed by the assignment's time.
 
     A new replica needs no new leader epoch, so it belongs to the write if it starts between the plan and the write.
@@ -208,11 +208,11 @@ def _first_followed_ns(events: Iterable[Event]) -> dict[int, int]:
     since_plan: dict[tuple[str, int], int] = {}
     moving: set[str] = set()
     for event in sorted(events, key=lambda event: event["t_ns"]):
-        if event["event"] == "assignment_planned":
+        if is_a(event, ev.AssignmentPlanned):
             since_plan, moving = {}, set(event.get("moving", ()))
-        elif event["event"] == "follower_started" and partition_of(event) in moving:
+        elif is_a(event, ev.FollowerStarted) and partition_of(event) in moving:
             since_plan.setdefault((event["topic"], event["partition"]), event["t_ns"])
-        elif event["event"] == "assignment_written":
+        elif is_a(event, ev.AssignmentWritten):
             assigned = [(topic, number) for topic, number, _ in event.get("replicas", ())]
             first_ns[event["t_ns"]] = min([event["t_ns"], *(since_plan[key] for key in assigned if key in since_plan)])
     return first_ns

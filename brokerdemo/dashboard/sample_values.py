@@ -22,7 +22,8 @@ from typing import Final, Self
 from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import Event, FollowerStarted, IsrChanged, LeaderStarted, LogTruncated
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.model.state import is_evidence
 from brokerdemo.observe.samples import BrokerLogs, DemoClient, GroupSample, LogSample, Sample
@@ -82,19 +83,18 @@ class SampleValues:
         other.values, other._exact_ns = dict(self.values), dict(self._exact_ns)
         return other
 
-    def apply(self, event: Event) -> Values:
+    def apply(self, event: BaseEvent) -> Values:
         """Apply an event that has a sample or exact offsets. Ignore any other."""
         if not is_evidence(event):
             return {}
-        match event["event"]:
-            case "brokers_sampled":
-                return self.replace(event, event["t_ns"])
-            case "leader_started" | "follower_started" if "log_end_offset" in event:
-                return self._set_log(event, event["log_end_offset"])
-            case "log_truncated":
-                return self._set_log(event, event["from_offset"])
-            case "isr_changed" if "high_watermark" in event:
-                return self._move_high_watermark(event)
+        if is_a(event, ev.BrokersSampled):
+            return self.replace(event, event["t_ns"])
+        if is_a(event, ev.LeaderStarted | ev.FollowerStarted) and "log_end_offset" in event:
+            return self._set_log(event, event["log_end_offset"])
+        if is_a(event, ev.LogTruncated):
+            return self._set_log(event, event["from_offset"])
+        if is_a(event, ev.IsrChanged) and "high_watermark" in event:
+            return self._move_high_watermark(event)
         return {}
 
     def replace(self, sample: Sample, t_ns: int, demo_clients: Mapping[str, DemoClient] | None = None) -> Values:
@@ -131,23 +131,23 @@ class SampleValues:
             if key.startswith("log "):
                 new.pop(f"writes {key.removeprefix('log ')}", None)  # they were counted in an outdated log
 
-    def _set_log(self, event: LeaderStarted | FollowerStarted | LogTruncated, end: int) -> Values:
+    def _set_log(self, event: ev.LeaderStarted | ev.FollowerStarted | ev.LogTruncated, end: int) -> Values:
         """Apply an event that says where a replica's log ends. A log's `epochs` are pairs of epoch and first offset."""
         if event["topic"] in OWN_TOPICS:
             return {}
         replica = f"{partition_of(event)} {event['broker']}"
         start, known_end, _high_watermark, epochs = self.values.get(f"log {replica}", (None, 0, 0, []))
         epochs = [entry for entry in epochs if entry[1] < end]
-        if event["event"] == "leader_started":
+        if is_a(event, ev.LeaderStarted):
             epochs = [*(entry for entry in epochs if entry[0] < event["leader_epoch"]), [event["leader_epoch"], end]]
         changes: Values = {f"log {replica}": [start and min(start, end), end, event["high_watermark"], epochs]}
-        if event["event"] == "log_truncated":
+        if is_a(event, ev.LogTruncated):
             changes[f"truncated {replica}"] = [end, event["to_offset"]]
         # If this log has grown since the sample, it may have the records that were only on another broker then.
         outdated = self._brokers if end > known_end else [event["broker"]]
         return self._set_exactly(changes, event["t_ns"], partition_of(event), outdated)
 
-    def _move_high_watermark(self, event: IsrChanged) -> Values:
+    def _move_high_watermark(self, event: ev.IsrChanged) -> Values:
         """Apply the leader's offsets after a change of the ISR. Each member has the log up to the high watermark."""
         name, leader, high_watermark = partition_of(event), event["leader"], event["high_watermark"]
         if (log := self.values.get(f"log {name} {leader}")) is None:

@@ -45,7 +45,7 @@ from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
 from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.broker_stops import StopAction
-from brokerdemo.observe.event_types import Event, RecordsChecked
+from brokerdemo.observe.event_types import BaseEvent, RecordsChecked
 from brokerdemo.observe.events import JSON, partition_name, some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.cluster_model import Update
@@ -277,7 +277,7 @@ class ExternalCluster:
             await self._checks.check_now()
         return {"faults": [self.log.model.report(fault) for fault in faults]}
 
-    def _announce_recoveries(self, _event: Event, update: Update) -> None:
+    def _announce_recoveries(self, _event: BaseEvent, update: Update) -> None:
         for fault in update.recovered:
             self.log.emit(fault.recovered_event(checking=self._load.is_running))
 

@@ -9,7 +9,7 @@ from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS
-from brokerdemo.observe.event_types import Event, RecordsChecked
+from brokerdemo.observe.event_types import BaseEvent, FaultInjected, FirstAck, RecordsChecked, is_a
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.prober.main import Prober, ProberOptions
@@ -43,7 +43,7 @@ class Load:
         await self._nursery.start(self._run, options)
         with trio.move_on_after(PATIENCE_MS / 1000):
             async for record in self._log.follow(since):
-                if record.event["event"] == "first_ack":
+                if is_a(record.event, FirstAck):
                     return
         raise ClusterError(Code.TIMED_OUT, f"no write to {topic} was acknowledged for {PATIENCE_MS // 1000} s")
 
@@ -70,11 +70,11 @@ class Load:
                 }
             )
 
-    def listen(self, event: Event, update: Update) -> None:
+    def listen(self, event: BaseEvent, update: Update) -> None:
         """Have the prober watch each new fault, and read its records back after a recovery."""
         if self._prober is None:
             return
-        if event["event"] == "fault_injected":
+        if is_a(event, FaultInjected):
             self._prober.ask({"do": "watch", "fault": event["fault"], "since_ns": event["t_ns"]})
         for fault in update.to_check:
             about = {"fault": fault.id}
@@ -87,7 +87,7 @@ class Load:
         since, number = self._log.last_seq, next(self._numbers)
         self._prober.ask({"do": "check", "since_ns": since_ns, "within_ms": within_ms, "about": {"check": number}})
         async for record in self._log.follow(since):
-            if record.event["event"] == "records_checked" and record.event.get("check") == number:
+            if is_a(record.event, RecordsChecked) and record.event.get("check") == number:
                 return record.event
         raise AssertionError("the event log has no end")
 

@@ -4,32 +4,23 @@ An event that is unknown or malformed is printed as its `key=value` fields, so t
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from brokerdemo.durations import readable_ms
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, Outage, is_a
 from brokerdemo.observe.events import EVERY, JSON, describe_given_up, partition_of, some
 from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name, processes_name
 from brokerdemo.observe.moments import REPLICATED, SERVING
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural
 
-if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import (
-        AssignmentPlanned,
-        ConfigApplied,
-        Event,
-        FaultInjected,
-        Outage,
-        RecordsChecked,
-        SessionClosed,
-    )
-
 _FRAME = {*EVERY, "seq", "fault", "ok"}
 
 
 def sentence(event: JSON) -> str:
     """Describe an event in a sentence, without its time and source."""
-    typed = cast("Event", event)
+    typed = cast("BaseEvent", event)
     try:
         return (
             _about_metadata(typed)
@@ -79,7 +70,7 @@ def _zxid(label: str, zxid: int | None) -> str:
     return "" if zxid is None else f", {label} {zxid:#x}"
 
 
-def _plan(event: "AssignmentPlanned") -> str:
+def _plan(event: ev.AssignmentPlanned) -> str:
     text = f"{_partitions(event['partitions'])}: {event['moves']} replica moves, at least {event['lower_bound']} needed"
     if not event.get("reason"):
         return text
@@ -87,7 +78,7 @@ def _plan(event: "AssignmentPlanned") -> str:
     return f"{text} ({reason}: {brokers})" if brokers else f"{text} ({reason})"
 
 
-def _fault(event: "FaultInjected") -> str:
+def _fault(event: ev.FaultInjected) -> str:
     # Only a request fault has `strike`, and only the deletion of a broker's ephemeral znode by a client has `znode`.
     if "strike" in event:
         return f"at {process_name(event['target'])}, {event['strike']}"
@@ -110,7 +101,7 @@ def _exit(event: JSON) -> str:
     return f"{name}: exit {'?' if code is None else code}"
 
 
-def _certificate(event: "SessionClosed") -> str:
+def _certificate(event: ev.SessionClosed) -> str:
     """Describe the supervisor's attempt to close a dead broker's session, so that no failover waits for its expiry."""
     subject = f"death certificate of broker {event['broker']}"
     match event.get("outcome"):
@@ -125,7 +116,7 @@ def _pairs(settings: JSON) -> str:
     return ", ".join(f"{key} unset" if value is None else f"{key}={value}" for key, value in settings.items())
 
 
-def _changed(event: "ConfigApplied") -> str:
+def _changed(event: ev.ConfigApplied) -> str:
     # `changed` is empty if a znode was written with the values that it already had.
     changed: object = event.get("changed")
     what = _pairs(changed) if isinstance(changed, Mapping) else str(changed or "-")
@@ -133,7 +124,7 @@ def _changed(event: "ConfigApplied") -> str:
     return f"{event['znode']}: {what}{delay}"
 
 
-def _checked(event: "RecordsChecked") -> str:
+def _checked(event: ev.RecordsChecked) -> str:
     return (
         f"{event['lost']} of {plural(event['acked'], 'acknowledged record')} lost, {event['duplicates']} stored twice"
         + (f", {event['unreadable']} cannot be read now" if event["unreadable"] else "")
@@ -142,191 +133,181 @@ def _checked(event: "RecordsChecked") -> str:
     )
 
 
-def _outages(outages: list["Outage"]) -> str:
+def _outages(outages: list[Outage]) -> str:
     from brokerdemo.observe.statements import conditions, wording  # slow to import
 
     return "; ".join(map(wording.say, conditions.of_outages(outages)))
 
 
-def _about_metadata(event: "Event") -> str:
+def _about_metadata(event: BaseEvent) -> str:
     """Describe an event of an external cluster whose usual sentence names a znode or a controller epoch.
 
     Such a cluster is observed only through Kafka's API, which shows neither. Return an empty string for other events.
     """
     if event.get("source") != "metadata":
         return ""
-    match event["event"]:
-        case "broker_registered":
-            return f"broker {event['broker']} is listed in the metadata"
-        case "broker_lost":
-            return f"broker {event['broker']} is no longer listed in the metadata"
-        case "controller_elected":
-            return f"node {event['broker']} is the controller"
-        case "assignment_written":
-            return f"new metadata for {_partitions(event['partitions'])}"
-        case "config_applied":
-            return f"topic {event['znode'].rpartition('/')[2]} has {_pairs(event['changed'])}"
+    if is_a(event, ev.BrokerRegistered):
+        return f"broker {event['broker']} is listed in the metadata"
+    if is_a(event, ev.BrokerLost):
+        return f"broker {event['broker']} is no longer listed in the metadata"
+    if is_a(event, ev.ControllerElected):
+        return f"node {event['broker']} is the controller"
+    if is_a(event, ev.AssignmentWritten):
+        return f"new metadata for {_partitions(event['partitions'])}"
+    if is_a(event, ev.ConfigApplied):
+        return f"topic {event['znode'].rpartition('/')[2]} has {_pairs(event['changed'])}"
     return ""
 
 
-def _about_faults(e: "Event") -> str | None:
-    match e["event"]:
-        case "fault_injected":
-            return _fault(e)
-        case "fault_healed":
-            return f"{e['kind']} of {process_name(e['target'])} is over"
-        case "fault_recovered":
-            # Example: a short pause is over before the broker's session has expired.
-            if e["ms"] is None:
-                return "there is no failover to wait for"
-            return f"{SERVING} after {readable_ms(e['ms'])}" + (
-                f", detected by {by}" if (by := e["detected_by"]) else ""
-            )
-        case "partitions_checked":
-            return _outages(e["outages"]) or (REPLICATED if e["replicated"] else "no outage is seen")
-        case "znodes_read":
-            changed = [f"broker {broker}" for broker, *_ in e.get("brokers", ())] + list(e.get("partitions", ()))
-            return some([*(["the controller"] if "controller" in e else []), *changed])
-        case "request_fault_armed":
-            return f"{e['rule']}: {e['at']}"
-        case "request_fault_struck":
-            return f"{e['rule']}: {e['at']}, client {e['client_id']}"
-        case "request_fault_disarmed":
-            return f"{e['rule']}: {e['at']}, triggered {plural(e['strikes'], 'time')}"
-        case "process_exited":
-            return _exit(e)
-        case "session_closed":
-            return _certificate(e)
+def _about_faults(e: BaseEvent) -> str | None:
+    if is_a(e, ev.FaultInjected):
+        return _fault(e)
+    if is_a(e, ev.FaultHealed):
+        return f"{e['kind']} of {process_name(e['target'])} is over"
+    if is_a(e, ev.FaultRecovered):
+        # Example: a short pause is over before the broker's session has expired.
+        if e["ms"] is None:
+            return "there is no failover to wait for"
+        return f"{SERVING} after {readable_ms(e['ms'])}" + (f", detected by {by}" if (by := e["detected_by"]) else "")
+    if is_a(e, ev.PartitionsChecked):
+        return _outages(e["outages"]) or (REPLICATED if e["replicated"] else "no outage is seen")
+    if is_a(e, ev.ZnodesRead):
+        changed = [f"broker {broker}" for broker, *_ in e.get("brokers", ())] + list(e.get("partitions", ()))
+        return some([*(["the controller"] if "controller" in e else []), *changed])
+    if is_a(e, ev.RequestFaultArmed):
+        return f"{e['rule']}: {e['at']}"
+    if is_a(e, ev.RequestFaultStruck):
+        return f"{e['rule']}: {e['at']}, client {e['client_id']}"
+    if is_a(e, ev.RequestFaultDisarmed):
+        return f"{e['rule']}: {e['at']}, triggered {plural(e['strikes'], 'time')}"
+    if is_a(e, ev.ProcessExited):
+        return _exit(e)
+    if is_a(e, ev.SessionClosed):
+        return _certificate(e)
     return None
 
 
-def _about_brokers(e: "Event") -> str | None:
-    match e["event"]:
-        case "broker_registered":
-            return f"/workers/{e['broker']} created" + _zxid("czxid", e.get("zxid"))
-        case "broker_lost" | "registration_ended":
-            return f"/workers/{e['broker']} is gone (by {e.get('by', 'unknown')})"
-        case "broker_removed":
-            return f"broker {e['broker']} is stopped, and its data deleted"
-        case "broker_fenced":
-            return f"broker {e['broker']} fences itself: {e.get('reason', '')}"
-        case "broker_unfenced":
-            return f"the registration of broker {e['broker']} survived; it serves again"
-        case "session_given_up":
-            awaited = "its disk" if e["waiting_for"] == "disk" else "the coordination service"
-            return (
-                f"broker {e['broker']} gave up its session after waiting {e['blocked_ms'] / 1000:.1f} s for {awaited}"
-            )
-        case "session_expired":
-            return f"the session of broker {e['broker']} has ended, so it is rejected"
-        case "session_timeout_changed":
-            return f"broker {e['broker']}: {e['session_timeout_ms']} ms from now on"
-        case "disk_failed":
-            return f"broker {e['broker']} stops: {e['reason']}"
-        case "controller_elected":
-            return f"broker {e['broker']} holds /master at epoch {e['controller_epoch']}"
-        case "controller_resigned":
-            return f"broker {e['broker']}, epoch {e['controller_epoch']}: {e.get('reason', '')}"
-        case "config_written":
-            return f"{e['znode']}: {_pairs(e['settings'])}"
-        case "config_applied":
-            return f"broker {e['broker']} {_changed(e)}"
-        case "login_rejected" | "connection_closed":
-            return f"broker {e['broker']}, client {e['client_id'] or 'without an id'}: {e['reason']}"
-        case "config_rejected":
-            return f"broker {e['broker']} {e['znode']}: {e['key']}={e['value']!r}: {e['reason']}"
+def _about_brokers(e: BaseEvent) -> str | None:
+    if is_a(e, ev.BrokerRegistered):
+        return f"/workers/{e['broker']} created" + _zxid("czxid", e.get("zxid"))
+    if is_a(e, ev.BrokerLost | ev.RegistrationEnded):
+        return f"/workers/{e['broker']} is gone (by {e.get('by', 'unknown')})"
+    if is_a(e, ev.BrokerRemoved):
+        return f"broker {e['broker']} is stopped, and its data deleted"
+    if is_a(e, ev.BrokerFenced):
+        return f"broker {e['broker']} fences itself: {e.get('reason', '')}"
+    if is_a(e, ev.BrokerUnfenced):
+        return f"the registration of broker {e['broker']} survived; it serves again"
+    if is_a(e, ev.SessionGivenUp):
+        awaited = "its disk" if e["waiting_for"] == "disk" else "the coordination service"
+        return f"broker {e['broker']} gave up its session after waiting {e['blocked_ms'] / 1000:.1f} s for {awaited}"
+    if is_a(e, ev.SessionExpired):
+        return f"the session of broker {e['broker']} has ended, so it is rejected"
+    if is_a(e, ev.SessionTimeoutChanged):
+        return f"broker {e['broker']}: {e['session_timeout_ms']} ms from now on"
+    if is_a(e, ev.DiskFailed):
+        return f"broker {e['broker']} stops: {e['reason']}"
+    if is_a(e, ev.ControllerElected):
+        return f"broker {e['broker']} holds /master at epoch {e['controller_epoch']}"
+    if is_a(e, ev.ControllerResigned):
+        return f"broker {e['broker']}, epoch {e['controller_epoch']}: {e.get('reason', '')}"
+    if is_a(e, ev.ConfigWritten):
+        return f"{e['znode']}: {_pairs(e['settings'])}"
+    if is_a(e, ev.ConfigApplied):
+        return f"broker {e['broker']} {_changed(e)}"
+    if is_a(e, ev.LoginRejected | ev.ConnectionClosed):
+        return f"broker {e['broker']}, client {e['client_id'] or 'without an id'}: {e['reason']}"
+    if is_a(e, ev.ConfigRejected):
+        return f"broker {e['broker']} {e['znode']}: {e['key']}={e['value']!r}: {e['reason']}"
     return None
 
 
-def _about_partitions(e: "Event") -> str | None:
-    match e["event"]:
-        case "leader_started":
-            return f"broker {e['broker']} leads {partition_of(e)} at leader epoch {e['leader_epoch']}"
-        case "follower_started":
-            return f"broker {e['broker']} follows {partition_of(e)} at leader epoch {e['leader_epoch']}"
-        case "log_truncated":
-            # `to_offset` is the previous log end offset, which is one past the last removed record.
-            offsets = f"offsets {e['from_offset']} to {e['to_offset'] - 1}"
-            return f"broker {e['broker']} removes {offsets} of {partition_of(e)}, which the leader does not have"
-        case "log_discarded":
-            return f"broker {e['broker']} copies {partition_of(e)} again: {e['reason']}"
-        case "isr_changed":
-            return f"{partition_of(e)} isr {','.join(map(str, e['isr']))}"
-        case "partition_offline":
-            return f"{partition_of(e)} has no live replica that is known to be in sync"
-        case "unclean_election":
-            return f"broker {e['leader']} leads {partition_of(e)}, and may lack acknowledged records"
-        case "records_given_up":
-            # `records` is empty if the leader of an unclean election has turned out to lack nothing.
-            return "; ".join(describe_given_up(e["records"])) or f"the new leader of {e['elected']} has all its records"
-        case "stop_began":
-            return f"{e['stop']}: {e['action']} of {processes_name(e['brokers'])}"
-        case "broker_continued":
-            return f"broker {e['broker']} runs again"
-        case "broker_in_sync":
-            return f"broker {e['broker']} is in sync again"
-        case "records_lost":
-            ranges = (f"{one['partition']} offsets {one['first']} to {one['last']}" for one in e["records"])
-            return f"acknowledged records are lost: {some(ranges)}"
-        case "assignment_planned":
-            return _plan(e)
-        case "assignment_written":
-            zxid = _zxid("zxid", e.get("zxid"))
-            return f"{_partitions(e['partitions'])} at controller epoch {e['controller_epoch']}{zxid}"
-        case "replica_moves_scheduled":
-            delay = f"{e['in_ms'] / 1000:.1f} s"
-            if e.get("reason") == "broker_joined":
-                return f"broker {e['broker']} gets its share of the replicas in {delay}"
-            return f"replicas of broker {e['broker']} move to other brokers in {delay}, unless it returns"
-        case "replica_moves_finished":
-            return f"{_partitions(e['partitions'])} moved and in sync"
+def _about_partitions(e: BaseEvent) -> str | None:
+    if is_a(e, ev.LeaderStarted):
+        return f"broker {e['broker']} leads {partition_of(e)} at leader epoch {e['leader_epoch']}"
+    if is_a(e, ev.FollowerStarted):
+        return f"broker {e['broker']} follows {partition_of(e)} at leader epoch {e['leader_epoch']}"
+    if is_a(e, ev.LogTruncated):
+        # `to_offset` is the previous log end offset, which is one past the last removed record.
+        offsets = f"offsets {e['from_offset']} to {e['to_offset'] - 1}"
+        return f"broker {e['broker']} removes {offsets} of {partition_of(e)}, which the leader does not have"
+    if is_a(e, ev.LogDiscarded):
+        return f"broker {e['broker']} copies {partition_of(e)} again: {e['reason']}"
+    if is_a(e, ev.IsrChanged):
+        return f"{partition_of(e)} isr {','.join(map(str, e['isr']))}"
+    if is_a(e, ev.PartitionOffline):
+        return f"{partition_of(e)} has no live replica that is known to be in sync"
+    if is_a(e, ev.UncleanElection):
+        return f"broker {e['leader']} leads {partition_of(e)}, and may lack acknowledged records"
+    if is_a(e, ev.RecordsGivenUp):
+        # `records` is empty if the leader of an unclean election has turned out to lack nothing.
+        return "; ".join(describe_given_up(e["records"])) or f"the new leader of {e['elected']} has all its records"
+    if is_a(e, ev.StopBegan):
+        return f"{e['stop']}: {e['action']} of {processes_name(e['brokers'])}"
+    if is_a(e, ev.BrokerContinued):
+        return f"broker {e['broker']} runs again"
+    if is_a(e, ev.BrokerInSync):
+        return f"broker {e['broker']} is in sync again"
+    if is_a(e, ev.RecordsLost):
+        ranges = (f"{one['partition']} offsets {one['first']} to {one['last']}" for one in e["records"])
+        return f"acknowledged records are lost: {some(ranges)}"
+    if is_a(e, ev.AssignmentPlanned):
+        return _plan(e)
+    if is_a(e, ev.AssignmentWritten):
+        zxid = _zxid("zxid", e.get("zxid"))
+        return f"{_partitions(e['partitions'])} at controller epoch {e['controller_epoch']}{zxid}"
+    if is_a(e, ev.ReplicaMovesScheduled):
+        delay = f"{e['in_ms'] / 1000:.1f} s"
+        if e.get("reason") == "broker_joined":
+            return f"broker {e['broker']} gets its share of the replicas in {delay}"
+        return f"replicas of broker {e['broker']} move to other brokers in {delay}, unless it returns"
+    if is_a(e, ev.ReplicaMovesFinished):
+        return f"{_partitions(e['partitions'])} moved and in sync"
     return None
 
 
-def _about_clients(e: "Event") -> str | None:
-    match e["event"]:
-        case "brokers_sampled":
-            logs = plural(sum(len(one["partitions"]) for one in e["logs"]), "log")
-            return f"{logs}, {plural(len(e['groups']), 'group')}, {plural(len(e['producers']), 'producer')}"
-        case "first_ack":
-            first = f"the first one after {e['waited_ms']:.1f} ms"
-            return f"broker {e['broker']} acknowledges writes to {partition_of(e)}, {first}"
-        case "load_limited":
-            return f"{e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped"
-        case "writes_refused":
-            return f"{partition_of(e)}: {e['error']}"
-        case "writes_stalled":
-            return f"a write to {partition_of(e)} has waited for {readable_ms((e['t_ns'] - e['since_ns']) / 1e6)}"
-        case "writes_resumed":
-            return f"{partition_of(e)} has acknowledged the stalled writes"
-        case "write_failed":
-            return f"{partition_of(e)}: {plural(e['records'], 'record')}, {e['error']}"
-        case "records_checked":
-            return _checked(e)
-        case "client_checked":
-            return f"{e['lost']} of {plural(e['acked'], 'acknowledged record')} of a client with acks={e['acks']} lost"
-        case "group_resumed":
-            return f"group {e['group']} has found broker {e['broker']}, its new coordinator"
-        case "group_stood_still":
-            return f"nobody read some partitions of group {e['group']} for {e['ms']} ms"
+def _about_clients(e: BaseEvent) -> str | None:
+    if is_a(e, ev.BrokersSampled):
+        logs = plural(sum(len(one["partitions"]) for one in e["logs"]), "log")
+        return f"{logs}, {plural(len(e['groups']), 'group')}, {plural(len(e['producers']), 'producer')}"
+    if is_a(e, ev.FirstAck):
+        first = f"the first one after {e['waited_ms']:.1f} ms"
+        return f"broker {e['broker']} acknowledges writes to {partition_of(e)}, {first}"
+    if is_a(e, ev.LoadLimited):
+        return f"{e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped"
+    if is_a(e, ev.WritesRefused):
+        return f"{partition_of(e)}: {e['error']}"
+    if is_a(e, ev.WritesStalled):
+        return f"a write to {partition_of(e)} has waited for {readable_ms((e['t_ns'] - e['since_ns']) / 1e6)}"
+    if is_a(e, ev.WritesResumed):
+        return f"{partition_of(e)} has acknowledged the stalled writes"
+    if is_a(e, ev.WriteFailed):
+        return f"{partition_of(e)}: {plural(e['records'], 'record')}, {e['error']}"
+    if is_a(e, ev.RecordsChecked):
+        return _checked(e)
+    if is_a(e, ev.ClientChecked):
+        return f"{e['lost']} of {plural(e['acked'], 'acknowledged record')} of a client with acks={e['acks']} lost"
+    if is_a(e, ev.GroupResumed):
+        return f"group {e['group']} has found broker {e['broker']}, its new coordinator"
+    if is_a(e, ev.GroupStoodStill):
+        return f"nobody read some partitions of group {e['group']} for {e['ms']} ms"
     return None
 
 
-def _about_coordination(e: "Event") -> str | None:
-    match e["event"]:
-        case "coordination_looking":
-            return f"{e['process']} looks for a leader: {e.get('reason', '')}"
-        case "coordination_voted":
-            candidate = "itself" if e["leader"] == e["process"] else e["leader"]
-            return f"{e['process']} votes for {candidate}, whose history ends with {e['zxid']:#x}"
-        case "coordination_leading":
-            return f"{e['process']} leads the coordination servers, epoch {e['epoch']}"
-        case "coordination_following":
-            return f"{e['process']} follows {e['leader']}, epoch {e['epoch']}"
-        case "coordination_observing":
-            return f"{e['process']} observes {e['leader']}, epoch {e['epoch']}"
-        case "coordination_taken_over":
-            return f"the other coordination servers serve the clients of {e['process']}"
+def _about_coordination(e: BaseEvent) -> str | None:
+    if is_a(e, ev.CoordinationLooking):
+        return f"{e['process']} looks for a leader: {e.get('reason', '')}"
+    if is_a(e, ev.CoordinationVoted):
+        candidate = "itself" if e["leader"] == e["process"] else e["leader"]
+        return f"{e['process']} votes for {candidate}, whose history ends with {e['zxid']:#x}"
+    if is_a(e, ev.CoordinationLeading):
+        return f"{e['process']} leads the coordination servers, epoch {e['epoch']}"
+    if is_a(e, ev.CoordinationFollowing):
+        return f"{e['process']} follows {e['leader']}, epoch {e['epoch']}"
+    if is_a(e, ev.CoordinationObserving):
+        return f"{e['process']} observes {e['leader']}, epoch {e['epoch']}"
+    if is_a(e, ev.CoordinationTakenOver):
+        return f"the other coordination servers serve the clients of {e['process']}"
     return None
 
 

@@ -1,18 +1,25 @@
 """The type of every event in a cluster's event stream. `events.CATALOGUE` is derived from these types.
 
-An event is a JSON object, and its field `event` says which type it has. Comparing that field narrows an `Event`:
+An event is a JSON object, and its field `event` says which type it has. Code that emits an event declares it as an
+`Event`, the union of all types. Code that reads events takes a `BaseEvent`, and narrows it with `is_a`:
 
-    if event["event"] == "broker_lost":
+    if is_a(event, BrokerLost):
         print(event["broker"], event["by"])
+
+Comparing the field `event` narrows an `Event` too. But mypy then compares all members of the union pairwise, which
+takes about half a second for each such line.
 
 Each event is emitted by the process that knows the fact: signals and exits by the supervisor, plans by the active
 controller, role changes by the broker that takes the role. A partition in a list or key is written `topic/number`.
 Readers must ignore events and fields that they do not know.
 """
 
-from typing import Any, Final, Literal, NotRequired, TypeAlias, TypedDict, get_args
+from typing import TYPE_CHECKING, Any, Final, Literal, NotRequired, TypeAlias, TypedDict, TypeGuard, TypeVar, get_args
 
 from brokerdemo.observe.samples import Sample
+
+if TYPE_CHECKING:
+    from typing_extensions import ReadOnly, TypeForm
 
 
 class Stamped(TypedDict):
@@ -1169,11 +1176,59 @@ BY_SOURCE: Final[dict[str, object]] = {
 }
 """The union of the event types that each kind of process emits."""
 
+EventName: TypeAlias = Literal[
+    "assignment_planned", "assignment_written", "broker_continued", "broker_fenced", "broker_in_sync", "broker_lost",
+    "broker_registered", "broker_removed", "broker_stopping", "broker_unfenced", "brokers_sampled", "client_checked",
+    "cluster_ready", "cluster_starting", "cluster_stopping", "config_applied", "config_rejected", "config_written",
+    "connection_closed", "controller_elected", "controller_resigned", "coordination_following", "coordination_leading",
+    "coordination_looking", "coordination_observing", "coordination_resumed", "coordination_started",
+    "coordination_suspended", "coordination_taken_over", "coordination_voted", "disk_failed", "fault_healed",
+    "fault_injected", "fault_recovered", "fault_unnoticed", "first_ack", "follower_started", "group_resumed",
+    "group_stood_still", "isr_changed", "leader_started", "load_limited", "log_discarded", "log_truncated",
+    "login_rejected", "mark", "partition_offline", "partitions_checked", "process_exited", "process_started",
+    "records_checked", "records_given_up", "records_lost", "registration_ended", "replica_moves_finished",
+    "replica_moves_scheduled", "request_fault_armed", "request_fault_disarmed", "request_fault_struck",
+    "scenario_ended", "scenario_started", "session_closed", "session_expired", "session_given_up",
+    "session_timeout_changed", "stop_began", "threshold_judged", "topic_created", "topic_deleted", "unclean_election",
+    "write_failed", "writes_refused", "writes_resumed", "writes_stalled", "znodes_read",
+]  # fmt: skip
+
+
+class BaseEvent(Stamped):
+    """An event whose type is not known yet. Every `Event` is assignable to it."""
+
+    event: "ReadOnly[EventName]"
+    fault: NotRequired["ReadOnly[str]"]
+
+
+EventT = TypeVar("EventT", bound=BaseEvent)
+
 
 def name_of(event_type: type) -> str:
     """Return the value of the field `event` in events of this type."""
     return str(get_args(event_type.__annotations__["event"])[0])
 
 
-ELECTION_EVENTS: Final = frozenset(map(name_of, get_args(ElectionEvent)))
+def names_of(event_type: object) -> frozenset[str]:
+    """Return the values of the field `event` in events of this type, or of this union of types."""
+    return frozenset(map(name_of, [event_type] if isinstance(event_type, type) else get_args(event_type)))
+
+
+_names: dict[object, frozenset[str]] = {}
+
+
+def is_a(event: BaseEvent, event_type: "TypeForm[EventT]") -> TypeGuard[EventT]:
+    """Return True if an event has the name of this type, or of one in a union such as `BrokerLost | BrokerRemoved`."""
+    try:
+        return event["event"] in _names[event_type]
+    except KeyError:  # `functools.cache` would double the cost of a call
+        return event["event"] in _names.setdefault(event_type, names_of(event_type))
+
+
+def is_prober_exit(event: BaseEvent) -> bool:
+    """Return True if the event reports that the prober has exited."""
+    return is_a(event, ProcessExited) and event.get("process") == "prober"
+
+
+ELECTION_EVENTS: Final = names_of(ElectionEvent)
 LOST_BY: Final = get_args(LostBy)

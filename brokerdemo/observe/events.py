@@ -1,7 +1,7 @@
 """The catalogue of events, and functions that validate, match and format events.
 
 `CATALOGUE` maps the name of each event to its `Kind`. It is derived from the types in `event_types` on first use, so
-that commands which only format events do not pay for importing them.
+that commands which read no events do not pay for importing them.
 """
 
 from collections.abc import Iterable, Mapping

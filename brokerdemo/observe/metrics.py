@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe.event_types import BaseEvent, ProcessExited, RecordsChecked, is_a
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.entities import PartitionChange
 from brokerdemo.observe.model.state import State
@@ -17,7 +18,6 @@ from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import Event, RecordsChecked
     from brokerdemo.observe.fault_report import FaultReport
 
 Kind = Literal["ms", "count", "rate"]
@@ -169,11 +169,11 @@ def of_records(events: Iterable[JSON]) -> dict[str, Value]:
     For each prober process, only its last check counts, ignoring checks about a single fault.
     """
     last: dict[int, RecordsChecked] = {}
-    for event in cast("Iterable[Event]", events):
-        if event["event"] == "process_exited" and event.get("process") == "prober" and not event.get("expected"):
+    for event in cast("Iterable[BaseEvent]", events):
+        if is_a(event, ProcessExited) and event.get("process") == "prober" and not event.get("expected"):
             return dict.fromkeys(("acked_lost", "duplicates"), "the prober ended, and what it had written is not known")
         # A check about a fault counts only the losses and duplicates that were found since that fault.
-        if event["event"] == "records_checked" and "fault" not in event:
+        if is_a(event, RecordsChecked) and "fault" not in event:
             last[event["prober_ns"]] = event
     if not last:
         return dict.fromkeys(("acked_lost", "duplicates"), "there was no load")
@@ -192,7 +192,7 @@ def of_cluster(events: Sequence[JSON], before: Assignment) -> dict[str, Value]:
     """
     state, names, moves = State(), [event["event"] for event in events], 0
     leaders = {TopicPartition.parse(name): leader for name, (leader, _epoch) in before.items()}
-    for change in (change for event in events for change in state.apply(cast("Event", event))):
+    for change in (change for event in events for change in state.apply(cast("BaseEvent", event))):
         if isinstance(change, PartitionChange) and change.after and change.is_takeover:
             leader = change.after.leader
             has_moved = leaders.get(change.key, leader) != leader  # the first leader of a new partition is no move

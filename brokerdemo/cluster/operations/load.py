@@ -19,7 +19,7 @@ from brokerdemo.cluster.replies import AcksReply, LoadReply
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.observe.event_types import BrokerRegistered, FirstAck, IsrChanged, RecordsChecked, is_a
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
@@ -80,9 +80,9 @@ async def _spread_leaders(context: ClusterContext) -> None:
         with suppress(FellBehindError):  # the partitions are checked again in any case
             async for record in log.follow(seen):
                 event = record.event
-                if event["event"] == "broker_registered":
+                if is_a(event, BrokerRegistered):
                     break
-                if event["event"] == "isr_changed" and event["topic"] == TOPIC:
+                if is_a(event, IsrChanged) and event["topic"] == TOPIC:
                     break
 
 
@@ -107,7 +107,7 @@ async def load(context: ClusterContext, request: Request) -> LoadReply:
     await change(context, rate_per_s, topic)
     if rate_per_s:
         async for record in context.log.follow(since):
-            if record.event["event"] == "first_ack":
+            if is_a(record.event, FirstAck):
                 break
     return {"topic": topic, "rate_per_s": rate_per_s}
 

@@ -19,7 +19,7 @@ from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.listeners import PLAINTEXT
-from brokerdemo.observe.event_types import Ack, RecordsChecked
+from brokerdemo.observe.event_types import Ack, ProcessExited, RecordsChecked, is_a
 from brokerdemo.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S, Crash
 
 TOPIC = PROBER_TOPIC
@@ -126,9 +126,9 @@ class ProberProcess(Process):
             number = self.read_back(since_ns, within_ms)
             async for record in self._brokers.log.follow(since):
                 event = record.event
-                if event["event"] == "records_checked" and event["check"] == number:
+                if is_a(event, RecordsChecked) and event["check"] == number:
                     return event
-                if event["event"] == "process_exited" and event["process"] == "prober":
+                if is_a(event, ProcessExited) and event["process"] == "prober":
                     break
         raise ClusterError(
             Code.CONFLICT, "the prober is not running", "the load is 0", "start the cluster with --load 20/s"

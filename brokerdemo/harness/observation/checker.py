@@ -9,13 +9,13 @@ from pathlib import Path
 
 from brokerdemo.cluster.replies import Status
 from brokerdemo.kafka import record_batch
-from brokerdemo.observe.event_types import Event, RecordsChecked
+from brokerdemo.observe.event_types import BaseEvent, LeaderStarted, RecordsChecked, TopicDeleted, is_a
 from brokerdemo.plurals import plural
 
 SHOWN_MAX = 5
 
 
-def problems_of(found: RecordsChecked, status: Status, events: Iterable[Event]) -> list[str]:
+def problems_of(found: RecordsChecked, status: Status, events: Iterable[BaseEvent]) -> list[str]:
     """Return a message for each violated invariant. `found` is the prober's `records_checked` event."""
     problems = [*found.get("problems", ()), *leaders_of_one_epoch(events)]
     if found["unreadable"]:
@@ -30,15 +30,15 @@ def problems_of(found: RecordsChecked, status: Status, events: Iterable[Event]) 
     return problems
 
 
-def leaders_of_one_epoch(events: Iterable[Event]) -> list[str]:
+def leaders_of_one_epoch(events: Iterable[BaseEvent]) -> list[str]:
     """Return a message for each leader epoch in which two different brokers led the same partition."""
     leaders: dict[str, dict[tuple[int, int], int]] = {}  # by topic, then by partition and leader epoch
     found = []
     for event in events:
-        if event["event"] == "topic_deleted":
+        if is_a(event, TopicDeleted):
             # A recreated topic starts again at epoch 0.
             leaders.pop(event["topic"], None)
-        elif event["event"] == "leader_started":
+        elif is_a(event, LeaderStarted):
             topic, partition, epoch = event["topic"], event["partition"], event["leader_epoch"]
             first = leaders.setdefault(topic, {}).setdefault((partition, epoch), event["broker"])
             if first != event["broker"]:

@@ -7,7 +7,7 @@ events that are in flight arrive, compares the state with the znodes, and has th
 """
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import takewhile
@@ -17,7 +17,8 @@ from typing import Final, cast
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import BrokersSampled, Event, FaultInjected, Outage, PartitionsChecked, TargetRoles
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, Outage, TargetRoles, is_a, is_prober_exit
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model import recovery
@@ -97,34 +98,34 @@ class ClusterModel:
         self._at_shutdown: list[Outage] | None = None
         """The outages that were ongoing when the cluster began to stop; None until then."""
         for event in events:
-            self.apply(cast("Event", event))
+            self.apply(cast("BaseEvent", event))
 
     # --- events
 
-    def apply(self, event: Event) -> Update:
+    def apply(self, event: BaseEvent) -> Update:
         """Update the model with an event, and return what has changed."""
         if not is_evidence(event):
             return Update()
         if event["event"] in PARTITION_EVENTS and self._at_shutdown is None:
             return self._apply_to_partition(event)
-        if event["event"] == "cluster_stopping" and self._at_shutdown is None:
+        if is_a(event, ev.ClusterStopping) and self._at_shutdown is None:
             self._at_shutdown = self.ongoing_outages(event["t_ns"])
         update = Update(self.state.apply(event))
         if self._at_shutdown is not None:
             return update  # the shutdown is no part of any recovery
         self.now_ns = max(self.now_ns, event["t_ns"])
-        if event["event"] == "fault_injected":
+        if is_a(event, ev.FaultInjected):
             self._end_command(event, update)  # before its own outages begin
         self.history.extend(entries_of(event, update.changes, self.outages.apply(event, update.changes)))
         self._feed_faults(event, update)
         self._feed_stops(event, update)
-        if event["event"] == "fault_injected":
+        if is_a(event, ev.FaultInjected):
             self._add_fault(event, update)
-        elif event["event"] == "partitions_checked":
+        elif is_a(event, ev.PartitionsChecked):
             self._decide(event, update)
         return update
 
-    def _apply_to_partition(self, event: Event) -> Update:
+    def _apply_to_partition(self, event: BaseEvent) -> Update:
         """Apply one of the `PARTITION_EVENTS`. A large failover has thousands, and most of them concern no fault."""
         update = Update(self.state.apply(event))
         self.now_ns = max(self.now_ns, event["t_ns"])
@@ -134,7 +135,8 @@ class ClusterModel:
             if (outage := self.outages.apply_to_partition(change)) is not None:
                 self.history.append(outage)
             if self._affects_a_failover(change):
-                self._feed_faults(event, update)
+                for fault in self._open_faults():
+                    self._feed(fault, event, update)
         return update
 
     def _affects_a_failover(self, change: PartitionChange) -> bool:
@@ -143,10 +145,10 @@ class ClusterModel:
                 return True
         return False
 
-    def _feed_stops(self, event: Event, update: Update) -> None:
+    def _feed_stops(self, event: BaseEvent, update: Update) -> None:
         update.stops = [stop for stop in self.open_stops if stop.feed(event, self.state)]
         self.open_stops = [stop for stop in self.open_stops if stop.next_ns == inf]
-        if event["event"] != "stop_began":
+        if not is_a(event, ev.StopBegan):
             return
         incident_ns = _in_effect_since([*self.latest, *self.stops.values()], event["t_ns"])
         stop = self.stops.setdefault(event["stop"], Stop(event, self.state, incident_ns))
@@ -160,17 +162,21 @@ class ClusterModel:
             if fault.period.over_ns < event["t_ns"]:
                 fault.next_stop_ns = min(fault.next_stop_ns, event["t_ns"])
 
-    def _feed_faults(self, event: Event, update: Update) -> None:
-        """Pass an event to the faults that it can still change."""
+    def _open_faults(self) -> Collection[Fault]:
+        """Return the faults that an event can still change."""
         # The latest faults are fed even after their failover: a cut that still lasts may cost another broker.
-        faults = self._recovering | {fault.id: fault for fault in self.latest}
+        return (self._recovering | {fault.id: fault for fault in self.latest}).values()
+
+    def _feed_faults(self, event: BaseEvent, update: Update) -> None:
+        """Pass an event to the faults that it can still change."""
+        faults = self._open_faults()
         if (named := self.faults.get(event.get("fault", ""))) is not None:
             _apply_to_named_fault(named, event, update)
-        self._note_impact(event, faults.values(), update)
-        for fault in faults.values():
+        self._note_impact(event, faults, update)
+        for fault in faults:
             self._feed(fault, event, update)
 
-    def _feed(self, fault: Fault, event: Event, update: Update) -> None:
+    def _feed(self, fault: Fault, event: BaseEvent, update: Update) -> None:
         was_settled = fault.settled
         if fault.feed(event, update.changes):
             update.advance(fault)
@@ -183,36 +189,35 @@ class ClusterModel:
         if fault.is_over:
             self._recovering.pop(fault.id, None)
 
-    def _note_impact(self, event: Event, faults: Iterable[Fault], update: Update) -> None:
+    def _note_impact(self, event: BaseEvent, faults: Iterable[Fault], update: Update) -> None:
         """Record what an event shows about records, producers and consumer groups."""
-        match event["event"]:
-            case "process_exited" if event.get("process") == "prober":
-                for fault in faults:  # a prober that has exited never completes its check
-                    if fault.failover.phase is not Phase.DONE and not recovery.is_complete(fault.impact.check):
-                        fault.impact.check = None
-            case "records_given_up":
-                for fault in self.latest:  # once all replicas are in sync again, a loss has another cause
-                    # A fault without moments never gets a `replicated_ns`, so it would be charged with every loss.
-                    if fault.has_moments and fault.moments.replicated_ns is None:
-                        fault.impact.given_up += event["records"]
-                        update.advance(fault)
-            case "records_lost" if self.latest:
-                # The faults of one command share their incident, so any of them will do.
-                update.touch_incident(self.latest[0])
-            case "brokers_sampled":
-                self._note_producers(event, update)
-            case "group_resumed" | "group_stood_still":
-                for fault in self.latest:
-                    recovery.note_group(fault, event, self.state)
+        if is_prober_exit(event):
+            for fault in faults:  # a prober that has exited never completes its check
+                if fault.failover.phase is not Phase.DONE and not recovery.is_complete(fault.impact.check):
+                    fault.impact.check = None
+        elif is_a(event, ev.RecordsGivenUp):
+            for fault in self.latest:  # once all replicas are in sync again, a loss has another cause
+                # A fault without moments never gets a `replicated_ns`, so it would be charged with every loss.
+                if fault.has_moments and fault.moments.replicated_ns is None:
+                    fault.impact.given_up += event["records"]
+                    update.advance(fault)
+        elif is_a(event, ev.RecordsLost) and self.latest:
+            # The faults of one command share their incident, so any of them will do.
+            update.touch_incident(self.latest[0])
+        elif is_a(event, ev.BrokersSampled):
+            self._note_producers(event, update)
+        elif is_a(event, ev.GroupResumed | ev.GroupStoodStill):
+            for fault in self.latest:
+                recovery.note_group(fault, event, self.state)
 
-    def _note_producers(self, sample: BrokersSampled, update: Update) -> None:
+    def _note_producers(self, sample: ev.BrokersSampled, update: Update) -> None:
         for fault in self.latest:
             # Waits are measured once for a command such as `kill 1 2`, under the id of its first fault.
             if (clients := fault.clients.after(sample, self.latest[0].period)) != fault.clients:
                 fault.clients = clients
                 update.touch_incident(fault)
 
-    def _end_command(self, injected: FaultInjected, update: Update) -> None:
+    def _end_command(self, injected: ev.FaultInjected, update: Update) -> None:
         """Decide the moments that have come before a new command's fault, although no check has followed them yet.
 
         Example: the failover of broker 1 takes 30 ms, and broker 2 is killed at 40 ms, before the next check. The first
@@ -222,11 +227,11 @@ class ClusterModel:
             done = (fault for fault in self._awaiting_writable if fault.failover.phase is Phase.DONE)
             self._reach([fault for fault in done if not recovery.needs_load(fault)], update)
 
-    def _is_of_latest_command(self, injected: FaultInjected) -> bool:
+    def _is_of_latest_command(self, injected: ev.FaultInjected) -> bool:
         """Return True for a further fault of one command, such as that of broker 2 in `kill 1 2`."""
         return bool(self.latest) and self.latest[0].id in injected.get("injected_with", ())
 
-    def _add_fault(self, injected: FaultInjected, update: Update) -> None:
+    def _add_fault(self, injected: ev.FaultInjected, update: Update) -> None:
         """Begin to follow a fault. It joins the latest incident if that is not over."""
         is_same_command = self._is_of_latest_command(injected)
         # An incident is over once clients can write again and no cut, pause or the like is in effect. `state` has
@@ -253,7 +258,7 @@ class ClusterModel:
         if "earlier" in injected:
             self._feed_earlier_events(fault, injected["earlier"])
 
-    def _feed_earlier_events(self, fault: Fault, events: Iterable[Event]) -> None:
+    def _feed_earlier_events(self, fault: Fault, events: Iterable[BaseEvent]) -> None:
         """Feed a fault the events that arrived before it was recorded.
 
         Example: somebody deletes /master, and a new controller is elected before the old one reports the deletion.
@@ -262,7 +267,7 @@ class ClusterModel:
         for event in events:
             fault.feed(event, [change for change in changes if change.evidence.get("seq") == event.get("seq")])
 
-    def _decide(self, check: PartitionsChecked, update: Update) -> None:
+    def _decide(self, check: ev.PartitionsChecked, update: Update) -> None:
         """Fix or withdraw the moments of faults after a check of the partitions."""
         for fault in self.latest:
             update.touched[fault.id] = fault
@@ -322,7 +327,7 @@ class ClusterModel:
         due = map(recovery.acts_by_ns, self._awaiting_writable)
         return min(due, default=None) if self.outages.is_writable and self._at_shutdown is None else None
 
-    def check(self, now_ns: int, after_seq: int) -> PartitionsChecked:
+    def check(self, now_ns: int, after_seq: int) -> ev.PartitionsChecked:
         """Return the event that reports the present outages."""
         spans = self.outages.spans
         return {
@@ -413,16 +418,16 @@ def _in_effect_since(subjects: Iterable[Fault | Stop], t_ns: int) -> int:
     return min([t_ns, *(period.incident_ns for period in periods if period.over_ns >= t_ns)])
 
 
-def _apply_to_named_fault(fault: Fault, event: Event, update: Update) -> None:
+def _apply_to_named_fault(fault: Fault, event: BaseEvent, update: Update) -> None:
     """Apply an event to the fault that it names, however old that is."""
-    if event["event"] == "records_checked":
+    if is_a(event, ev.RecordsChecked):
         fault.impact.latest_check = event
         # A check after the next fault would blame this one for what the next has lost.
         is_final = bool(fault.next_faults) and recovery.is_complete(fault.impact.check)
         if not is_final:
             fault.impact.check = event
         update.touched[fault.id] = fault
-    elif event["event"] == "fault_healed":
+    elif is_a(event, ev.FaultHealed):
         fault.failover.seen.healed = event["t_ns"]
         update.check(fault)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 from brokerdemo.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import Controller, Event, PartitionStatus
+    from brokerdemo.observe.event_types import BaseEvent, Controller, PartitionStatus
 
 NO_LEADER: Final = -1
 UNKNOWN_EPOCH: Final = -1
@@ -211,7 +211,7 @@ class BrokerChange(NamedTuple):
     broker: int
     before: Broker | None
     after: Broker | None
-    evidence: "Event"
+    evidence: "BaseEvent"
 
     @property
     def is_loss(self) -> bool:
@@ -226,20 +226,20 @@ class ServerChange(NamedTuple):
     server: str
     before: Server | None
     after: Server
-    evidence: "Event"
+    evidence: "BaseEvent"
 
 
 class ControllerChange(NamedTuple):
     before: Leadership | None
     after: Leadership | None
-    evidence: "Event"
+    evidence: "BaseEvent"
 
 
 class PartitionChange(NamedTuple):
     key: TopicPartition
     before: Partition | None
     after: Partition | None
-    evidence: "Event"
+    evidence: "BaseEvent"
 
     @property
     def elected(self) -> int | None:
@@ -267,7 +267,7 @@ class PartitionChange(NamedTuple):
 class ConditionChange(NamedTuple):
     """A change that concerns the whole cluster: a fault has begun or ended, a setting, or the cluster's phase."""
 
-    evidence: "Event"
+    evidence: "BaseEvent"
 
 
 Change: TypeAlias = BrokerChange | ServerChange | ControllerChange | PartitionChange | ConditionChange

@@ -10,7 +10,8 @@ from enum import Enum
 
 from brokerdemo import znodes
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import ControllerElected, CoordinationLeading, Event, FaultInjected
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change, PartitionChange, Process
 from brokerdemo.observe.model.injections import concerns_heartbeats, ends_process, is_signal, shuts_down
@@ -36,20 +37,19 @@ class Phase(Enum):
         self.is_settled = is_settled
 
 
-def signs_of_deletion(events: Iterable[Event], broker: int, epoch: int | None) -> Iterator[int]:
+def signs_of_deletion(events: Iterable[BaseEvent], broker: int, epoch: int | None) -> Iterator[int]:
     """Yield the times at which other processes saw that a znode of `broker` was gone.
 
     The znode is `/master` if `epoch`, the broker's controller epoch, is given. Otherwise it is `/workers/<id>`.
     """
     for event in events:
-        match event["event"]:
-            case "controller_elected" if epoch is not None and event["controller_epoch"] > epoch:
-                yield vacant_ns(event)
-            case "broker_lost" | "registration_ended" if epoch is None and event["broker"] == broker:
-                yield event["t_ns"]
+        if is_a(event, ev.ControllerElected) and epoch is not None and event["controller_epoch"] > epoch:
+            yield vacant_ns(event)
+        elif is_a(event, ev.BrokerLost | ev.RegistrationEnded) and epoch is None and event["broker"] == broker:
+            yield event["t_ns"]
 
 
-def vacant_ns(elected: ControllerElected) -> int:
+def vacant_ns(elected: ev.ControllerElected) -> int:
     """Return when a new controller saw that `/master` was gone."""
     return elected["t_ns"] - round(elected.get("vacant_ms", 0) * NS_PER_MS)
 
@@ -57,15 +57,15 @@ def vacant_ns(elected: ControllerElected) -> int:
 class Failover:
     """The failover of a fault's target. `state` must have seen each event first, also `injected`."""
 
-    def __init__(self, injected: FaultInjected, state: State) -> None:
+    def __init__(self, injected: ev.FaultInjected, state: State) -> None:
         self.t0_ns = injected["t_ns"]
         self.phase = Phase.PENDING
         self.seen = Milestones()
         self.partitions = TargetPartitions(injected)
         self.reached = Stages()
         """The stages of the target's failover, whatever has caused it."""
-        self.new_controller: ControllerElected | None = None
-        self.new_ensemble_leader: CoordinationLeading | None = None
+        self.new_controller: ev.ControllerElected | None = None
+        self.new_ensemble_leader: ev.CoordinationLeading | None = None
         self.controller_has_returned = False
         """True if the new controller is a broker that has registered since the loss."""
         self._injected = injected
@@ -112,7 +112,7 @@ class Failover:
             return Stages(serving=self.reached.serving, first_ack=self.reached.first_ack)
         return Stages()
 
-    def apply(self, event: Event, changes: Sequence[Change]) -> None:
+    def apply(self, event: BaseEvent, changes: Sequence[Change]) -> None:
         """Note the milestones that an event shows, and advance the stages and the phase."""
         seen = self.seen
         # A deleted znode has no rival, as it is recorded only once the znode is gone. For any other fault, what begins
@@ -158,7 +158,7 @@ class Failover:
             return Phase.OFFLINE
         return Phase.PENDING
 
-    def _date_deletion(self, event: Event) -> Event:
+    def _date_deletion(self, event: BaseEvent) -> BaseEvent:
         """Move the fault back in time if the event shows that the znode was gone before its owner reported it.
 
         Once a stage has been reached, the fault's time is fixed. Return the event, dated no earlier than the fault.
@@ -173,24 +173,23 @@ class Failover:
 
     # --- rivals
 
-    def _is_rival(self, event: Event, changes: Sequence[Change]) -> bool:
+    def _is_rival(self, event: BaseEvent, changes: Sequence[Change]) -> bool:
         """Return True if the event begins something other than this fault that can end the target's session."""
         stops_target = any(_is_stop_of(self._target, change) for change in changes)
-        match event["event"]:
-            # The faults of one command, such as `kill 1 2`, are not rivals of each other.
-            case "fault_injected" if event["fault"] not in self._injected.get("injected_with", ()):
-                # Example: broker 1 is paused, and killed 500 ms later. The kill ends its session, not the pause.
-                return stops_target or self._competes_with(event)
-            case "process_exited" if event.get("process") == self._target:
-                # Example: the coordination server exits while it is cut from the brokers. A cut ends no process.
-                return not self._is_fatal
-            case "broker_stopping" if event["t_ns"] < self.t0_ns:
-                # `_note_initial_state` would have seen this shutdown, if its event had not arrived late.
-                return event["broker"] == self._target and not is_signal(self._injected)
+        # The faults of one command, such as `kill 1 2`, are not rivals of each other.
+        if is_a(event, ev.FaultInjected) and event["fault"] not in self._injected.get("injected_with", ()):
+            # Example: broker 1 is paused, and killed 500 ms later. The kill ends its session, not the pause.
+            return stops_target or self._competes_with(event)
+        if is_a(event, ev.ProcessExited) and event.get("process") == self._target:
+            # Example: the coordination server exits while it is cut from the brokers. A cut ends no process.
+            return not self._is_fatal
+        if is_a(event, ev.BrokerStopping) and event["t_ns"] < self.t0_ns:
+            # `_note_initial_state` would have seen this shutdown, if its event had not arrived late.
+            return event["broker"] == self._target and not is_signal(self._injected)
         # Example: `restart` shuts a paused broker down before its session has expired.
         return stops_target and not self._explains_stop()
 
-    def _competes_with(self, later: FaultInjected) -> bool:
+    def _competes_with(self, later: ev.FaultInjected) -> bool:
         """Return True if a later command's fault, which does not stop the target, can be the cause of its loss."""
         # This fault need not end a session, so any other may. Example: `slow 2 300ms`, and then `kill 1`.
         if not self._is_fatal:
@@ -210,71 +209,69 @@ class Failover:
 
     # --- milestones
 
-    def _is_from_victim(self, event: Event) -> bool:
+    def _is_from_victim(self, event: BaseEvent) -> bool:
         """Return True for an event that was still in flight when the command killed or paused its sender.
 
         Example: after `kill 1,2`, a `leader_started` of broker 2 arrives. It does not show that the partition is
         served.
         """
-        if event["event"] == "assignment_written" and shuts_down(self._injected):
+        if is_a(event, ev.AssignmentWritten) and shuts_down(self._injected):
             return False  # a controller that was asked to stop chooses the new leaders itself
         # A victim that is running is believed: it is only cut off or shutting down, or it is back already.
         victims = {self._target, *self._injected.get("together", ())}
         return any(event.get("source") == f"broker {b}" and not self._state.broker(int(b)).is_running for b in victims)
 
-    def _note_milestone(self, event: Event) -> None:
+    def _note_milestone(self, event: BaseEvent) -> None:
         """Note what an event says about the target, about this fault, and about the controller or the ensemble."""
         # An event about a standalone coordination server names no process.
         if event.get("broker", event.get("process", "coordination")) == self._target:
             self._note_event_of_target(event)
         if event.get("fault") == self._injected["fault"]:
             self._note_end_of_fault(event)
-        match event["event"]:
-            case "broker_registered":
-                self._registered.add(event["broker"])
-            case "controller_elected":
-                self._note_controller(event)
-            case "coordination_leading":
-                self._note_ensemble_leader(event)
-            case "coordination_resumed" if self._injected["kind"] != "pause":
-                # After a pause, brokers may still wait for the paused server. `coordination_taken_over` ends that.
-                self.seen.reconnected = self.seen.reconnected or event["t_ns"]
+        if is_a(event, ev.BrokerRegistered):
+            self._registered.add(event["broker"])
+        elif is_a(event, ev.ControllerElected):
+            self._note_controller(event)
+        elif is_a(event, ev.CoordinationLeading):
+            self._note_ensemble_leader(event)
+        elif is_a(event, ev.CoordinationResumed) and self._injected["kind"] != "pause":
+            # After a pause, brokers may still wait for the paused server. `coordination_taken_over` ends that.
+            self.seen.reconnected = self.seen.reconnected or event["t_ns"]
         if self.seen.unregistered is not None:
             self._note_unreported_loss(self.seen.unregistered)
 
-    def _note_event_of_target(self, event: Event) -> None:
+    def _note_event_of_target(self, event: BaseEvent) -> None:
         """Note the steps by which the target leaves and returns. If an event repeats, the first time is kept."""
         seen, t_ns = self.seen, event["t_ns"]
-        match event["event"]:
-            case "process_exited":
-                seen.exited = seen.exited or t_ns
-                if self._injected.get("registered") is False:
-                    seen.dismissed = t_ns  # it had failed over before the fault, so only its exit was awaited
-            case "disk_failed":
-                seen.disk_failed = seen.disk_failed or t_ns
-            case "session_given_up":
-                seen.gave_up = seen.gave_up or t_ns
-            # With the outcome `already_expired`, the session had ended before the supervisor could close it.
-            case "session_closed" if event.get("outcome") == "closed":
-                seen.certificate = seen.certificate or t_ns
-            case "registration_ended":
-                seen.unregistered = seen.unregistered or t_ns
-                seen.lost_by.setdefault(event.get("by", "unknown"), t_ns)
-            case "broker_lost":
-                seen.lost = seen.lost or t_ns
-                seen.lost_by.setdefault(event.get("by", "unknown"), t_ns)
-            case "broker_registered" | "coordination_started":
-                seen.returned = seen.returned or t_ns
+        if is_a(event, ev.ProcessExited):
+            seen.exited = seen.exited or t_ns
+            if self._injected.get("registered") is False:
+                seen.dismissed = t_ns  # it had failed over before the fault, so only its exit was awaited
+        elif is_a(event, ev.DiskFailed):
+            seen.disk_failed = seen.disk_failed or t_ns
+        elif is_a(event, ev.SessionGivenUp):
+            seen.gave_up = seen.gave_up or t_ns
+        # With the outcome `already_expired`, the session had ended before the supervisor could close it.
+        elif is_a(event, ev.SessionClosed) and event.get("outcome") == "closed":
+            seen.certificate = seen.certificate or t_ns
+        elif is_a(event, ev.RegistrationEnded):
+            seen.unregistered = seen.unregistered or t_ns
+            seen.lost_by.setdefault(event.get("by", "unknown"), t_ns)
+        elif is_a(event, ev.BrokerLost):
+            seen.lost = seen.lost or t_ns
+            seen.lost_by.setdefault(event.get("by", "unknown"), t_ns)
+        elif is_a(event, ev.BrokerRegistered | ev.CoordinationStarted):
+            seen.returned = seen.returned or t_ns
 
-    def _note_end_of_fault(self, event: Event) -> None:
+    def _note_end_of_fault(self, event: BaseEvent) -> None:
         """Stop waiting for a failover if an event that names this fault shows that none will follow."""
-        match event["event"]:
-            case "coordination_taken_over":  # the rest of the ensemble serves the clients of a paused server
-                self.seen.dismissed = event["t_ns"]
-            case "fault_healed" if not self._may_have_ended_session(event["t_ns"]):
+        if is_a(event, ev.CoordinationTakenOver):  # the rest of the ensemble serves the clients of a paused server
+            self.seen.dismissed = event["t_ns"]
+        elif is_a(event, ev.FaultHealed):
+            if not self._may_have_ended_session(event["t_ns"]):
                 self._dismiss()
-            case "fault_unnoticed" | "fault_recovered":  # earlier releases emit only the second
-                self._dismiss()
+        elif is_a(event, ev.FaultUnnoticed | ev.FaultRecovered):  # earlier releases emit only the second
+            self._dismiss()
 
     def _may_have_ended_session(self, healed_ns: int) -> bool:
         """Return True if the fault has lasted so long that the target's session may have expired at the last moment.
@@ -301,7 +298,7 @@ class Failover:
         # Closing the session deletes the znode. The supervisor may get the reply or the watch event first.
         seen.unreported = unregistered_ns if seen.certificate is None else min(unregistered_ns, seen.certificate)
 
-    def _note_controller(self, event: ControllerElected) -> None:
+    def _note_controller(self, event: ev.ControllerElected) -> None:
         """Note the first election with a higher epoch than that of the controller before the fault."""
         # If the fault began while there was no controller, any election counts.
         before = self._injected.get("controller")
@@ -313,7 +310,7 @@ class Failover:
         # `/master` may have gone before the fault, as when a broker is killed during an election.
         self.seen.vacant, self.seen.elected = max(self.t0_ns, vacant_ns(event)), event["t_ns"]
 
-    def _note_ensemble_leader(self, event: CoordinationLeading) -> None:
+    def _note_ensemble_leader(self, event: ev.CoordinationLeading) -> None:
         """Note the first successor of a target that led the ensemble."""
         if not stages.led_ensemble(self._injected) or self.seen.ensemble_elected is not None:
             return

@@ -11,7 +11,8 @@ from typing import TypeVar
 
 from brokerdemo import znodes
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import Event, FaultHealed, FaultInjected, FaultRecovered, GivenUp, RecordsChecked
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, GivenUp
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model import stages
@@ -46,15 +47,15 @@ class Impact:
     lost_brokers: set[int] = field(default_factory=set)
     given_up: list[GivenUp] = field(default_factory=list)
     groups: dict[str, GroupImpact] = field(default_factory=dict)
-    check: RecordsChecked | None = None
+    check: ev.RecordsChecked | None = None
     """The prober's check of this fault. Once it is complete, a check that covers a later fault does not replace it."""
-    latest_check: RecordsChecked | None = None
+    latest_check: ev.RecordsChecked | None = None
 
 
 class Fault:
     """A fault. `ClusterModel` feeds it the events, and decides its moments."""
 
-    def __init__(self, injected: FaultInjected, state: State, incident: list["Fault"]) -> None:
+    def __init__(self, injected: ev.FaultInjected, state: State, incident: list["Fault"]) -> None:
         self.injected = injected
         self.id = injected["fault"]
         self.target = injected["target"]
@@ -85,7 +86,7 @@ class Fault:
         # A fault can be settled from the start: a pause of a broker whose session has already ended.
         self._settled_seq = injected.get("seq") if self.settled else None
 
-    def feed(self, event: Event, changes: Sequence[Change]) -> bool:
+    def feed(self, event: BaseEvent, changes: Sequence[Change]) -> bool:
         """Process an event and its changes. Return True if it completed a stage or advanced the replica moves."""
         failover, has_moved = self.failover, False
         # An event from before the fault can arrive after it, and is not its effect.
@@ -165,12 +166,12 @@ class Fault:
         """Convert a monotonic time to milliseconds since the fault."""
         return round((t_ns - self.t0_ns) / NS_PER_MS, 3)
 
-    def recovered_event(self, *, checking: bool) -> FaultRecovered:
+    def recovered_event(self, *, checking: bool) -> ev.FaultRecovered:
         """Return the event that announces the recovery. `checking` says whether the prober will read its records."""
         # None if no failover was needed, as after a pause that ended before the session did.
         serving_ns = self.failover.stages.serving
         ms = None if serving_ns is None else self.ms(serving_ns)
-        return FaultRecovered(
+        return ev.FaultRecovered(
             event="fault_recovered", fault=self.id, ms=ms, detected_by=self.detected_by, checking=checking
         )
 
@@ -185,9 +186,9 @@ class Fault:
         ]
 
 
-def healed_event(fault: FaultInjected) -> FaultHealed:
+def healed_event(fault: ev.FaultInjected) -> ev.FaultHealed:
     """Return the event that announces the end of a fault."""
-    event = FaultHealed(event="fault_healed", fault=fault["fault"], kind=fault["kind"], target=fault["target"])
+    event = ev.FaultHealed(event="fault_healed", fault=fault["fault"], kind=fault["kind"], target=fault["target"])
     # A fault of a coordination server has no `broker`.
     if "broker" in fault:
         event["broker"] = fault["broker"]

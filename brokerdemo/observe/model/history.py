@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.event_types import BaseEvent
 from brokerdemo.observe.model.entities import Change
 from brokerdemo.observe.model.outages import OutageChange, Stall
 
@@ -17,24 +17,18 @@ _OCCURRENCES: Final = {
 class Occurrence(NamedTuple):
     """An event that belongs into the history even if it changes no state, such as a truncation or a rebalance."""
 
-    evidence: Event
+    evidence: BaseEvent
 
 
 Entry: TypeAlias = Change | OutageChange | Stall | Occurrence
 
 
-def evidence_of(entry: Entry) -> Event:
-    """Return an entry's event. mypy needs seconds for each `entry.evidence`, because both types are large unions."""
-    return entry.evidence
-
-
 def time_of(entry: Entry) -> int:
     """Return the time of an entry's event."""
-    return evidence_of(entry)["t_ns"]
+    return entry.evidence["t_ns"]
 
 
-def entries_of(event: Event, changes: Sequence[Change], outages: Sequence[OutageChange | Stall]) -> list[Entry]:
+def entries_of(event: BaseEvent, changes: Sequence[Change], outages: Sequence[OutageChange | Stall]) -> list[Entry]:
     """Return what an event adds to the history, given what it has changed in the state and in the outages."""
-    name: str = event["event"]
-    occurrences = [Occurrence(event)] if name in _OCCURRENCES else []
+    occurrences = [Occurrence(event)] if event["event"] in _OCCURRENCES else []
     return [*occurrences, *changes, *outages]

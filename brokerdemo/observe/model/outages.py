@@ -13,9 +13,10 @@ from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.observe.event_types import BaseEvent, OutageEffect, WritesResumed, WritesStalled, is_a, is_prober_exit
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,
@@ -28,9 +29,6 @@ from brokerdemo.observe.model.entities import (
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.topic_partition import TopicPartition
-
-if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import Event, OutageEffect, WritesResumed
 
 SPANS_MAX: Final = 1_000
 INTERVALS_MAX: Final = 20_000
@@ -54,7 +52,7 @@ class Cause(Enum):
     STALLED = auto()
 
     @property
-    def effect(self) -> "OutageEffect":
+    def effect(self) -> OutageEffect:
         """What clients experience."""
         if self in (Cause.NO_LEADER, Cause.LEADER_GONE):
             return "offline"
@@ -165,7 +163,7 @@ class ShownOutage(NamedTuple):
         return round((self.ended_ns - self.began_ns) / NS_PER_MS, 3)
 
     @property
-    def effect(self) -> "OutageEffect":
+    def effect(self) -> OutageEffect:
         """What clients experienced for most of the time."""
         return max(self.ns_by_cause, key=self.ns_by_cause.__getitem__).effect
 
@@ -190,7 +188,7 @@ class OutageChange(NamedTuple):
     after: Cause | None
     was_last: bool
     """True if the state shows no other outage."""
-    evidence: "Event"
+    evidence: BaseEvent
 
 
 class Stall(NamedTuple):
@@ -199,7 +197,7 @@ class Stall(NamedTuple):
     key: TopicPartition
     began_ns: int
     longest_ns: int
-    evidence: "Event"
+    evidence: BaseEvent
 
 
 class Outages:
@@ -281,20 +279,21 @@ class Outages:
             spans.append(span)
         return spans[::-1]
 
-    def apply(self, event: "Event", changes: Sequence[Change]) -> list[OutageChange | Stall]:
+    def apply(self, event: BaseEvent, changes: Sequence[Change]) -> list[OutageChange | Stall]:
         """Begin and end the outages that an event and its changes show, and return what has changed."""
         self._by_case.clear()
         partitions = self._state.partitions
         # The prober's reports can arrive after their topic was deleted, which has ended its stalls (`_forget`).
-        match event["event"]:
-            case "writes_stalled" if (key := TopicPartition(event["topic"], event["partition"])) in partitions:
+        if is_a(event, WritesStalled | WritesResumed):
+            key = TopicPartition(event["topic"], event["partition"])
+            if is_a(event, WritesStalled) and key in partitions:
                 self._begin(self._stalled, key, event["since_ns"], Cause.STALLED)
-            case "writes_resumed" if (key := TopicPartition(event["topic"], event["partition"])) in self._stalled:
+            elif is_a(event, WritesResumed) and key in self._stalled:
                 return [*self._end_stall(key, event)]
-            case "process_exited" if event.get("process") == "prober":
-                # No `writes_resumed` will come for these.
-                for key in list(self._stalled):
-                    self._end(self._stalled, key, event["t_ns"])
+        elif is_prober_exit(event):
+            # No `writes_resumed` will come for these.
+            for key in list(self._stalled):
+                self._end(self._stalled, key, event["t_ns"])
         results: list[OutageChange | Stall] = []
         for key in self._affected_by(changes):
             if (partition := partitions.get(key)) is None:
@@ -321,7 +320,7 @@ class Outages:
                 affected |= dict.fromkeys(self._state.affected_by(change))
         return affected
 
-    def _end_stall(self, key: TopicPartition, event: "WritesResumed") -> list[Stall]:
+    def _end_stall(self, key: TopicPartition, event: WritesResumed) -> list[Stall]:
         """End a stall of the prober, and return it unless it coincides with an outage that the state has shown.
 
         Example: a write waits for a paused leader to be replaced. The state has shown that outage, so the stall adds
@@ -338,7 +337,7 @@ class Outages:
         begins_with_outage = shown is not None and shown.began_ns - began_ns < STALL_NS
         return [] if begins_with_outage and ends_with_outage else [Stall(key, began_ns, longest_ns, event)]
 
-    def _judge(self, key: TopicPartition, partition: Partition, event: "Event") -> OutageChange | None:
+    def _judge(self, key: TopicPartition, partition: Partition, event: BaseEvent) -> OutageChange | None:
         """Begin, continue or end a partition's outage. Return the change, or None if its cause is the same."""
         t_ns, ongoing = event["t_ns"], self._shown.get(key)
         before = None if ongoing is None else ongoing.cause

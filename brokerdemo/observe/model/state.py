@@ -11,11 +11,13 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from copy import copy, deepcopy
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, Literal, Self
+from typing import Any, Final, Literal, Self
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.internal_topics import OFFSETS_TOPIC, OWN_TOPICS, partition_of
 from brokerdemo.kafka.min_isr import configured_min_isr, effective_min_isr
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, Lost, PartitionStatus, is_a
 from brokerdemo.observe.events import SafetyOff
 from brokerdemo.observe.fault_kinds import are_cut, kind_of
 from brokerdemo.observe.model.entities import (
@@ -47,25 +49,6 @@ from brokerdemo.observe.model.partition_updates import (
 )
 from brokerdemo.topic_partition import TopicPartition
 
-if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import (
-        AssignmentWritten,
-        BrokerRegistered,
-        ClusterStarting,
-        Event,
-        FaultHealed,
-        FaultInjected,
-        FollowerStarted,
-        IsrChanged,
-        LeaderStarted,
-        Lost,
-        PartitionOffline,
-        PartitionStatus,
-        ProcessExited,
-        ProcessStarted,
-        ZnodesRead,
-    )
-
 # These repeat `znodes` and `settings`, which are too slow to import for `brokerdemo status`.
 CLUSTER_CONFIG, TOPIC_CONFIGS = "/config/cluster", "/config/topics/"
 MIN_ISR: Final = "min.insync.replicas"
@@ -76,12 +59,14 @@ LATE_REPORT_NS: Final = NS_PER_S
 """For how long after a broker has registered a report of its loss may still be about its previous registration."""
 PARTITION_EVENTS: Final = frozenset({"leader_started", "follower_started", "isr_changed", "partition_offline"})
 """The events that change one partition and nothing else. A failover has about three for each affected partition."""
+_ReplicaStarted = ev.LeaderStarted | ev.FollowerStarted
+_IsrWritten = ev.IsrChanged | ev.PartitionOffline
 _SIGNALLED: Final = {"KILL": Process.DEAD, "STOP": Process.PAUSED, "TERM": Process.STOPPING, "INT": Process.STOPPING}
 _ROLES: Final[Mapping[str, ServerRole]] = {"coordination_following": "follower", "coordination_observing": "observer"}
 _NEW_BROKER, _REMOVED_BROKER, _NEW_PARTITION = Broker(), Broker(epoch=None), Partition()
 
 
-def is_evidence(event: "Event") -> bool:
+def is_evidence(event: BaseEvent) -> bool:
     """Return False for an event that a test or a scenario has emitted. It may have any name and any fields."""
     return event.get("source") != "runner"
 
@@ -90,7 +75,7 @@ class State:
     """What is known about a cluster now. Only `apply` and `undo` change it."""
 
     def __init__(self) -> None:
-        self.started: ClusterStarting | None = None
+        self.started: ev.ClusterStarting | None = None
         self.phase: Literal["starting", "up", "stopping"] | None = None
         self.is_external = False
         """True for a cluster that is observed only through Kafka's API, which shows no znodes."""
@@ -105,7 +90,7 @@ class State:
         self.controller_epoch = 0
         """The highest controller epoch so far. It is kept while there is no controller."""
         self.partitions: dict[TopicPartition, Partition] = {}
-        self.faults: dict[str, FaultInjected] = {}
+        self.faults: dict[str, ev.FaultInjected] = {}
         """The faults that last until they are healed, by id: those of networks and disks, and pauses."""
         self.scheduled_moves: dict[int, ScheduledMoves] = {}
         self.applied: dict[str, Mapping[str, Any]] = {}
@@ -124,7 +109,7 @@ class State:
         self._registered: dict[int, tuple[int | None, int]] = {}
         """For each broker: the pid and the broker epoch of the last registration that it has reported itself."""
         self._changes: list[Change] = []
-        self._event: Event
+        self._event: BaseEvent
 
     def copy(self) -> Self:
         """Return a state that changes independently of this one."""
@@ -186,9 +171,9 @@ class State:
     def affected_by(self, change: ConditionChange) -> Iterable[TopicPartition]:
         """Return the partitions whose outages may depend on a change. A topic's setting concerns only its own."""
         event = change.evidence
-        if event["event"] == "config_written":
+        if is_a(event, ev.ConfigWritten):
             return ()  # it has no effect until a broker applies it
-        if event["event"] != "config_applied":
+        if not is_a(event, ev.ConfigApplied):
             return self.partitions
         if {MIN_ISR, TRANSACTIONS_MIN_ISR}.isdisjoint(event["changed"]):
             return ()
@@ -236,7 +221,7 @@ class State:
         # An external coordination service has no entry in `servers`, and a cut names it `coordination`.
         return bool(cuts) and all(are_cut(cuts, broker, server) for server in self.servers or ["coordination"])
 
-    def faults_of(self, process: int | str) -> list["FaultInjected"]:
+    def faults_of(self, process: int | str) -> list[ev.FaultInjected]:
         """Return the lasting faults of a process, including those that name it as the other end of a link."""
         return [fault for fault in self.faults.values() if process in (fault["target"], *fault.get("peers", ()))]
 
@@ -255,12 +240,12 @@ class State:
         controller: Leadership | None,
         brokers: Mapping[int, Broker],
         partitions: Mapping[TopicPartition, Partition],
-    ) -> "ZnodesRead | None":
+    ) -> ev.ZnodesRead | None:
         """Return the event that corrects this state with a read of the znodes, or None if they agree.
 
         The read began at `read_ns`. A value whose evidence is younger than that is not corrected.
         """
-        event: ZnodesRead = {"event": "znodes_read", "t_ns": read_ns}
+        event: ev.ZnodesRead = {"event": "znodes_read", "t_ns": read_ns}
         if controller != self.controller and self._controller_ns <= read_ns:
             event["controller"] = None if controller is None else controller.to_json()
         if registrations := list(self._differing_registrations(read_ns, brokers)):
@@ -281,7 +266,7 @@ class State:
 
     def _differing_partitions(
         self, read_ns: int, partitions: Mapping[TopicPartition, Partition]
-    ) -> Iterator[tuple[str, "PartitionStatus | None"]]:
+    ) -> Iterator[tuple[str, PartitionStatus | None]]:
         """Yield the name and the stored values of each partition that must be corrected; None if it is gone."""
         for key in self.partitions.keys() - partitions.keys():
             if self.partitions[key].written_ns <= read_ns:
@@ -297,7 +282,7 @@ class State:
 
     # --- changes
 
-    def apply(self, event: "Event") -> list[Change]:
+    def apply(self, event: BaseEvent) -> list[Change]:
         """Update the state with an event, and return what has changed."""
         self._event, self._changes = event, []
         if is_evidence(event):
@@ -356,33 +341,32 @@ class State:
 
     # --- partitions
 
-    def _apply_to_partitions(self, event: "Event") -> bool:
-        match event["event"]:
-            case "leader_started" | "follower_started":
-                key = TopicPartition(event["topic"], event["partition"])
-                if not self._is_of_deleted_topic(key, event):
-                    self._put_partition(key, with_started_replica(self._partition(key), event))
-            case "isr_changed" | "partition_offline":
-                key = TopicPartition(event["topic"], event["partition"])
-                if not self._is_of_deleted_topic(key, event):
-                    self._put_partition(key, with_written_isr(self._partition(key), event))
-            case "assignment_written":
-                self._on_assignment_written(event)
-            case "replica_moves_scheduled":
-                due_ns = event["t_ns"] + event["in_ms"] * NS_PER_MS
-                self.scheduled_moves[event["broker"]] = ScheduledMoves(due_ns, event["reason"])
-            case "assignment_planned":
-                # The announced moves have begun, unless the plan only changes leaders or ISRs.
-                self._unschedule(event.get("brokers", ()) if event["moves"] else ())
-            case "replica_moves_finished" if not event["partitions"]:  # a new broker has needed no replicas
-                self._unschedule([b for b, moves in self.scheduled_moves.items() if moves.reason == "broker_joined"])
-            case "replica_moves_finished":
-                for key in self.partitions.keys() & map(TopicPartition.parse, event["partitions"]):
-                    self._put_partition(key, with_finished_move(self.partitions[key]))
-            case "topic_deleted":
-                self._on_topic_deleted(event["topic"], event["t_ns"])
-            case _:
-                return False
+    def _apply_to_partitions(self, event: BaseEvent) -> bool:
+        if is_a(event, _ReplicaStarted):
+            key = TopicPartition(event["topic"], event["partition"])
+            if not self._is_of_deleted_topic(key, event):
+                self._put_partition(key, with_started_replica(self._partition(key), event))
+        elif is_a(event, _IsrWritten):
+            key = TopicPartition(event["topic"], event["partition"])
+            if not self._is_of_deleted_topic(key, event):
+                self._put_partition(key, with_written_isr(self._partition(key), event))
+        elif is_a(event, ev.AssignmentWritten):
+            self._on_assignment_written(event)
+        elif is_a(event, ev.ReplicaMovesScheduled):
+            due_ns = event["t_ns"] + event["in_ms"] * NS_PER_MS
+            self.scheduled_moves[event["broker"]] = ScheduledMoves(due_ns, event["reason"])
+        elif is_a(event, ev.AssignmentPlanned):
+            # The announced moves have begun, unless the plan only changes leaders or ISRs.
+            self._unschedule(event.get("brokers", ()) if event["moves"] else ())
+        elif is_a(event, ev.ReplicaMovesFinished) and not event["partitions"]:  # a new broker has needed no replicas
+            self._unschedule([b for b, moves in self.scheduled_moves.items() if moves.reason == "broker_joined"])
+        elif is_a(event, ev.ReplicaMovesFinished):
+            for key in self.partitions.keys() & map(TopicPartition.parse, event["partitions"]):
+                self._put_partition(key, with_finished_move(self.partitions[key]))
+        elif is_a(event, ev.TopicDeleted):
+            self._on_topic_deleted(event["topic"], event["t_ns"])
+        else:
+            return False
         return True
 
     def _partition(self, key: TopicPartition) -> Partition:
@@ -397,7 +381,7 @@ class State:
         self._deleted.add(topic, t_ns, last_epoch)
 
     def _is_of_deleted_topic(
-        self, key: TopicPartition, event: "LeaderStarted | FollowerStarted | IsrChanged | PartitionOffline"
+        self, key: TopicPartition, event: ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline
     ) -> bool:
         """Return True for a late event about a topic that has been deleted, and not about a new one of that name."""
         if key.topic not in self._deleted:
@@ -412,7 +396,7 @@ class State:
         for broker in brokers:
             self.scheduled_moves.pop(broker, None)
 
-    def _on_assignment_written(self, event: "AssignmentWritten") -> None:
+    def _on_assignment_written(self, event: ev.AssignmentWritten) -> None:
         t_ns = event["t_ns"]
         for topic, number, replicas in event.get("replicas", ()):
             if not self._deleted.was_deleted_after(topic, t_ns):
@@ -425,62 +409,61 @@ class State:
 
     # --- brokers and the controller
 
-    def _apply_to_brokers(self, event: "Event") -> bool:
-        match event["event"]:
-            case "process_started" if "broker" in event:
-                self._on_broker_started(event)
-            case "process_exited" if "broker" in event:
-                self._on_broker_exited(event)
-            case "broker_registered":
-                self._on_broker_registered(event)
-            case "broker_fenced":
-                # The event may arrive after the broker was killed, and a dead broker is not fenced.
-                self._update(event["broker"], is_fenced=self.broker(event["broker"]).process is not Process.DEAD)
-            case "broker_unfenced":
-                # Its heartbeats get through again, so it also learns which partitions it still leads.
-                self._update(event["broker"], is_fenced=False, silence=None, led=())
-            case "broker_stopping":
-                known = self.broker(event["broker"])
-                # Ignore a late event of a process that has exited since, or that a restart has replaced.
-                if known.process is not Process.DEAD and event["t_ns"] >= known.started_ns:
-                    self._end_pause(event["broker"])  # `restart` resumes a paused broker in order to stop it
-                    self._update(event["broker"], process=Process.STOPPING)
-            case "session_timeout_changed":
-                self._update(event["broker"], session_timeout_ms=event["session_timeout_ms"])
-            # The other outcomes are `closed` and `already_expired`, and after both the session is gone.
-            case "session_closed" if event["outcome"] != "unreachable":
-                self._end_registration(event["broker"])
-            case "broker_lost" if event.get("by") == "bounced":
-                pass  # it has registered again already
-            case "broker_lost" | "registration_ended" | "session_expired":
-                self._end_registration(event["broker"])
-            case "broker_removed":
-                self._end_registration(event["broker"])
-                self._put_broker(event["broker"], None)
-                self.removed |= {event["broker"]}
-            case "controller_elected" if event["controller_epoch"] > self.controller_epoch:
-                known = self.broker(event["broker"])
-                is_lost_already = known.process is Process.DEAD and not known.is_registered  # its event came late
-                if not is_lost_already:
-                    self._put_controller(Leadership(event["broker"], event["controller_epoch"]))
-            case "controller_resigned" if self.controller == (event["broker"], event["controller_epoch"]):
-                known = self.broker(event["broker"])
-                # If a fenced controller resigns, its /master remains until its session ends.
-                if not (known.is_fenced and known.is_registered):
-                    self._put_controller(None)
-            case _:
-                return False
+    def _apply_to_brokers(self, event: BaseEvent) -> bool:
+        if is_a(event, ev.ProcessStarted) and "broker" in event:
+            self._on_broker_started(event)
+        elif is_a(event, ev.ProcessExited) and "broker" in event:
+            self._on_broker_exited(event)
+        elif is_a(event, ev.BrokerRegistered):
+            self._on_broker_registered(event)
+        elif is_a(event, ev.BrokerFenced):
+            # The event may arrive after the broker was killed, and a dead broker is not fenced.
+            self._update(event["broker"], is_fenced=self.broker(event["broker"]).process is not Process.DEAD)
+        elif is_a(event, ev.BrokerUnfenced):
+            # Its heartbeats get through again, so it also learns which partitions it still leads.
+            self._update(event["broker"], is_fenced=False, silence=None, led=())
+        elif is_a(event, ev.BrokerStopping):
+            known = self.broker(event["broker"])
+            # Ignore a late event of a process that has exited since, or that a restart has replaced.
+            if known.process is not Process.DEAD and event["t_ns"] >= known.started_ns:
+                self._end_pause(event["broker"])  # `restart` resumes a paused broker in order to stop it
+                self._update(event["broker"], process=Process.STOPPING)
+        elif is_a(event, ev.SessionTimeoutChanged):
+            self._update(event["broker"], session_timeout_ms=event["session_timeout_ms"])
+        # The other outcomes are `closed` and `already_expired`, and after both the session is gone.
+        elif is_a(event, ev.SessionClosed) and event["outcome"] != "unreachable":
+            self._end_registration(event["broker"])
+        elif is_a(event, ev.BrokerLost) and event.get("by") == "bounced":
+            pass  # it has registered again already
+        elif is_a(event, ev.BrokerLost | ev.RegistrationEnded | ev.SessionExpired):
+            self._end_registration(event["broker"])
+        elif is_a(event, ev.BrokerRemoved):
+            self._end_registration(event["broker"])
+            self._put_broker(event["broker"], None)
+            self.removed |= {event["broker"]}
+        elif is_a(event, ev.ControllerElected) and event["controller_epoch"] > self.controller_epoch:
+            known = self.broker(event["broker"])
+            is_lost_already = known.process is Process.DEAD and not known.is_registered  # its event came late
+            if not is_lost_already:
+                self._put_controller(Leadership(event["broker"], event["controller_epoch"]))
+        elif is_a(event, ev.ControllerResigned) and self.controller == (event["broker"], event["controller_epoch"]):
+            known = self.broker(event["broker"])
+            # If a fenced controller resigns, its /master remains until its session ends.
+            if not (known.is_fenced and known.is_registered):
+                self._put_controller(None)
+        else:
+            return False
         return True
 
     def _update(self, broker: int, **fields: Any) -> None:
         self._put_broker(broker, self.broker(broker)._replace(**fields))
 
-    def _on_broker_started(self, event: "ProcessStarted") -> None:
+    def _on_broker_started(self, event: ev.ProcessStarted) -> None:
         known = self.brokers.get(event["broker"], Broker(epoch=None))
         fresh = known._replace(process=Process.STARTING, pid=event["pid"], started_ns=event["t_ns"], is_fenced=False)
         self._put_broker(event["broker"], fresh._replace(port=event.get("port", known.port), led=()))
 
-    def _on_broker_exited(self, event: "ProcessExited") -> None:
+    def _on_broker_exited(self, event: ev.ProcessExited) -> None:
         broker = event["broker"]
         # With another pid, this is the exit of a process that a restart has already replaced.
         # The pid is None if no `process_started` was seen. A broker that was removed must not be added again.
@@ -490,7 +473,7 @@ class State:
             if self.phase == "stopping":  # nobody reports the end of its registration any more
                 self._end_registration(broker)
 
-    def _on_broker_registered(self, event: "BrokerRegistered") -> None:
+    def _on_broker_registered(self, event: ev.BrokerRegistered) -> None:
         broker, epoch = event["broker"], event.get("zxid", UNKNOWN_EPOCH)
         known = self.broker(broker)._replace(host=event.get("host", ""), port=event.get("port", 0), led=())
         known = known._replace(is_fenced=False, session_timeout_ms=event.get("session_timeout_ms"))
@@ -527,88 +510,86 @@ class State:
 
     # --- coordination servers
 
-    def _apply_to_servers(self, event: "Event") -> bool:
+    def _apply_to_servers(self, event: BaseEvent) -> bool:
         # An event about a standalone server may name no process. Members of an ensemble are `coordination:<id>`.
         name = str(event.get("process", "coordination"))
         if name.partition(":")[0] != "coordination":
             return False
         known = self.servers.get(name, Server())
-        match event["event"]:
-            case "process_started" | "process_exited":
-                self._end_pause(name)
-                process = Process.STARTING if event["event"] == "process_started" else Process.DEAD
-                known = Server(process, observes=known.observes)
-            # An external service gets no entry. A server that a fault has paused or killed since its start stays so.
-            case "coordination_started" if event["mode"] == "embedded":
-                known = known._replace(process=Process.RUNNING) if known.process is Process.STARTING else known
-            case "coordination_looking":
-                known = known._replace(role="looking", leader=None, vote=None)
-            case "coordination_voted":
-                zxid = event["zxid"] if event["leader"] == name else known.zxid
-                known = known._replace(role="looking", leader=None, vote=event["leader"], zxid=zxid)
-            case "coordination_leading":
-                known = known._replace(role="leader", leader=name, vote=None, epoch=event["epoch"], observes=False)
-            case "coordination_following" | "coordination_observing":
-                role = _ROLES[event["event"]]
-                known = known._replace(role=role, leader=event["leader"], vote=None, epoch=event["epoch"])
-                known = known._replace(observes=role == "observer")
-            case _:
-                return False
+        if is_a(event, ev.ProcessStarted | ev.ProcessExited):
+            self._end_pause(name)
+            process = Process.STARTING if is_a(event, ev.ProcessStarted) else Process.DEAD
+            known = Server(process, observes=known.observes)
+        # An external service gets no entry. A server that a fault has paused or killed since its start stays so.
+        elif is_a(event, ev.CoordinationStarted) and event["mode"] == "embedded":
+            known = known._replace(process=Process.RUNNING) if known.process is Process.STARTING else known
+        elif is_a(event, ev.CoordinationLooking):
+            known = known._replace(role="looking", leader=None, vote=None)
+        elif is_a(event, ev.CoordinationVoted):
+            zxid = event["zxid"] if event["leader"] == name else known.zxid
+            known = known._replace(role="looking", leader=None, vote=event["leader"], zxid=zxid)
+        elif is_a(event, ev.CoordinationLeading):
+            known = known._replace(role="leader", leader=name, vote=None, epoch=event["epoch"], observes=False)
+        elif is_a(event, ev.CoordinationFollowing | ev.CoordinationObserving):
+            role = _ROLES[event["event"]]
+            known = known._replace(role=role, leader=event["leader"], vote=None, epoch=event["epoch"])
+            known = known._replace(observes=role == "observer")
+        else:
+            return False
         self._put_server(name, known)
         return True
 
     # --- faults, settings and the cluster as a whole
 
-    def _apply_to_cluster(self, event: "Event") -> None:
-        match event["event"]:
-            case "cluster_starting":
-                self.started, self.phase = event, "starting"
-                self.safety_off.listen(event)
-                for broker in event.get("brokers", ()):
-                    self._put_broker(broker, Broker(Process.STARTING, epoch=None))
-            case "cluster_ready":
-                self.phase = "up"
-            case "cluster_stopping":
-                self.phase = "stopping"
-            case "coordination_suspended" | "coordination_resumed":
-                self.is_connected = event["event"] == "coordination_resumed"
-            case "fault_injected":
-                self._on_fault_injected(event)
-            case "fault_healed":
-                self._on_fault_healed(event)
-            case "stop_began":
-                self.counts_acks = event["counts_acks"]
-                for broker in event["brokers"] if event["action"] == "pause" else ():
-                    self._on_broker_signalled(broker, Process.PAUSED)
-                    if (known := self.broker(broker)).is_registered and (timeout_ms := known.session_timeout_ms):
-                        silence = Silence(event["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms)
-                        self._update(broker, silence=known.silence or silence)
-                return
-            case "broker_continued":
-                self._on_resumed(event["broker"])
-                if not self.is_isolated(event["broker"]):
-                    self._update(event["broker"], silence=None)
-                return
-            case "config_written":
-                self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
-            # `changed` is an optional field of this event.
-            case "config_applied" if isinstance(changed := event.get("changed"), Mapping):
-                self.safety_off.listen(event)
-                if not self._apply_settings(event["znode"], changed):
-                    return  # another broker has reported the same settings
-            case "brokers_sampled":
-                # A broker that is not live does not answer, and the groups that it coordinates still exist.
-                is_complete = all(broker.state == "live" for broker in self.brokers.values())
-                self.groups = frozenset(event["groups"]).union(() if is_complete else self.groups)
-                return
-            case "records_lost":
-                self.losses.extend((event["t_ns"], lost) for lost in event["records"])
-                return
-            case "znodes_read":
-                self._on_znodes_read(event)
-                return
-            case _:
-                return
+    def _apply_to_cluster(self, event: BaseEvent) -> None:
+        if is_a(event, ev.ClusterStarting):
+            self.started, self.phase = event, "starting"
+            self.safety_off.listen(event)
+            for broker in event.get("brokers", ()):
+                self._put_broker(broker, Broker(Process.STARTING, epoch=None))
+        elif is_a(event, ev.ClusterReady):
+            self.phase = "up"
+        elif is_a(event, ev.ClusterStopping):
+            self.phase = "stopping"
+        elif is_a(event, ev.CoordinationSuspended | ev.CoordinationResumed):
+            self.is_connected = is_a(event, ev.CoordinationResumed)
+        elif is_a(event, ev.FaultInjected):
+            self._on_fault_injected(event)
+        elif is_a(event, ev.FaultHealed):
+            self._on_fault_healed(event)
+        elif is_a(event, ev.StopBegan):
+            self.counts_acks = event["counts_acks"]
+            for broker in event["brokers"] if event["action"] == "pause" else ():
+                self._on_broker_signalled(broker, Process.PAUSED)
+                if (known := self.broker(broker)).is_registered and (timeout_ms := known.session_timeout_ms):
+                    silence = Silence(event["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms)
+                    self._update(broker, silence=known.silence or silence)
+            return
+        elif is_a(event, ev.BrokerContinued):
+            self._on_resumed(event["broker"])
+            if not self.is_isolated(event["broker"]):
+                self._update(event["broker"], silence=None)
+            return
+        elif is_a(event, ev.ConfigWritten):
+            self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
+        # `changed` is an optional field of this event.
+        elif is_a(event, ev.ConfigApplied) and isinstance(changed := event.get("changed"), Mapping):
+            self.safety_off.listen(event)
+            if not self._apply_settings(event["znode"], changed):
+                return  # another broker has reported the same settings
+        elif is_a(event, ev.BrokersSampled):
+            # A broker that is not live does not answer, and the groups that it coordinates still exist.
+            is_complete = all(broker.state == "live" for broker in self.brokers.values())
+            self.groups = frozenset(event["groups"]).union(() if is_complete else self.groups)
+            return
+        elif is_a(event, ev.RecordsLost):
+            self.losses.extend((event["t_ns"], lost) for lost in event["records"])
+            return
+        elif is_a(event, ev.ZnodesRead):
+            self._on_znodes_read(event)
+            return
+        else:
+            return
         # This makes `Outages` judge the partitions again, which the cases that return early do not need.
         self._changes.append(ConditionChange(event))
 
@@ -619,7 +600,7 @@ class State:
             self.applied[znode] = after
         return after != before
 
-    def _on_fault_injected(self, event: "FaultInjected") -> None:
+    def _on_fault_injected(self, event: ev.FaultInjected) -> None:
         target, process = event["target"], _process_after(event)
         self.counts_acks = event.get("counts_acks", False)
         # Only a fault of a link or a disk has a `part`.
@@ -639,7 +620,7 @@ class State:
             return  # a paused process acts on SIGTERM only once it is resumed
         self._update(broker, process=process)
 
-    def _on_fault_healed(self, event: "FaultHealed") -> None:
+    def _on_fault_healed(self, event: ev.FaultHealed) -> None:
         healed = self.faults.pop(event["fault"], None)
         if healed is not None and "part_of" in healed:
             # The rest of a client's fault no longer covers all brokers, so each part becomes a fault of its own.
@@ -669,7 +650,7 @@ class State:
             if not kind_of(fault).part:
                 del self.faults[fault["fault"]]
 
-    def _update_silences(self, event: "FaultInjected | FaultHealed") -> None:
+    def _update_silences(self, event: ev.FaultInjected | ev.FaultHealed) -> None:
         """Note which registered brokers a fault has begun or ceased to keep from sending heartbeats."""
         target = event["target"]
         # The target may be a broker that no event has named yet. A cut of a coordination server can silence any.
@@ -679,10 +660,10 @@ class State:
             if known.silence is not None and not is_silent:
                 self._update(broker, silence=None, led=())
             # Healing a fault silences nobody, and its event lacks the session timeout and the partitions.
-            elif known.silence is None and is_silent and event["event"] == "fault_injected":
+            elif known.silence is None and is_silent and is_a(event, ev.FaultInjected):
                 self._begin_silence(broker, event)
 
-    def _begin_silence(self, broker: int, fault: "FaultInjected") -> None:
+    def _begin_silence(self, broker: int, fault: ev.FaultInjected) -> None:
         """Record when a broker's session will expire, and which partitions it will wrongly believe that it leads."""
         known = self.broker(broker)
         # Prefer the timeout that this broker was granted. It is 0 for an external cluster that does not reveal it.
@@ -705,7 +686,7 @@ class State:
         has_reported_registration = pid == known.pid
         return epoch > own_epoch if has_reported_registration else port != known.port
 
-    def _on_znodes_read(self, event: "ZnodesRead") -> None:
+    def _on_znodes_read(self, event: ev.ZnodesRead) -> None:
         t_ns = event["t_ns"]
         for broker, epoch, host, port in event.get("brokers", ()):
             if epoch is None:
@@ -734,7 +715,7 @@ def _is_about_earlier_registration(known: Broker, t_ns: int) -> bool:
     return is_healthy_here and t_ns - known.epoch_ns < LATE_REPORT_NS
 
 
-def _process_after(fault: "FaultInjected") -> Process | None:
+def _process_after(fault: ev.FaultInjected) -> Process | None:
     """Return the state in which a fault leaves the process of its target, or None if it does not change it."""
     if (signalled := _SIGNALLED.get(fault.get("signal") or "")) is not None:
         return signalled

@@ -10,8 +10,9 @@ from math import inf
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.broker_stops import BrokerStop, StopAction, TopicOutage
-from brokerdemo.observe.event_types import Event, StopBegan
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.model.outages import LATE_NS, ShownOutage
 from brokerdemo.observe.model.period import Clients, Period
 from brokerdemo.observe.model.state import State
@@ -34,21 +35,20 @@ class Absence:
     ended_ns: float = inf
     """When it was in sync, or was stopped once more before that."""
 
-    def feed(self, event: Event, state: State) -> None:
+    def feed(self, event: BaseEvent, state: State) -> None:
         """Note the step that an event about this broker shows."""
         t_ns = event["t_ns"]
-        match event["event"]:
-            case "process_exited" if self.action == "restart" and event["pid"] == self.pid:
-                self.down_ns = t_ns
-            case "process_exited" | "broker_removed":
-                self.ended_ns = t_ns
-            case "broker_continued" if self.action == "pause" and state.broker(self.broker).is_registered:
-                self.back_ns = t_ns
-            # A paused broker is resumed for its restart, and its old process may then register once more.
-            case "broker_registered" if self.action == "pause" or state.broker(self.broker).pid != self.pid:
-                self.back_ns = self.back_ns or t_ns
-            case "broker_in_sync":
-                self.ended_ns = self.in_sync_ns = t_ns
+        if is_a(event, ev.ProcessExited) and self.action == "restart" and event["pid"] == self.pid:
+            self.down_ns = t_ns
+        elif is_a(event, ev.ProcessExited | ev.BrokerRemoved):
+            self.ended_ns = t_ns
+        elif is_a(event, ev.BrokerContinued) and self.action == "pause" and state.broker(self.broker).is_registered:
+            self.back_ns = t_ns
+        # A paused broker is resumed for its restart, and its old process may then register once more.
+        elif is_a(event, ev.BrokerRegistered) and (self.action == "pause" or state.broker(self.broker).pid != self.pid):
+            self.back_ns = self.back_ns or t_ns
+        elif is_a(event, ev.BrokerInSync):
+            self.ended_ns = self.in_sync_ns = t_ns
 
     def row(self, outages: Sequence[ShownOutage], first_turn_ns: int) -> BrokerStop:
         """Return the broker's row in a report, with those of the `outages` that its partitions had in its absence.
@@ -91,7 +91,7 @@ def _topic_outage(longest_first: Sequence[ShownOutage]) -> TopicOutage:
 class Stop:
     """The brokers that one command or one signal has stopped."""
 
-    def __init__(self, began: StopBegan, state: State, incident_ns: int) -> None:
+    def __init__(self, began: ev.StopBegan, state: State, incident_ns: int) -> None:
         self.began = began
         self.id = began["stop"]
         self.t0_ns = began["t_ns"]
@@ -102,7 +102,7 @@ class Stop:
         self.next_ns: float = inf
         """When the first fault or stop began after this one was over."""
 
-    def add(self, began: StopBegan, state: State) -> None:
+    def add(self, began: ev.StopBegan, state: State) -> None:
         """Add the brokers of one turn."""
         users = [(key, one) for key, one in state.partitions.items() if key.topic not in OWN_TOPICS]
         action, t_ns = began["action"], began["t_ns"]
@@ -112,22 +112,21 @@ class Stop:
             self.absences.append(Absence(broker, action, t_ns, state.broker(broker).pid, held, down_ns))
         self.next_ns = inf
 
-    def feed(self, event: Event, state: State) -> bool:
+    def feed(self, event: BaseEvent, state: State) -> bool:
         """Process an event, and return True if it may have changed the report."""
         before, ongoing = self.clients, [one for one in self.absences if one.ended_ns == inf]
-        match event["event"]:
-            case "brokers_sampled":
-                self.clients = self.clients.after(event, self.period)
-            case "fault_injected" if not ongoing:
-                self.next_ns = event["t_ns"]
-            case "stop_began":
-                for absence in (one for one in ongoing if one.broker in event["brokers"]):
-                    absence.ended_ns = event["t_ns"]
-                self.next_ns = inf if self.period.over_ns == inf else event["t_ns"]
-            case _:
-                for absence in (one for one in ongoing if one.broker == event.get("broker")):
-                    absence.feed(event, state)
-        return bool(ongoing) or self.clients != before or event["event"] == "records_lost"
+        if is_a(event, ev.BrokersSampled):
+            self.clients = self.clients.after(event, self.period)
+        elif is_a(event, ev.FaultInjected) and not ongoing:
+            self.next_ns = event["t_ns"]
+        elif is_a(event, ev.StopBegan):
+            for absence in (one for one in ongoing if one.broker in event["brokers"]):
+                absence.ended_ns = event["t_ns"]
+            self.next_ns = inf if self.period.over_ns == inf else event["t_ns"]
+        else:
+            for absence in (one for one in ongoing if one.broker == event.get("broker")):
+                absence.feed(event, state)
+        return bool(ongoing) or self.clients != before or is_a(event, ev.RecordsLost)
 
     @property
     def period(self) -> Period:

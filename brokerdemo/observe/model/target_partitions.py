@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Event, FaultInjected, FirstAck, WritesRefused
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.stages import Progress
@@ -22,7 +23,7 @@ class Takeover(NamedTuple):
 class TargetPartitions:
     """The partitions that a fault's target led, until others lead them."""
 
-    def __init__(self, injected: FaultInjected) -> None:
+    def __init__(self, injected: ev.FaultInjected) -> None:
         self.led = _parse(injected.get("led") or {})
         """The partitions that the target led, with their leader epochs. `probed` has those of the prober's topic."""
         self.probed = _parse(injected.get("probed") or {})
@@ -103,28 +104,28 @@ class TargetPartitions:
         elif "probed" in injected:  # otherwise no prober runs
             self.unacked.add(key)
 
-    def apply(self, event: Event, changes: Iterable[PartitionChange], *, is_failing_over: bool) -> None:
+    def apply(self, event: BaseEvent, changes: Iterable[PartitionChange], *, is_failing_over: bool) -> None:
         """Note what an event shows. A write of the controller counts only while the target `is_failing_over`."""
         t_ns = event["t_ns"]
         for change in changes:
             if change.key in self.unserved or change.key in self.unacked:
                 self._on_change(change, t_ns)
-        match event["event"]:
-            case "assignment_written" if is_failing_over and not self._unwritten.isdisjoint(event["partitions"]):
+        if is_a(event, ev.AssignmentWritten):
+            if is_failing_over and not self._unwritten.isdisjoint(event["partitions"]):
                 self._unwritten.difference_update(event["partitions"])
                 self._written_ns = max(self._written_ns, t_ns)
-            case "first_ack" | "writes_refused":
-                self._on_answer_to_prober(event)
-            # No acknowledgement will be reported any more, so the failover must not wait for one.
-            case "process_exited" if event.get("process") == "prober":
-                self.probed.clear()
-                self.unacked.clear()
+        elif is_a(event, ev.FirstAck | ev.WritesRefused):
+            self._on_answer_to_prober(event)
+        # No acknowledgement will be reported any more, so the failover must not wait for one.
+        elif is_prober_exit(event):
+            self.probed.clear()
+            self.unacked.clear()
 
-    def _on_answer_to_prober(self, event: FirstAck | WritesRefused) -> None:
+    def _on_answer_to_prober(self, event: ev.FirstAck | ev.WritesRefused) -> None:
         key = TopicPartition(event["topic"], event["partition"])
         if key not in self.unacked or event["leader_epoch"] <= self.probed[key]:
             return  # only a new leader counts
-        if event["event"] == "writes_refused":
+        if is_a(event, ev.WritesRefused):
             self.rejecting.add(key)
         else:
             self.unacked.discard(key)
@@ -173,24 +174,29 @@ class ReplicaMoves:
     count: int = 0
     moving: set[str] = field(default_factory=set)
 
-    def apply(self, event: Event) -> bool:
+    def apply(self, event: BaseEvent) -> bool:
         """Process an event, and return True if it concerns this reassignment."""
         t_ns, is_for_loss = event["t_ns"], event.get("reason") == "broker_lost"
-        match event["event"]:
-            case "replica_moves_scheduled" if is_for_loss and event["broker"] == self.broker and not self.started_ns:
-                self.due_ns = t_ns + event["in_ms"] * NS_PER_MS
-            # Only a return before the moves have begun cancels them. After that, `finished_ns` marks their end.
-            case "broker_registered" if event["broker"] == self.broker and not self.started_ns:
-                self.returned_ns = t_ns
-            case "assignment_planned" if is_for_loss and event["moves"] and self.broker in event.get("brokers", ()):
-                self.started_ns = self.started_ns or t_ns
-                self.count += event["moves"]
-                self.moving.update(event.get("moving", ()))
-            case "replica_moves_finished" if not self.moving.isdisjoint(event["partitions"]):
-                self.moving.difference_update(event["partitions"])
-                self.finished_ns = None if self.moving else t_ns
-            case _:
-                return False
+        is_own_before_moves = event.get("broker") == self.broker and not self.started_ns
+        if is_for_loss and is_own_before_moves and is_a(event, ev.ReplicaMovesScheduled):
+            self.due_ns = t_ns + event["in_ms"] * NS_PER_MS
+        # Only a return before the moves have begun cancels them. After that, `finished_ns` marks their end.
+        elif is_own_before_moves and is_a(event, ev.BrokerRegistered):
+            self.returned_ns = t_ns
+        elif (
+            is_for_loss
+            and is_a(event, ev.AssignmentPlanned)
+            and event["moves"]
+            and self.broker in event.get("brokers", ())
+        ):
+            self.started_ns = self.started_ns or t_ns
+            self.count += event["moves"]
+            self.moving.update(event.get("moving", ()))
+        elif is_a(event, ev.ReplicaMovesFinished) and not self.moving.isdisjoint(event["partitions"]):
+            self.moving.difference_update(event["partitions"])
+            self.finished_ns = None if self.moving else t_ns
+        else:
+            return False
         return True
 
 

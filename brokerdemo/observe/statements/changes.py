@@ -8,12 +8,13 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from brokerdemo import znodes
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import CoordinationVoted, Event, LogTruncated
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.events import is_internal, partition_of
 from brokerdemo.observe.model import entities
 from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns
-from brokerdemo.observe.model.history import Entry, Occurrence, evidence_of, time_of
+from brokerdemo.observe.model.history import Entry, Occurrence, time_of
 from brokerdemo.observe.model.outages import BRIEF_NS, Cause, OutageChange, Stall
 from brokerdemo.observe.model.state import TOPIC_CONFIGS, State
 from brokerdemo.observe.statements import types as t
@@ -42,7 +43,7 @@ class Observed(NamedTuple):
 
     t_ns: int
     statement: Listed
-    evidence: Event
+    evidence: BaseEvent
 
 
 def observed_in(history: Sequence[Entry], state: State) -> list[Observed]:
@@ -98,7 +99,7 @@ def _of_server(change: ServerChange) -> Iterator[Listed]:
     """Yield the start of a coordination server, and its new role in an ensemble."""
     who, before, after = (change.server,), change.before, change.after
     has_started_up = before is not None and before.process is Process.STARTING and after.process is Process.RUNNING
-    if change.evidence["event"] == "process_started":
+    if is_a(change.evidence, ev.ProcessStarted):
         yield t.ProcessChanged(who, ProcessStep.STARTED)
     elif has_started_up and after.role is None:  # for a member of an ensemble, its role says more
         yield t.ProcessChanged(who, ProcessStep.ACCEPTS_CLIENTS)
@@ -131,7 +132,7 @@ def _of_listing(change: BrokerChange) -> Iterator[Listed]:
     """Yield the change of a registration in an external cluster, whose metadata only lists the live brokers."""
     if change.is_loss:
         yield t.ProcessChanged((change.broker,), ProcessStep.UNLISTED)
-    elif change.evidence["event"] == "broker_registered":
+    elif is_a(change.evidence, ev.BrokerRegistered):
         yield t.ProcessChanged((change.broker,), ProcessStep.LISTED)
     else:
         yield from _of_registration(change)
@@ -183,7 +184,7 @@ def _of_partition(change: PartitionChange) -> Iterator[Listed]:
         yield from (t.ReplicaChanged(names, broker, step) for broker in sorted(brokers))
 
 
-def _of_truncation(event: LogTruncated, state: State) -> t.Truncated:
+def _of_truncation(event: ev.LogTruncated, state: State) -> t.Truncated:
     """Describe a truncation, with the number of acknowledged records among the removed ones if that is known."""
     name, begin, end = partition_of(event), event["from_offset"], event["to_offset"]
     # Acknowledged records are tracked only for users' partitions.
@@ -193,45 +194,44 @@ def _of_truncation(event: LogTruncated, state: State) -> t.Truncated:
     )
 
 
-def _of_event(event: Event, state: State) -> Listed | None:
+def _of_event(event: BaseEvent, state: State) -> Listed | None:
     """Return the statement that an event makes by itself, whatever it has changed in the state."""
-    match event["event"]:
-        case "fault_injected" if event.get("part_of", event["fault"]) != event["fault"]:
-            return None  # the first part of a client's fault stands for all
-        case "fault_injected":
-            return t.FaultBegan((event["target"],), event)
-        case "stop_began":
-            return t.StopBegan(tuple(event["brokers"]), event["stop"], event["action"])
-        case "broker_continued":
-            return t.ProcessChanged((event["broker"],), ProcessStep.RESUMED)
-        case "fault_healed" if event.get("kind", "pause") == "pause":
-            return t.ProcessChanged((event["target"],), ProcessStep.RESUMED)
-        # A request fault is healed at the instant at which it is triggered, so its end gets no row.
-        case "fault_healed" if event["kind"] != "request":
-            return t.FaultHealed((event["fault"],), part_of=event.get("part_of", ""))
-        # The exit of the prober gets no row: it is no part of the cluster that clients use.
-        case "process_exited" if "broker" in event or event["process"].startswith("coordination"):
-            return t.ProcessChanged((event.get("broker", event["process"]),), ProcessStep.EXITED)
-        case "controller_resigned" | "disk_failed" | "session_expired" | "session_given_up":
-            return t.ProcessChanged((event["broker"],), _BROKER_STEPS[event["event"]])
-        case "coordination_suspended":
-            return t.ProcessChanged(("the supervisor",), ProcessStep.DISCONNECTED)
-        case "coordination_resumed":
-            return t.ProcessChanged(("the supervisor",), ProcessStep.CONNECTED)
-        # For an external cluster, this event only tells the model the `min.insync.replicas` that was read from a topic.
-        case "config_applied" if not state.is_external:
-            is_internal_topic = event["znode"].removeprefix(TOPIC_CONFIGS) in OWN_TOPICS
-            return None if is_internal_topic else t.ConfigChanged((event["znode"],), event["changed"])
-        case "log_truncated":
-            return _of_truncation(event, state)
-        case "log_discarded":
-            return t.ReplicaChanged((partition_of(event),), event["broker"], ReplicaStep.DISCARDED)
-        case "unclean_election":
-            return t.ReplicaChanged((partition_of(event),), event["leader"], ReplicaStep.ELECTED_UNCLEANLY)
-        case "records_given_up" if event["records"]:
-            return t.RecordsGivenUp(tuple(event["records"]))
-        case "group_stood_still":
-            return t.Rebalanced((event["group"],), event["ms"])
+    if is_a(event, ev.FaultInjected) and event.get("part_of", event["fault"]) != event["fault"]:
+        return None  # the first part of a client's fault stands for all
+    if is_a(event, ev.FaultInjected):
+        return t.FaultBegan((event["target"],), event)
+    if is_a(event, ev.StopBegan):
+        return t.StopBegan(tuple(event["brokers"]), event["stop"], event["action"])
+    if is_a(event, ev.BrokerContinued):
+        return t.ProcessChanged((event["broker"],), ProcessStep.RESUMED)
+    if is_a(event, ev.FaultHealed) and event.get("kind", "pause") == "pause":
+        return t.ProcessChanged((event["target"],), ProcessStep.RESUMED)
+    # A request fault is healed at the instant at which it is triggered, so its end gets no row.
+    if is_a(event, ev.FaultHealed) and event["kind"] != "request":
+        return t.FaultHealed((event["fault"],), part_of=event.get("part_of", ""))
+    # The exit of the prober gets no row: it is no part of the cluster that clients use.
+    if is_a(event, ev.ProcessExited) and ("broker" in event or event["process"].startswith("coordination")):
+        return t.ProcessChanged((event.get("broker", event["process"]),), ProcessStep.EXITED)
+    if is_a(event, ev.ControllerResigned | ev.DiskFailed | ev.SessionExpired | ev.SessionGivenUp):
+        return t.ProcessChanged((event["broker"],), _BROKER_STEPS[event["event"]])
+    if is_a(event, ev.CoordinationSuspended):
+        return t.ProcessChanged(("the supervisor",), ProcessStep.DISCONNECTED)
+    if is_a(event, ev.CoordinationResumed):
+        return t.ProcessChanged(("the supervisor",), ProcessStep.CONNECTED)
+    # For an external cluster, this event only tells the model the `min.insync.replicas` that was read from a topic.
+    if is_a(event, ev.ConfigApplied) and not state.is_external:
+        is_internal_topic = event["znode"].removeprefix(TOPIC_CONFIGS) in OWN_TOPICS
+        return None if is_internal_topic else t.ConfigChanged((event["znode"],), event["changed"])
+    if is_a(event, ev.LogTruncated):
+        return _of_truncation(event, state)
+    if is_a(event, ev.LogDiscarded):
+        return t.ReplicaChanged((partition_of(event),), event["broker"], ReplicaStep.DISCARDED)
+    if is_a(event, ev.UncleanElection):
+        return t.ReplicaChanged((partition_of(event),), event["leader"], ReplicaStep.ELECTED_UNCLEANLY)
+    if is_a(event, ev.RecordsGivenUp) and event["records"]:
+        return t.RecordsGivenUp(tuple(event["records"]))
+    if is_a(event, ev.GroupStoodStill):
+        return t.Rebalanced((event["group"],), event["ms"])
     return None
 
 
@@ -255,17 +255,17 @@ def _dated(history: Sequence[Entry], state: State) -> Iterator[Observed]:
                 # Several processes report a deletion, and the report that arrives first need not be the earliest. A
                 # much earlier report is about an earlier registration.
                 t_ns = min([t_ns, *(seen_ns for seen_ns in missed_ns[_owner(entry)] if t_ns - seen_ns < BURST_NS)])
-            yield Observed(t_ns, statement, evidence_of(entry))
+            yield Observed(t_ns, statement, entry.evidence)
 
 
 def _times_missed(history: Sequence[Entry]) -> defaultdict[int | None, list[int]]:
     """Return for each broker the times at which some process saw that one of its ephemeral znodes was gone."""
     missed_ns = defaultdict[int | None, list[int]](list)
     for entry in history:
-        event = evidence_of(entry)
-        if event["event"] == "broker_lost" or event["event"] == "registration_ended":
+        event = entry.evidence
+        if is_a(event, ev.BrokerLost | ev.RegistrationEnded):
             missed_ns[event["broker"]].append(event["t_ns"])
-        elif event["event"] == "controller_elected" and isinstance(entry, ControllerChange) and entry.before:
+        elif is_a(event, ev.ControllerElected) and isinstance(entry, ControllerChange) and entry.before:
             missed_ns[entry.before.broker].append(vacant_ns(event))
     return missed_ns
 
@@ -299,7 +299,7 @@ def _notable_outage_changes(changes: Sequence[OutageChange]) -> set[int]:
     The outages that began with the same event are listed all or not at all. They are listed if that event was a fault,
     or if one of them was not brief, began before these changes, or has not ended.
     """
-    ongoing: dict[object, Event] = {}  # by partition: the event with which its outage began
+    ongoing: dict[object, BaseEvent] = {}  # by partition: the event with which its outage began
     beginning_of: dict[int, int] = {}  # by the `id` of a change: the `id` of that event
     notable: set[int] = set()  # the `id` of each event whose outages are listed
     for change in changes:
@@ -307,7 +307,7 @@ def _notable_outage_changes(changes: Sequence[OutageChange]) -> set[int]:
         beginning = ongoing.setdefault(change.key, change.evidence)
         beginning_of[id(change)] = id(beginning)
         is_long = change.evidence["t_ns"] - beginning["t_ns"] >= BRIEF_NS
-        if began_earlier or is_long or beginning["event"] == "fault_injected":
+        if began_earlier or is_long or is_a(beginning, ev.FaultInjected):
             notable.add(id(beginning))
         if change.after is None:
             del ongoing[change.key]
@@ -456,12 +456,12 @@ def _slow_writes(history: Iterable[Entry]) -> Iterator[Observed]:
 
 def _votes(history: Iterable[Entry], voters: int) -> Iterator[Observed]:
     """Yield each changed vote. As in ZooKeeper's FastLeaderElection, votes compare by epoch, zxid and server id."""
-    votes: dict[str, CoordinationVoted] = {}
+    votes: dict[str, ev.CoordinationVoted] = {}
     for change in history:
         if not isinstance(change, ServerChange) or change.after.observes:
             continue
         vote = change.evidence
-        if vote["event"] != "coordination_voted":
+        if not is_a(vote, ev.CoordinationVoted):
             continue
         before, votes[change.server] = votes.get(change.server), vote
         # Every election begins with a vote for oneself, which is no news. A restart begins again at a lower round.
@@ -475,7 +475,7 @@ def _votes(history: Iterable[Entry], voters: int) -> Iterator[Observed]:
         yield Observed(vote["t_ns"], voted, vote)
 
 
-def _deciding_field(vote: CoordinationVoted, before: CoordinationVoted) -> Literal["epoch", "zxid", "id"]:
+def _deciding_field(vote: ev.CoordinationVoted, before: ev.CoordinationVoted) -> Literal["epoch", "zxid", "id"]:
     """Return the first field in which a server's new candidate beats its previous one."""
     if vote["epoch"] > before["epoch"]:
         return "epoch"

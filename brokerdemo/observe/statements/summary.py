@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from brokerdemo import znodes
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.event_types import BaseEvent
 from brokerdemo.observe.events import is_internal
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.observe.model.history import Entry
@@ -30,7 +30,7 @@ class _Move(NamedTuple):
     old: tuple[int, ...]
     new: tuple[int, ...]
     began_ns: int
-    ended: Event
+    ended: BaseEvent
     elections: list[t.LeaderChanged]
     """The changes of its leader that get no row of their own. `_without_steps_of` adds them."""
 

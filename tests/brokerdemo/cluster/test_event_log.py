@@ -9,6 +9,7 @@ import trio
 import trio.testing
 
 from brokerdemo.cluster.event_log import EventLog, FellBehindError
+from brokerdemo.observe.event_types import Mark, ScenarioEnded
 
 
 @pytest.mark.parametrize("step", [1, -1])
@@ -104,3 +105,11 @@ async def test_a_full_disk_stops_the_file_but_not_the_log_in_memory(capsys: pyte
     log.emit({"event": "y"})
     log.flush()
     assert [e["event"] for e in log.kept(0)] == ["x", "y"]
+
+
+def test_a_listener_for_some_types_gets_only_their_events():
+    log, heard = EventLog(), []
+    log.on(Mark | ScenarioEnded, lambda event: heard.append(event["seq"]))
+    for name in ("mark", "scenario_started", "scenario_ended"):
+        log.emit({"event": name}, "runner")
+    assert heard == [1, 3]

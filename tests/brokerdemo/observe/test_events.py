@@ -1,12 +1,13 @@
 """Tests for validating, matching and formatting events, and for the consistency of the catalogue of fault kinds."""
 
-from typing import Any, is_typeddict
+from typing import Any, get_args, is_typeddict
 
 import pytest
 
 from brokerdemo.cluster.control_socket.verbs import VERBS
 from brokerdemo.cluster.processes.zygote import FAULTS
 from brokerdemo.observe import event_line, event_types
+from brokerdemo.observe.event_types import BaseEvent, BrokerFenced, BrokerLost, is_a
 from brokerdemo.observe.events import CATALOGUE, matches, problems, text
 from brokerdemo.observe.fault_kinds import DETAILS, KINDS, fill, kind_of, lasting_fault
 from brokerdemo.observe.statements.types import FaultBegan
@@ -22,10 +23,18 @@ def test_an_event_is_checked_against_the_catalogue() -> None:
 
 
 def test_every_event_type_is_in_the_catalogue() -> None:
-    classes = [value for value in vars(event_types).values() if is_typeddict(value)]
+    classes = [value for value in vars(event_types).values() if is_typeddict(value) and value is not BaseEvent]
     assert {event_types.name_of(cls) for cls in classes if "event" in cls.__annotations__} == CATALOGUE.keys()
+    assert set(get_args(event_types.EventName)) == CATALOGUE.keys()
     assert CATALOGUE["broker_fenced"].fields == ("broker", "reason")
     assert set(DETAILS) == event_types.FaultDetails.__annotations__.keys()
+
+
+def test_is_a_accepts_a_type_or_a_union() -> None:
+    assert is_a(LOST, BrokerLost)
+    assert is_a(LOST, BrokerFenced | BrokerLost)
+    assert not is_a(LOST, BrokerFenced)
+    assert not is_a({"event": "of_a_later_release"}, event_types.Event)
 
 
 def test_text_leaves_out_the_common_fields() -> None:
