@@ -13,11 +13,12 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.events import is_internal, partition_of
 from brokerdemo.observe.fault_kinds import kind_of
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import Event
     from brokerdemo.observe.fault_report import FaultReport, Incident
 
 # These events occur once per partition, or a chart says the same.
@@ -40,17 +41,17 @@ class EventPrinter:
         """Those faults after which some replicas are not in sync yet."""
         self._is_stopping = False
 
-    def show(self, event: "Event") -> None:
+    def show(self, event: BaseEvent) -> None:
         if self._is_stopping and event["event"] in _EXPECTED_WHILE_STOPPING:
             return
-        self._is_stopping |= event["event"] == "cluster_stopping"
+        self._is_stopping |= is_a(event, ev.ClusterStopping)
         with suppress(ClusterError):  # the cluster is stopping, and no longer reports on its faults
-            if event["event"] == "fault_recovered":
+            if is_a(event, ev.FaultRecovered):
                 self._show_timeline(self._reports(event["fault"]))
-            elif event["event"] == "partitions_checked":
+            elif is_a(event, ev.PartitionsChecked):
                 for fault in sorted(self._awaited) if not event["outages"] else ():
                     self._show_results(event, self._reports(fault))
-            elif event["event"] == "records_checked":
+            elif is_a(event, ev.RecordsChecked):
                 if "fault" in event:
                     self._show_results(event, self._reports(event["fault"]))
             elif _is_notable(event):
@@ -74,7 +75,7 @@ class EventPrinter:
             self._said[fault] = set(_final_results(reports, incident))
             self._awaited.add(fault)
 
-    def _show_results(self, event: "Event", reports: list["FaultReport"]) -> None:
+    def _show_results(self, event: BaseEvent, reports: list["FaultReport"]) -> None:
         """Print a line for each result that has become known since the timeline was printed."""
         fault = reports[0]["fault"]
         if fault not in self._said:
@@ -103,8 +104,8 @@ def _final_results(reports: list["FaultReport"], incident: "Incident | None") ->
     return {key: (wording.say(result), role_of(result) or "good") for key, result in results.items()}
 
 
-def _is_notable(event: "Event") -> bool:
-    if event["event"] == "partition_offline":
+def _is_notable(event: BaseEvent) -> bool:
+    if is_a(event, ev.PartitionOffline):
         return not is_internal(partition_of(event))
     about_prober = (
         event.get("topic") == PROBER_TOPIC
