@@ -202,7 +202,7 @@ class ClusterContext:
             leaders={key: p.leader for key, p in state.partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in state.partitions.items()},
             coordination=tuple(server.name for server in self.coordination_servers),
-            coordination_leader=coordination_leader[0] if coordination_leader else None,
+            coordination_leader=coordination_leader.name if coordination_leader else None,
             coordinators=coordinators,
             remote=frozenset(self.remote_brokers.seen),
             racks={b.broker_id: b.options["rack"] for b in brokers.values() if b.options["rack"]},

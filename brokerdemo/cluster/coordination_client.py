@@ -21,6 +21,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import ControllerElected, ControllerEvent, LeaderStarted
 from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.model.entities import Broker
+from brokerdemo.observe.model.updates.znodes import compare
 from coordination.exception_groups import first_leaf
 
 # Within the range that ZooKeeper grants with its default settings.
@@ -191,7 +192,7 @@ class CoordinationClient:
     def _correct_model(self, read: cluster_state.ClusterState, began_ns: int) -> None:
         """Emit the differences between the model and a read that has every change before `began_ns`."""
         workers = {b: Broker(epoch=epoch, host=one.host, port=one.port) for b, (one, epoch) in read.workers.items()}
-        if event := self._log.model.state.compare(began_ns, read.controller, workers, read.partitions):
+        if event := compare(self._log.model.state, began_ns, read.controller, workers, read.partitions):
             self._log.emit(event, SOURCE)
 
 

@@ -303,7 +303,7 @@ class FaultInjector:
 
     def pause_of(self, target: Target) -> ev.FaultInjected | None:
         """Return the fault that has paused a process, or None if it is not paused."""
-        return next((fault for fault in self._model.state.faults_of(target) if not kind_of(fault).part), None)
+        return next((fault for fault in self._model.state.faults.of(target) if not kind_of(fault).part), None)
 
     def resume(self, target: Target, only: str | None = None) -> ev.FaultInjected | None:
         """Send SIGCONT to a paused process. Return the fault that paused it, or None if nothing was resumed.

@@ -11,7 +11,8 @@ from brokerdemo.observe.events import JSON, in_display_order, partition_name
 from brokerdemo.observe.fault_kinds import are_cut, without_further_parts
 from brokerdemo.observe.model.entities import Broker, Leadership, Partition, Process, Server, ServerRole
 from brokerdemo.observe.model.outages import Cause, cause_of
-from brokerdemo.observe.model.state import MIN_ISR, TOPIC_CONFIGS, State
+from brokerdemo.observe.model.settings import MIN_ISR, TOPIC_CONFIGS
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import say
@@ -40,7 +41,7 @@ def _topics_as_model(status: "Status") -> State:
     state = State()
     for topic in [*status["topics"], *status.get("internal_topics", ())]:
         min_isr = max((stored.get("min_isr", 1) for stored in topic["partitions"]), default=1)
-        state.applied[TOPIC_CONFIGS + topic["name"]] = {MIN_ISR: min_isr}
+        state.settings.applied[TOPIC_CONFIGS + topic["name"]] = {MIN_ISR: min_isr}
         for stored in topic["partitions"]:
             partition = Partition(started=dict.fromkeys(stored["isr"], stored["leader_epoch"])).with_json(stored)
             state.partitions[TopicPartition(topic["name"], stored["partition"])] = partition
@@ -61,7 +62,7 @@ def as_model(status: "Status") -> State:
         process = processes.get(broker["state"], Process.DEAD if broker["pid"] is None else Process.STARTING)
         epoch = None if broker["state"] == "dead" else broker["epoch"]
         state.brokers[broker["id"]] = Broker(process, epoch=epoch, is_fenced=broker.get("fenced", False))
-    state.faults = {fault["fault"]: cast("FaultInjected", fault) for fault in status.get("faults", ())}
+    state.faults |= {fault["fault"]: cast("FaultInjected", fault) for fault in status.get("faults", ())}
     state.removed = frozenset(b for one in state.partitions.values() for b in one.replicas if b not in state.brokers)
     return state
 

@@ -15,7 +15,16 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.fault_table import is_client_end
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.api.produce import ACKS_ALL
-from brokerdemo.observe.event_types import BaseEvent, GivenUp, LeaderStarted, LogTruncated, Lost, RecordsGivenUp, is_a
+from brokerdemo.observe.event_types import (
+    BaseEvent,
+    GivenUp,
+    LeaderStarted,
+    LogTruncated,
+    Lost,
+    RecordsGivenUp,
+    is_a,
+    is_evidence,
+)
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import PartitionChange, Process
 from brokerdemo.topic_partition import TopicPartition
@@ -59,7 +68,7 @@ class LostAcks:
         for change in update.changes:
             if isinstance(change, PartitionChange) and change.after is None:
                 self._histories.pop(change.key, None)
-        if event.get("source") == "runner":
+        if not is_evidence(event):
             return
         if is_a(event, LeaderStarted) and "log_end_offset" in event:
             self._on_leader_started(event)
@@ -142,7 +151,7 @@ class LostAcks:
             starts = (offset for epoch, offset in history.log_starts.items() if epoch >= acked.leader_epoch)
             for offsets in filter(None, [range(max([lost.start, *starts]), known.start), range(known.stop, lost.stop)]):
                 # Compaction may have removed some of the records before.
-                is_compacted = "compact" in str(self._state.setting("cleanup.policy", key.topic))
+                is_compacted = "compact" in str(self._state.settings.of_topic(key.topic, "cleanup.policy"))
                 is_certain = not is_compacted and not self._may_lose_responses(broker)
                 for one in self._acknowledged_among(offsets, key, broker, number, acked):
                     yield {**one, "is_exact": one["is_exact"] and is_certain}
@@ -190,7 +199,7 @@ class LostAcks:
 
         Example: after `cut 1 clients --one-way`, broker 1 still appends and responds, but no response arrives.
         """
-        faults = [] if broker is None else self._state.faults_of(broker)
+        faults = [] if broker is None else self._state.faults.of(broker)
         return any(is_client_end(peer) for fault in faults for peer in fault.get("peers", ()))
 
     def _report(self, lost: list[Lost]) -> None:

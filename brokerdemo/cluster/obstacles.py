@@ -15,6 +15,7 @@ from brokerdemo.cluster.waiting import Obstacle
 from brokerdemo.observe.event_types import FaultInjected
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import are_cut
+from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.topic_partition import TopicPartition
 
 
@@ -53,7 +54,7 @@ def of_controller(context: ClusterContext) -> Obstacle | None:
 def of_catching_up(context: ClusterContext, replicas: Iterable[tuple[TopicPartition, int]]) -> Obstacle | None:
     """Return the obstacle to these replicas joining their ISRs. Each is given as a partition and a broker."""
     partitions, faults = context.coordination.last_known.partitions, _lasting_faults(context)
-    replaced = {broker for broker, moves in context.model.state.moves_due().items() if moves.reason == "broker_lost"}
+    replaced = {broker for broker, moves in moves_due(context.model.state).items() if moves.reason == "broker_lost"}
     needed: set[int] = set()
     for key, broker in replicas:
         partition = partitions[key]

@@ -116,10 +116,10 @@ class PageState:
         state = self._state
         if (started := state.started) is not None:
             cluster = {"name": started["cluster"], "state": state.phase, "started_ms": _ms(started["t_ns"])}
-            if warnings := state.safety_off.now:
+            if warnings := state.settings.safety_off.now:
                 cluster["unsafe"] = " ".join(f"{text}." for text in warnings)
             self._set("cluster", {**cluster, "session_timeout_ms": started["session_timeout_ms"]})
-        for znode, settings in state.written.items():
+        for znode, settings in state.settings.written.items():
             self._set(f"znode {znode}", ", ".join(f"{name}={value}" for name, value in settings.items()) or None)
         for broker in state.brokers:
             self._show_broker(broker)
@@ -127,7 +127,7 @@ class PageState:
 
     def _show_losses(self) -> None:
         """Show the lost offsets of each partition, if there has been a loss since the last call."""
-        losses = self._state.losses
+        losses = self._state.losses.latest
         if not losses or losses[-1] is self._latest_loss:
             return
         self._latest_loss = losses[-1]
@@ -175,7 +175,7 @@ class PageState:
         if known is None:
             self._set(f"broker {broker}", None)
             return
-        own = [fault for fault in self._state.faults_of(broker) if fault["target"] == broker]
+        own = [fault for fault in self._state.faults.of(broker) if fault["target"] == broker]
         faults = {fault["fault"]: label for fault in own if (label := fault_label(fault))}
         state, silence = _state_of(known), known.silence
         shown = {
@@ -222,7 +222,7 @@ def _ms(t_ns: int) -> float:
 
 def _problems_of(state: State, key: TopicPartition, partition: Partition) -> Values | None:
     """Return the value `problems` of a partition, or None if it is healthy."""
-    cause, min_isr = cause_of(state, key, partition), state.min_isr(key, partition)
+    cause, min_isr = cause_of(state, key, partition), state.settings.min_isr(key, partition)
     if cause is Cause.TAKING_OVER:
         cause = None  # `serving` shows that
     is_led = bool(partition.isr) and has_leader(state, partition)

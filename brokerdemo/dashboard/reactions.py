@@ -16,7 +16,7 @@ from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
+from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,
@@ -25,7 +25,8 @@ from brokerdemo.observe.model.entities import (
     Leadership,
     PartitionChange,
 )
-from brokerdemo.observe.model.state import State, is_evidence
+from brokerdemo.observe.model.remedies import moves_due
+from brokerdemo.observe.model.state import State
 from brokerdemo.topic_partition import TopicPartition
 
 _Updates: TypeAlias = Iterator[tuple[str, object]]
@@ -84,7 +85,7 @@ class Reactions:
             if is_a(event, ev.BrokerLost) and controller and controller == self._controller_at_loss[broker]:
                 yield f"notified {broker}", {"znode": "workers", "watcher": controller.broker, "at_ms": at_ms}
         if event["event"] in _CHANGES_TIMERS:
-            due = self._state.moves_due().items()
+            due = moves_due(self._state).items()
             timers = {f"moves due {b}": moves.due_ns / NS_PER_MS for b, moves in due if moves.reason == "broker_lost"}
             yield from (self._deleted("moves due ") | timers).items()
 

@@ -16,13 +16,14 @@ from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic, has_writers
 from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
+from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of
 from brokerdemo.observe.model.outages import Outages
-from brokerdemo.observe.model.state import State, is_evidence
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import explain
 
@@ -79,7 +80,7 @@ def frames_of(
     # First apply the events to copies of the state and the sample, and note what each changes on the page.
     for t_ns, event in ordered:
         is_expiring = any(broker.silence for broker in state.brokers.values())
-        changed = state.apply(event)
+        changed = apply_event(state, event)
         if is_evidence(event):
             history += entries_of(event, changed, outages.apply(event, changed))
         changes = page.update(changed) | reactions.apply(event, changed) | sampled.apply(event)

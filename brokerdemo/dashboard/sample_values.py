@@ -23,9 +23,8 @@ from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
+from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.observe.events import partition_of
-from brokerdemo.observe.model.state import is_evidence
 from brokerdemo.observe.samples import BrokerLogs, DemoClient, GroupSample, LogSample, Sample
 
 CURRENT_NS: Final = NS_PER_S

@@ -15,7 +15,7 @@ from brokerdemo.external.external_cluster import ExternalCluster
 from brokerdemo.external.supervisor import Needs
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.fault_kinds import processes_name
-from brokerdemo.observe.model.state import MIN_ISR
+from brokerdemo.observe.model.settings import MIN_ISR
 
 SCHEMA = "brokerdemo.dry_run/1"
 

@@ -50,7 +50,7 @@ from brokerdemo.observe.events import JSON, partition_name, some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerState
-from brokerdemo.observe.model.state import MIN_ISR
+from brokerdemo.observe.model.settings import MIN_ISR
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 

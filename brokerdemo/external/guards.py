@@ -13,7 +13,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.entities import Partition
-from brokerdemo.observe.model.state import MIN_ISR
+from brokerdemo.observe.model.settings import MIN_ISR
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import TopicPartition
 

@@ -17,7 +17,7 @@ from brokerdemo.kafka.api.metadata import (
     DESCRIBE_CLUSTER,
     DescribeClusterRequest,
 )
-from brokerdemo.observe.model.state import MIN_ISR
+from brokerdemo.observe.model.settings import MIN_ISR
 
 READ_AGAIN_S = 0.5
 

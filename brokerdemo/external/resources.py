@@ -14,7 +14,7 @@ from brokerdemo.external.observer import Observer
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import ConfigApplied
 from brokerdemo.observe.events import some
-from brokerdemo.observe.model.state import MIN_ISR, TOPIC_CONFIGS
+from brokerdemo.observe.model.settings import MIN_ISR, TOPIC_CONFIGS
 from brokerdemo.settings.definitions import SETTINGS
 
 
@@ -48,7 +48,7 @@ class RunResources:
         """Give the model the `min.insync.replicas` of each of the run's topics, which any client may have changed."""
         topics = sorted(self._metadata.followed & self._metadata.topic_ids.keys())
         for topic, value in (await self._admin.topic_setting(topics, MIN_ISR)).items():
-            if self._log.model.state.setting(MIN_ISR, topic) != int(value):
+            if self._log.model.state.settings.of_topic(topic, MIN_ISR) != int(value):
                 applied = ConfigApplied(event="config_applied", broker=-1, znode=TOPIC_CONFIGS + topic, version=0)
                 self._log.emit({**applied, "changed": {MIN_ISR: int(value)}}, SOURCE)
 

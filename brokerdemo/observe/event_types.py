@@ -1225,6 +1225,11 @@ def is_a(event: BaseEvent, event_type: "TypeForm[EventT]") -> TypeGuard[EventT]:
         return event["event"] in _names.setdefault(event_type, names_of(event_type))
 
 
+def is_evidence(event: BaseEvent) -> bool:
+    """Return False for an event that a test or a scenario has emitted. It may have any name and any fields."""
+    return event.get("source") != "runner"
+
+
 def is_prober_exit(event: BaseEvent) -> bool:
     """Return True if the event reports that the prober has exited."""
     return is_a(event, ProcessExited) and event.get("process") == "prober"

@@ -12,6 +12,7 @@ from brokerdemo.observe.event_types import BaseEvent, ProcessExited, RecordsChec
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.entities import PartitionChange
 from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.observe.statements import wording
 from brokerdemo.plurals import plural
@@ -192,7 +193,7 @@ def of_cluster(events: Sequence[JSON], before: Assignment) -> dict[str, Value]:
     """
     state, names, moves = State(), [event["event"] for event in events], 0
     leaders = {TopicPartition.parse(name): leader for name, (leader, _epoch) in before.items()}
-    for change in (change for event in events for change in state.apply(cast("BaseEvent", event))):
+    for change in (change for event in events for change in apply_event(state, cast("BaseEvent", event))):
         if isinstance(change, PartitionChange) and change.after and change.is_takeover:
             leader = change.after.leader
             has_moved = leaders.get(change.key, leader) != leader  # the first leader of a new partition is no move

@@ -48,6 +48,7 @@ from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import GivenUp
 from brokerdemo.observe.events import in_display_order, some
+from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements.conditions import would_block
 from brokerdemo.observe.statements.wording import say
@@ -326,7 +327,7 @@ async def _wait_until_share_is_due(context: ClusterContext, broker: int) -> None
     """
 
     async def check() -> str:
-        is_due = broker in context.model.state.moves_due()
+        is_due = broker in moves_due(context.model.state)
         return "" if is_due else "the controller to schedule its share"
 
     await wait_until(context.log, check, Timeout(SHARE_SCHEDULED_WITHIN_MS))

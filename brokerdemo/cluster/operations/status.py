@@ -97,7 +97,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "faults": [*map(_active, context.faults.present), *context.request_faults.present_json()],
         "problems": list(state.problems),
         "stalls": [*map(say, _stalls(context, state, brokers))] if fresh else [],
-        "unsafe": known.safety_off.now,
+        "unsafe": known.settings.safety_off.now,
         "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
     }
@@ -139,7 +139,7 @@ def _explained(topics: list[TopicStatus], known: State) -> list[TopicStatus]:
             if entry["leader"] != partition.leader:
                 entry["elected_leader"] = partition.leader
             if is_disturbed or len(partition.isr) < len(partition.replicas):
-                entry["min_isr"] = known.min_isr(key, partition)
+                entry["min_isr"] = known.settings.min_isr(key, partition)
     return topics
 
 

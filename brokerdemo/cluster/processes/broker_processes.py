@@ -110,7 +110,7 @@ class LocalBroker(Process):
     @property
     def disk_faults(self) -> list[FaultInjected]:
         """The injected faults that make the broker's next write to its disk fail."""
-        return [one for one in self._brokers.log.model.state.faults_of(self.broker_id) if kind_of(one).ends_process]
+        return [one for one in self._brokers.log.model.state.faults.of(self.broker_id) if kind_of(one).ends_process]
 
     @property
     def stderr_log(self) -> Path:

@@ -2,7 +2,8 @@
 
     cluster_model.py       `ClusterModel`, which takes the events and holds all other parts; read this first
     entities.py            the named states of brokers, coordination servers and partitions, and their changes
-    state.py               the present state, and how each event changes it
+    state.py               the present state, with `settings.py`, `lasting_faults.py` and `losses.py`
+    updates/               how each event changes the state
     outages.py             the intervals in which partitions took no writes, or lacked an in-sync replica
     history.py             the changes and outages in their order, which `timeline` lists
     remedies.py            the repairs and the announced replica moves that concern an outage

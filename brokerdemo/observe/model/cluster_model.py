@@ -18,7 +18,7 @@ from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, Outage, TargetRoles, is_a, is_prober_exit
+from brokerdemo.observe.event_types import BaseEvent, Outage, TargetRoles, is_a, is_evidence, is_prober_exit
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model import recovery
@@ -28,14 +28,18 @@ from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of, time_of
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.reports import outages_json, report_of, stop_report_of
-from brokerdemo.observe.model.state import PARTITION_EVENTS, State, is_evidence
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
+from brokerdemo.observe.model.updates.dispatch import apply_event
+from brokerdemo.observe.model.updates.transition import undo
 
 FAULTS_MAX: Final = 1_000
 STOPS_MAX: Final = 100
 HISTORY_MAX: Final = 40_000
 TOUCHED_MAX: Final = 10
 """Lost records or a producer's gap mark the reports of only this many of an incident's latest faults as changed."""
+PARTITION_EVENTS: Final = frozenset({"leader_started", "follower_started", "isr_changed", "partition_offline"})
+"""The events that change one partition and nothing else. A failover has about three for each affected partition."""
 
 
 @dataclass(slots=True)
@@ -110,7 +114,7 @@ class ClusterModel:
             return self._apply_to_partition(event)
         if is_a(event, ev.ClusterStopping) and self._at_shutdown is None:
             self._at_shutdown = self.ongoing_outages(event["t_ns"])
-        update = Update(self.state.apply(event))
+        update = Update(apply_event(self.state, event))
         if self._at_shutdown is not None:
             return update  # the shutdown is no part of any recovery
         self.now_ns = max(self.now_ns, event["t_ns"])
@@ -127,7 +131,7 @@ class ClusterModel:
 
     def _apply_to_partition(self, event: BaseEvent) -> Update:
         """Apply one of the `PARTITION_EVENTS`. A large failover has thousands, and most of them concern no fault."""
-        update = Update(self.state.apply(event))
+        update = Update(apply_event(self.state, event))
         self.now_ns = max(self.now_ns, event["t_ns"])
         for change in update.changes:
             assert isinstance(change, PartitionChange)
@@ -400,7 +404,7 @@ class ClusterModel:
         """Return a copy of the state, with the brokers, partitions and controller as they were just before `t_ns`."""
         state = self.state.copy()
         for change in reversed(self.changes_since(t_ns)):
-            state.undo(change)
+            undo(state, change)
         return state
 
     def may_be_silent(self, broker: int) -> bool:
@@ -409,7 +413,7 @@ class ClusterModel:
         faults = [fault for fault in self._recovering.values() if not fault.settled and "znode" not in fault.injected]
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         known = self.state.broker(broker)
-        return is_hit or bool(self.state.faults_of(broker)) or known.is_fenced or known.state == "paused"
+        return is_hit or bool(self.state.faults.of(broker)) or known.is_fenced or known.state == "paused"
 
 
 def _in_effect_since(subjects: Iterable[Fault | Stop], t_ns: int) -> int:
@@ -439,7 +443,7 @@ def roles_of(target: int | str, targets: Sequence[int | str], state: State, *, h
         fields["controller"] = state.controller.to_json()
     if isinstance(target, str):
         if (leader := state.coordination_leader()) is not None:
-            fields["coordination_leader"] = {"process": leader[0], "epoch": leader[1]}
+            fields["coordination_leader"] = {"process": leader.name, "epoch": leader.epoch}
         return {**fields, "roles": ["coordination"]}
     fields |= _roles_of_broker(target, state, has_prober=has_prober)
     fields["together"] = [one for one in targets if isinstance(one, int)]

@@ -48,9 +48,9 @@ class Disruptions:
         """Return True if this incident is not over, and a client is cut from every broker that runs."""
         state, ends = self._state, ("clients", f"client:{client_id}")
         running = [broker for broker, known in state.brokers.items() if known.is_running]
-        is_cut = bool(running) and all(any(state.are_cut(broker, end) for end in ends) for broker in running)
+        is_cut = bool(running) and all(any(state.faults.are_cut(broker, end) for end in ends) for broker in running)
         # The cut of a client also applies to the brokers that were started after it.
-        is_cut |= any("part_of" in one and one["kind"] == "cut" for one in state.faults_of(f"client:{client_id}"))
+        is_cut |= any("part_of" in one and one["kind"] == "cut" for one in state.faults.of(f"client:{client_id}"))
         return is_cut and self.now_ns < self.period.over_ns
 
     def _between(self, client_id: str, partition: str, from_ns: int, to_ns: int) -> list[range]:

@@ -81,6 +81,13 @@ class Broker(NamedTuple):
         return "suspect" if self.is_running or self.is_registered else "dead"
 
 
+class OwnRegistration(NamedTuple):
+    """The last registration that a broker has reported itself, as opposed to one that was read from its znode."""
+
+    pid: int | None
+    epoch: int
+
+
 class Server(NamedTuple):
     """A coordination server. A standalone server has no role."""
 
@@ -93,6 +100,13 @@ class Server(NamedTuple):
     """The last zxid in its own history, as of its latest vote for itself."""
     observes: bool = False
     """True for an observer, also while it has no leader."""
+
+
+class EnsembleLeader(NamedTuple):
+    """The coordination server that leads the ensemble, and its epoch."""
+
+    name: str
+    epoch: int
 
 
 class Leadership(NamedTuple):

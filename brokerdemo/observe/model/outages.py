@@ -84,9 +84,9 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
     leader = state.broker(partition.leader)
     if not _serves(state, partition.leader):
         return Cause.LEADER_PAUSED if has_leader(state, partition) else Cause.LEADER_GONE
-    if state.faults and state.are_cut(partition.leader, "clients"):
+    if state.faults and state.faults.are_cut(partition.leader, "clients"):
         return Cause.CUT_FROM_CLIENTS
-    if len(partition.isr) < state.min_isr(key, partition):
+    if len(partition.isr) < state.settings.min_isr(key, partition):
         return Cause.TOO_FEW_IN_SYNC
     # A write waits for every member of the ISR. One that runs and cannot copy is cut from the leader, or is fenced and
     # has missed an election. One that does not run is dead or paused, and has not been removed from the ISR yet.
@@ -100,7 +100,7 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
 def can_copy(state: State, partition: Partition, broker: int) -> bool:
     """Return True if a replica can fetch from the leader. A fenced broker can, unless it has missed an election."""
     known = state.broker(broker)
-    is_cut = bool(state.faults) and state.are_cut(partition.leader, broker)
+    is_cut = bool(state.faults) and state.faults.are_cut(partition.leader, broker)
     # A fenced broker has lost contact with the coordination service, so it does not learn of a new leader.
     return known.is_running and not is_cut and (not known.is_fenced or partition.has_started(broker))
 

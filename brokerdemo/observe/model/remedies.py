@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from brokerdemo.observe.model.entities import Process, ScheduledMoves
+from brokerdemo.observe.model.entities import NO_LEADER, Partition, Process, ScheduledMoves
 from brokerdemo.observe.model.outages import Cause, can_copy
 from brokerdemo.observe.model.state import State
 from brokerdemo.topic_partition import TopicPartition
@@ -13,9 +13,9 @@ def to_repair(state: State, key: TopicPartition, cause: Cause) -> tuple[int | st
     needed = _needed_brokers(state, key, cause)
     down = sorted(broker for broker in set(needed) - state.removed if not state.broker(broker).is_running)
     # A fault of a link is healed at its target, even if the needed broker is the other end.
-    faulty = [fault["target"] for broker in needed for fault in state.faults_of(broker)]
+    faulty = [fault["target"] for broker in needed for fault in state.faults.of(broker)]
     # Every partition needs the coordination service, but not its link to some other broker.
-    faulty += [name for name in state.voters() for fault in state.faults_of(name) if fault["target"] == name]
+    faulty += [name for name in state.voters() for fault in state.faults.of(name) if fault["target"] == name]
     return tuple(dict.fromkeys([*down, *faulty]))
 
 
@@ -41,11 +41,39 @@ def _needed_brokers(state: State, key: TopicPartition, cause: Cause) -> Collecti
     if cause is Cause.STALLED:
         return partition.isr  # a write waits for each of them, and the state does not show which is slow
 
-    if sum(can_copy(state, partition, broker) for broker in healthy) >= state.min_isr(key, partition):
+    if sum(can_copy(state, partition, broker) for broker in healthy) >= state.settings.min_isr(key, partition):
         # Example: the ISR is only broker 1, and broker 2 is dead. Broker 3 is about to join, so 2 is not needed.
         return [broker for broker in partition.replicas if broker not in partition.isr and broker in healthy]
     # Example: broker 2 is dead, and broker 3 is paused.
     return partition.replicas
+
+
+def _spare_brokers(state: State, partition: Partition) -> int:
+    """Count the registered brokers to which a replica of this partition could move."""
+    return sum(one.is_registered and broker not in partition.replicas for broker, one in state.brokers.items())
+
+
+def moves_due(state: State) -> dict[int, ScheduledMoves]:
+    """Return the announced replica moves by broker, except those that have become needless or impossible."""
+    due: dict[int, ScheduledMoves] = {}
+    moving_first: set[int] = set()  # their replicas take the spare brokers
+    for broker, moves in sorted(state.scheduled_moves.items(), key=lambda item: item[1].due_ns):
+        if moves.reason != "broker_lost":
+            due[broker] = moves
+        elif not state.broker(broker).is_registered and _can_move_from(state, broker, moving_first):
+            due[broker] = moves
+            moving_first.add(broker)
+    return dict(sorted(due.items()))
+
+
+def _can_move_from(state: State, lost: int, moving_first: set[int]) -> bool:
+    """Return True if some replica of a lost broker has a leader to copy from, and a broker to move to.
+
+    Example: of four brokers, 1 and then 2 are lost. A partition on 1, 2 and 3 has one spare broker, and the
+    replica of broker 1 takes it.
+    """
+    held = (one for one in state.partitions.values() if lost in one.target and one.leader != NO_LEADER)
+    return any(_spare_brokers(state, one) > len(moving_first.intersection(one.target)) for one in held)
 
 
 def timers(state: State, now_ns: int) -> dict[int, ScheduledMoves]:
@@ -55,18 +83,18 @@ def timers(state: State, now_ns: int) -> dict[int, ScheduledMoves]:
     has_quorum = not voters or 2 * sum(state.servers[name].process is Process.RUNNING for name in voters) > len(voters)
     if state.phase == "stopping" or not (state.has_live_controller and state.is_connected and has_quorum):
         return {}
-    return {broker: moves for broker, moves in state.moves_due().items() if moves.due_ns > now_ns}
+    return {broker: moves for broker, moves in moves_due(state).items() if moves.due_ns > now_ns}
 
 
 def refilled_ns(state: State, key: TopicPartition, scheduled: dict[int, ScheduledMoves]) -> int | None:
     """Return when the `scheduled` moves begin that bring a partition's ISR up to its minimum; None if they do not."""
     partition = state.partitions[key]
     lost = [broker for broker in partition.replicas if not state.broker(broker).is_registered]
-    lacking = state.min_isr(key, partition) - (len(partition.replicas) - len(lost))
+    lacking = state.settings.min_isr(key, partition) - (len(partition.replicas) - len(lost))
     if lacking <= 0:
         return None  # enough replicas are on registered brokers, and only have to catch up
     # Each lacking replica needs the timer of one lost broker, and a spare broker to move to.
     due_ns = sorted(scheduled[broker].due_ns for broker in lost if broker in scheduled)
-    if len(due_ns) < lacking or state.spare_brokers(partition) < lacking:
+    if len(due_ns) < lacking or _spare_brokers(state, partition) < lacking:
         return None
     return due_ns[lacking - 1]

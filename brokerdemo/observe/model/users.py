@@ -24,7 +24,7 @@ _WITH_LEADER: Final = (Cause.TOO_FEW_IN_SYNC, Cause.FOLLOWER_CUT, Cause.FOLLOWER
 def users_report(subject: Fault | Stop, state: State, shown: Sequence[ShownOutage]) -> UsersReport:
     """Return the field `users` of a report, given the outages since the fault or the stop began."""
     period, clients = subject.period, subject.clients
-    losses = [(t_ns, one) for t_ns, one in state.losses if period.t0_ns <= t_ns < period.until_ns]
+    losses = [(t_ns, one) for t_ns, one in state.losses.latest if period.t0_ns <= t_ns < period.until_ns]
     during, after = _split(period, shown)
     silences = clients.silences
     if period.until_ns < inf:  # the samples are about its successor now

@@ -16,7 +16,8 @@ from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, Pa
 from brokerdemo.observe.model.failover import vacant_ns
 from brokerdemo.observe.model.history import Entry, Occurrence, time_of
 from brokerdemo.observe.model.outages import BRIEF_NS, Cause, OutageChange, Stall
-from brokerdemo.observe.model.state import TOPIC_CONFIGS, State
+from brokerdemo.observe.model.settings import TOPIC_CONFIGS
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
 
@@ -188,9 +189,9 @@ def _of_truncation(event: ev.LogTruncated, state: State) -> t.Truncated:
     """Describe a truncation, with the number of acknowledged records among the removed ones if that is known."""
     name, begin, end = partition_of(event), event["from_offset"], event["to_offset"]
     # Acknowledged records are tracked only for users' partitions.
-    is_counted = state.counts_acks and not is_internal(name)
+    is_counted = state.losses.are_counted and not is_internal(name)
     return t.Truncated(
-        (name,), event["broker"], end - begin, state.lost_among(name, begin, end) if is_counted else None
+        (name,), event["broker"], end - begin, state.losses.count_among(name, begin, end) if is_counted else None
     )
 
 

@@ -80,7 +80,7 @@ def _awaited(state: State, partition: Partition) -> tuple[int, ...]:
 def unwritable(state: State) -> list[t.Unwritable]:
     """Return the user partitions that take no writes with `acks=all`, except those that `offline` returns."""
     reasons = (
-        ((cause.effect, why(cause, state.min_isr(key, one))), str(key))
+        ((cause.effect, why(cause, state.settings.min_isr(key, one))), str(key))
         for key, one in _users(state)
         if (cause := cause_of(state, key, one)) and not _awaited(state, one)
     )
@@ -95,7 +95,7 @@ def would_block(state: State, brokers: Sequence[int], known: Container[str] = ()
     needed: dict[str, set[int]] = {}
     for key, one in [*_users(state), *((key, state.partitions[key]) for key in state.groups_by_partition())]:
         is_writable = cause_of(state, key, one) in (None, Cause.TAKING_OVER)
-        is_minimal = is_writable and len(one.isr) <= state.min_isr(key, one)
+        is_minimal = is_writable and len(one.isr) <= state.settings.min_isr(key, one)
         if is_minimal and str(key) not in known and (members := set(one.isr).intersection(brokers)):
             needed[str(key)] = members
     return t.WouldBlock(tuple(needed), tuple(sorted(set[int]().union(*needed.values())))) if needed else None

@@ -38,7 +38,9 @@ class Cluster:
         self.log.emit({"event": "log_truncated", "broker": broker, "from_offset": first, "to_offset": end, **WHERE})
 
     def lost(self):
-        return [(one["first"], one["last"], one["is_exact"], *one["acks"]) for _, one in self.log.model.state.losses]
+        return [
+            (one["first"], one["last"], one["is_exact"], *one["acks"]) for _, one in self.log.model.state.losses.latest
+        ]
 
 
 @pytest.fixture

@@ -7,9 +7,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo import znodes
-from brokerdemo.observe.model import state as state_module
+from brokerdemo.observe.model import settings
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import Broker, Leadership, Partition
+from brokerdemo.observe.model.remedies import moves_due
+from brokerdemo.observe.model.updates.dispatch import apply_event
+from brokerdemo.observe.model.updates.znodes import compare
 from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS
 from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.observe.recorded import Log, t_ns
@@ -18,10 +21,10 @@ T0 = TopicPartition("t", 0)
 
 
 def test_the_repeated_constants_agree_with_their_sources() -> None:
-    assert (znodes.CONFIG_CLUSTER, znodes.topic_config_path("")) == (state_module.CLUSTER_CONFIG, "/config/topics/")
+    assert (znodes.CONFIG_CLUSTER, znodes.topic_config_path("")) == (settings.CLUSTER_CONFIG, "/config/topics/")
     assert (MIN_INSYNC_REPLICAS.name, MIN_INSYNC_REPLICAS.default) == (
-        state_module.MIN_ISR,
-        state_module.DEFAULT_MIN_ISR,
+        settings.MIN_ISR,
+        settings.DEFAULT_MIN_ISR,
     )
 
 
@@ -130,12 +133,12 @@ def test_replicas_of_a_broker_that_has_returned_do_not_move() -> None:
     log.lose(0, 2)
     for broker, reason in ((1, "broker_lost"), (2, "broker_lost"), (3, "broker_joined")):
         log.add(1, "replica_moves_scheduled", 4, broker=broker, in_ms=10_000, reason=reason)
-    assert list(log.model.state.moves_due()) == [2, 3]
+    assert list(moves_due(log.model.state)) == [2, 3]
 
 
 def read_of(log: Log, ms: float, controller: Leadership | None, partition: Partition, gone: int = 0):
     brokers = {b: Broker(epoch=known.epoch) for b, known in log.model.state.brokers.items() if b != gone}
-    return log.model.state.compare(t_ns(ms), controller, brokers, {T0: partition})
+    return compare(log.model.state, t_ns(ms), controller, brokers, {T0: partition})
 
 
 def test_a_read_corrects_what_no_event_has_reported() -> None:
@@ -187,7 +190,7 @@ def test_a_fenced_controller_that_resigns_holds_master_until_its_session_ends() 
 def test_a_setting_concerns_only_its_partitions(znode, setting, affected) -> None:
     """Otherwise the creation of a thousand topics with a setting each would take quadratic time."""
     state = Log().model.state
-    (change,) = state.apply({"event": "config_applied", "t_ns": 0, "znode": znode, "changed": {setting: 1}})
+    (change,) = apply_event(state, {"event": "config_applied", "t_ns": 0, "znode": znode, "changed": {setting: 1}})
     assert list(state.affected_by(change)) == affected
 
 
@@ -244,7 +247,10 @@ def test_the_options_of_up_can_choose_both_minimums() -> None:
     log, chosen = Log(), {"min_insync_replicas": 1, "transactions_min_isr": 2}
     log.add(0, "cluster_starting", cluster="c", wall_time="", connect="", session_timeout_ms=1, **chosen)
     state, partition = log.model.state, log.model.state.partitions["t", 0]
-    assert [state.min_isr(TopicPartition(topic, 0), partition) for topic in ("t", "__transaction_state")] == [1, 2]
+    assert [state.settings.min_isr(TopicPartition(topic, 0), partition) for topic in ("t", "__transaction_state")] == [
+        1,
+        2,
+    ]
 
 
 @pytest.mark.parametrize("like_kafka", [False, True])

@@ -1,10 +1,10 @@
-"""How the events about a partition change what is known of it. `State` stores the results.
+"""How the events about a partition change what is known of it. `partitions.py` stores the results.
 
 The controller and each replica report the same election, and their events arrive in any order. So each function keeps
 what it already knows if that is later: a leader by its leader epoch, and an ISR by its `IsrStamp`.
 """
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING
 
 from brokerdemo.observe.model.entities import NO_LEADER, UNKNOWN_EPOCH, IsrStamp, Partition
 
@@ -16,8 +16,6 @@ if TYPE_CHECKING:
         PartitionOffline,
         PartitionStatus,
     )
-
-DELETIONS_MAX: Final = 1_000
 
 
 def with_leader(known: Partition, leader: int, leader_epoch: int, t_ns: int) -> Partition:
@@ -109,33 +107,3 @@ def _with_replicas(known: Partition, replicas: tuple[int, ...]) -> Partition:
     # Without an assignment, it grows with the replicas that are inferred.
     has_isr = known.isr_stamp.leader_epoch != UNKNOWN_EPOCH or (known.is_assigned and known.isr)
     return known._replace(replicas=replicas, isr=known.isr if has_isr else replicas)
-
-
-class _Deletion(NamedTuple):
-    t_ns: int
-    last_leader_epoch: int
-
-
-class DeletedTopics(dict[str, _Deletion]):
-    """The latest deletion of each recently deleted topic. It keeps late events from bringing a topic back.
-
-    Example: broker 1 begins to lead orders/0 just before the controller deletes the topic, or before broker 1 has
-    learned of that, and its event arrives last. A new topic of that name would start at a higher leader epoch.
-    """
-
-    def add(self, topic: str, t_ns: int, last_leader_epoch: int) -> None:
-        """Record a deletion, and forget the oldest one if there are too many."""
-        # `pop` makes the topic the newest entry. The earlier epoch can be the higher one: `last_leader_epoch` is
-        # `UNKNOWN_EPOCH` if a read of the znodes has removed the topic's partitions before this deletion is reported.
-        if (earlier := self.pop(topic, None)) is not None:
-            last_leader_epoch = max(last_leader_epoch, earlier.last_leader_epoch)
-        self[topic] = _Deletion(t_ns, last_leader_epoch)
-        if len(self) > DELETIONS_MAX:
-            del self[next(iter(self))]
-
-    def was_deleted_after(self, topic: str, t_ns: int) -> bool:
-        return topic in self and t_ns <= self[topic].t_ns
-
-    def had_epoch(self, topic: str, leader_epoch: int) -> bool:
-        """Return True if a leader epoch belongs to a deleted topic, and so not to a new one of the same name."""
-        return topic in self and leader_epoch <= self[topic].last_leader_epoch

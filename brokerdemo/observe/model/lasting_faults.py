@@ -1,0 +1,31 @@
+"""The faults that last until they are healed: those of links and disks, and pauses."""
+
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.fault_kinds import are_cut, kind_of
+
+
+class LastingFaults(dict[str, ev.FaultInjected]):
+    """The lasting faults that are in effect, by id."""
+
+    def of(self, process: int | str) -> list[ev.FaultInjected]:
+        """Return the lasting faults of a process, including those that name it as the other end of a link."""
+        return [fault for fault in self.values() if process in (fault["target"], *fault.get("peers", ()))]
+
+    def are_cut(self, one: int | str, other: int | str) -> bool:
+        """Return True if the link between two processes is cut, in any direction."""
+        return are_cut(self.values(), one, other)
+
+    def heal(self, fault: str) -> ev.FaultInjected | None:
+        """Remove a fault and return it, or None if it was not in effect."""
+        healed = self.pop(fault, None)
+        if healed is not None and "part_of" in healed:
+            # The rest of a client's fault no longer covers all brokers, so each part becomes a fault of its own.
+            for name in self.keys() & healed.get("injected_with", ()):
+                self[name] = self[name].copy()
+                del self[name]["part_of"]
+        return healed
+
+    def end_pause(self, target: int | str) -> None:
+        for fault in self.of(target):
+            if not kind_of(fault).part:
+                del self[fault["fault"]]

@@ -1,0 +1,38 @@
+"""The acknowledged records that a cluster has lost."""
+
+from collections import deque
+from copy import copy
+from typing import Final, NamedTuple, Self
+
+from brokerdemo.observe import event_types as ev
+
+LOSSES_MAX: Final = 20_000
+
+
+class Loss(NamedTuple):
+    found_ns: int
+    records: ev.Lost
+
+
+class Losses:
+    """The latest losses of acknowledged records, oldest first."""
+
+    def __init__(self) -> None:
+        self.latest: deque[Loss] = deque(maxlen=LOSSES_MAX)
+        self.are_counted = False
+        """True if the supervisor reports the loss of acknowledged records, as of the latest fault."""
+
+    def copy(self) -> Self:
+        """Return losses that change independently of these."""
+        other = copy(self)
+        other.latest = self.latest.copy()
+        return other
+
+    def add(self, event: ev.RecordsLost) -> None:
+        self.latest.extend(Loss(event["t_ns"], records) for records in event["records"])
+
+    def count_among(self, partition: str, from_offset: int, to_offset: int) -> int:
+        """Count the offsets from `from_offset` up to `to_offset` that were reported as acknowledged and lost."""
+        ranges = (loss.records for loss in self.latest if loss.records["partition"] == partition)
+        lost = sum(len(range(max(from_offset, one["first"]), min(to_offset, one["last"] + 1))) for one in ranges)
+        return min(lost, to_offset - from_offset)

@@ -1,0 +1,77 @@
+"""The settings of a cluster and its topics, as far as its events show them."""
+
+from collections.abc import Mapping
+from copy import copy, deepcopy
+from typing import Any, Final, Self
+
+from brokerdemo.kafka.min_isr import configured_min_isr, effective_min_isr
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.events import SafetyOff
+from brokerdemo.observe.model.entities import Partition
+from brokerdemo.topic_partition import TopicPartition
+
+# These repeat `znodes` and `settings`, which are too slow to import for `brokerdemo status`.
+CLUSTER_CONFIG, TOPIC_CONFIGS = "/config/cluster", "/config/topics/"
+MIN_ISR: Final = "min.insync.replicas"
+TRANSACTIONS_MIN_ISR: Final = "transaction.state.log.min.isr"
+DEFAULT_MIN_ISR: Final = 2
+
+
+class Settings:
+    """The settings that were written and those that brokers have applied."""
+
+    def __init__(self) -> None:
+        self.applied: dict[str, Mapping[str, Any]] = {}
+        """The settings that brokers have applied, by znode."""
+        self.written: dict[str, Mapping[str, str | None]] = {}
+        """The settings that `config set` has written, by znode."""
+        self.safety_off = SafetyOff()
+        self._default_min_isr = DEFAULT_MIN_ISR
+        self._transactions_min_isr: int | None = None
+
+    def copy(self) -> Self:
+        """Return settings that change independently of these."""
+        other = copy(self)
+        other.applied, other.written = self.applied.copy(), self.written.copy()
+        other.safety_off = deepcopy(self.safety_off)
+        return other
+
+    def of_topic(self, topic: str, name: str) -> Any:
+        """Return the value that brokers have applied for a topic's setting, or None if it has its default."""
+        cluster = self.applied.get(CLUSTER_CONFIG, {})
+        return self.applied.get(TOPIC_CONFIGS + topic, {}).get(name, cluster.get(name))
+
+    def min_isr(self, key: TopicPartition, partition: Partition) -> int:
+        """Return the number of in-sync replicas that a partition's leader requires for a write with `acks=all`."""
+        cluster = self.applied.get(CLUSTER_CONFIG, {})
+        configured = configured_min_isr(
+            key.topic,
+            of_topic=self.applied.get(TOPIC_CONFIGS + key.topic, {}).get(MIN_ISR),
+            of_transactions=cluster.get(TRANSACTIONS_MIN_ISR, self._transactions_min_isr),
+            of_cluster=cluster.get(MIN_ISR, self._default_min_isr),
+        )
+        return effective_min_isr(int(configured), partition.original or partition.replicas, partition.target)
+
+    def note_start(self, event: ev.ClusterStarting) -> None:
+        """Record the cluster's defaults, which `--like-kafka` changes, and the value of `--unsafe`."""
+        self._default_min_isr = event.get("min_insync_replicas", DEFAULT_MIN_ISR)
+        self._transactions_min_isr = event.get("transactions_min_isr")
+        self.safety_off.listen(event)
+
+    def note_written(self, event: ev.ConfigWritten) -> None:
+        self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
+
+    def note_applied(self, event: ev.ConfigApplied) -> bool:
+        """Record the settings that a broker has applied, and return True if they differ from the known ones."""
+        if not isinstance(changed := event.get("changed"), Mapping):
+            return False
+        self.safety_off.listen(event)
+        before = self.applied.pop(event["znode"], {})
+        if after := _merged(before, changed):
+            self.applied[event["znode"]] = after
+        return after != before
+
+
+def _merged(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings after these changes. None removes a setting."""
+    return {name: value for name, value in {**settings, **changes}.items() if value is not None}

@@ -1,0 +1,88 @@
+"""Applies the events about partitions, their replica moves and deleted topics."""
+
+from typing import TypeAlias
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.model.entities import UNKNOWN_EPOCH, ScheduledMoves
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.updates.partition_values import (
+    with_assignment,
+    with_finished_move,
+    with_leader,
+    with_started_replica,
+    with_written_isr,
+)
+from brokerdemo.observe.model.updates.transition import Transition
+from brokerdemo.topic_partition import TopicPartition
+
+PartitionEvent: TypeAlias = (
+    ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline | ev.AssignmentWritten
+    | ev.ReplicaMovesScheduled | ev.AssignmentPlanned | ev.ReplicaMovesFinished | ev.TopicDeleted
+)  # fmt: skip
+
+
+def apply(step: Transition, event: PartitionEvent) -> None:
+    """Update the partitions or the scheduled moves that an event is about."""
+    state = step.state
+    match event["event"]:
+        case "leader_started" | "follower_started":
+            key = TopicPartition(event["topic"], event["partition"])
+            if not _is_of_deleted_topic(state, key, event):
+                step.put_partition(key, with_started_replica(state.partition(key), event))
+        case "isr_changed" | "partition_offline":
+            key = TopicPartition(event["topic"], event["partition"])
+            if not _is_of_deleted_topic(state, key, event):
+                step.put_partition(key, with_written_isr(state.partition(key), event))
+        case "assignment_written":
+            _on_assignment_written(step, event)
+        case "replica_moves_scheduled":
+            due_ns = event["t_ns"] + event["in_ms"] * NS_PER_MS
+            state.scheduled_moves[event["broker"]] = ScheduledMoves(due_ns, event["reason"])
+        case "assignment_planned":
+            # The announced moves have begun, unless the plan only changes leaders or ISRs.
+            step.unschedule_moves(event.get("brokers", ()) if event["moves"] else ())
+        case "replica_moves_finished" if not event["partitions"]:  # a new broker has needed no replicas
+            step.unschedule_moves([b for b, moves in state.scheduled_moves.items() if moves.reason == "broker_joined"])
+        case "replica_moves_finished":
+            for key in state.partitions.keys() & map(TopicPartition.parse, event["partitions"]):
+                step.put_partition(key, with_finished_move(state.partitions[key]))
+        case "topic_deleted":
+            _on_topic_deleted(step, event["topic"], event["t_ns"])
+
+
+def _on_topic_deleted(step: Transition, topic: str, t_ns: int) -> None:
+    last_epoch = UNKNOWN_EPOCH
+    for key, known in list(step.state.partitions.items()):
+        if key.topic == topic and known.written_ns <= t_ns:  # otherwise the topic was created again
+            last_epoch = max(last_epoch, known.leader_epoch)
+            step.put_partition(key, None)
+    step.state.deleted_topics.add(topic, t_ns, last_epoch)
+
+
+def _is_of_deleted_topic(
+    state: State,
+    key: TopicPartition,
+    event: ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline,
+) -> bool:
+    """Return True for a late event about a topic that has been deleted, and not about a new one of that name."""
+    if key.topic not in state.deleted_topics:
+        return False
+    if state.deleted_topics.was_deleted_after(key.topic, event["t_ns"]):
+        return True
+    is_old_epoch = state.deleted_topics.had_epoch(key.topic, event.get("leader_epoch", UNKNOWN_EPOCH))
+    # If the partition is known, the topic was created again, and its events are ordered like any others.
+    return is_old_epoch and key not in state.partitions
+
+
+def _on_assignment_written(step: Transition, event: ev.AssignmentWritten) -> None:
+    state = step.state
+    t_ns = event["t_ns"]
+    for topic, number, replicas in event.get("replicas", ()):
+        if not state.deleted_topics.was_deleted_after(topic, t_ns):
+            key = TopicPartition(topic, number)
+            step.put_partition(key, with_assignment(state.partition(key), tuple(replicas), t_ns))
+    for topic, number, leader, epoch in event.get("changes", ()):
+        if not state.deleted_topics.was_deleted_after(topic, t_ns):
+            key = TopicPartition(topic, number)
+            step.put_partition(key, with_leader(state.partition(key), leader, epoch, t_ns))
