@@ -11,7 +11,7 @@ from brokerdemo.certify.faults import WITHIN, Used
 from brokerdemo.client.admin import AdminClient
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.view import View
-from brokerdemo.observe.model.state import MIN_ISR
+from brokerdemo.observe.model.settings import MIN_ISR
 from brokerdemo.topic_partition import PartitionKey
 
 
