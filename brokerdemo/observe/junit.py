@@ -1,33 +1,67 @@
-"""Formats the results of `explore` and `certify` as JUnit XML."""
+"""Formats the results of scenarios, `explore` and `certify` as JUnit XML."""
 
-from collections.abc import Iterable
-from typing import Literal, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Literal, NamedTuple, TypeAlias
 from xml.etree import ElementTree
 
 from brokerdemo.observe.visible_text import visible_lines
+
+CaseResult: TypeAlias = Literal["", "failure", "skipped", "error"]
+Total: TypeAlias = Literal["time", "tests", "failures", "errors", "skipped"]
 
 
 class Case(NamedTuple):
     """A test case. It has passed if its `result` is empty."""
 
     name: str
-    result: Literal["", "failure", "skipped", "error"] = ""
+    result: CaseResult = ""
     message: str = ""
     text: str = ""
     seconds: float = 0
 
 
+class Suite(NamedTuple):
+    """A test suite. Its `name` is also the class name of its cases."""
+
+    name: str
+    cases: Sequence[Case]
+    seconds: float
+    properties: Mapping[str, object] | None = None
+
+
 def junit_xml(name: str, cases: Iterable[Case], seconds: float, not_judged: str = "") -> str:
-    """Return a test suite. If it was `not_judged` for some reason, it gets one more case, with that error."""
-    suite = ElementTree.Element("testsuite", name=name, time=f"{seconds:.3f}")
+    """Return a document with one suite. If it was `not_judged` for some reason, it gets a case with that error."""
     verdict = [Case("verdict", "error", f"not judged: {not_judged.splitlines()[0]}", not_judged)] if not_judged else []
-    for case in (*cases, *verdict):
-        element = ElementTree.SubElement(suite, "testcase", classname=name, name=case.name, time=f"{case.seconds:.3f}")
-        if case.result:
-            ElementTree.SubElement(element, case.result, message=case.message).text = case.text or None
-    for attribute, tag in (("tests", "testcase"), ("failures", "failure"), ("skipped", "skipped"), ("errors", "error")):
-        suite.set(attribute, str(len(list(suite.iter(tag)))))
+    return document([Suite(name, [*cases, *verdict], seconds)], ("time", "tests", "failures", "skipped", "errors"))
+
+
+def document(suites: Iterable[Suite], totals: Sequence[Total]) -> str:
+    """Return a document with these suites. Each has the attributes `totals`, in that order, which scripts may match."""
     root = ElementTree.Element("testsuites")
-    root.append(suite)
+    root.extend([_element(suite, totals) for suite in suites])
     # XML cannot contain control characters, such as colour codes in a program's output. ElementTree lets them pass.
     return f'<?xml version="1.0" encoding="utf-8"?>\n{visible_lines(ElementTree.tostring(root, encoding="unicode"))}\n'
+
+
+def _element(suite: Suite, totals: Sequence[Total]) -> ElementTree.Element:
+    results = [case.result for case in suite.cases]
+    values: dict[Total, object] = {
+        "time": f"{suite.seconds:.3f}",
+        "tests": len(results),
+        "failures": results.count("failure"),
+        "errors": results.count("error"),
+        "skipped": results.count("skipped"),
+    }
+    element = ElementTree.Element("testsuite", name=suite.name)
+    for total in totals:
+        element.set(total, str(values[total]))
+    if suite.properties is not None:
+        properties = ElementTree.SubElement(element, "properties")
+        for name, value in suite.properties.items():
+            ElementTree.SubElement(properties, "property", name=name, value=str(value))
+    for case in suite.cases:
+        seconds = f"{case.seconds:.3f}"
+        child = ElementTree.SubElement(element, "testcase", classname=suite.name, name=case.name, time=seconds)
+        if case.result:
+            ElementTree.SubElement(child, case.result, message=case.message).text = case.text
+    return element

@@ -20,19 +20,18 @@ from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from itertools import product
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
-from xml.etree import ElementTree
+from typing import Any, Literal
 
 import brokerdemo
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import drill_report
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.junit import Case, CaseResult, Suite, document
 from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import role_of
-from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.plurals import plural
 from brokerdemo.scenario import hidden_outages, mistakes
 from brokerdemo.scenario.assertions import Operands
@@ -348,59 +347,36 @@ def machine_load() -> float:
 
 def junit(*results: Result) -> str:
     """Return JUnit XML with one test suite for each result."""
-    root = ElementTree.Element("testsuites")
-    root.extend(map(_test_suite, results))
-    return f'<?xml version="1.0" encoding="utf-8"?>\n{visible_lines(ElementTree.tostring(root, encoding="unicode"))}\n'
+    return document(map(_test_suite, results), ("tests", "failures", "errors", "skipped", "time"))
 
 
-class _Case(NamedTuple):
-    """A JUnit test case. `tag` is `failure`, `error`, `skipped`, or empty if the case passed."""
-
-    name: str
-    tag: str
-    text: str
-    seconds: float
+def _case(name: str, result: CaseResult, text: str, seconds: float = 0) -> Case:
+    """Return a test case whose message is the first line of its text."""
+    return Case(name, result, text.splitlines()[0] if text else "", text, seconds)
 
 
-def _test_suite(result: Result) -> ElementTree.Element:
+def _test_suite(result: Result) -> Suite:
     """Return a suite with one test case for the scenario's function and one for each threshold."""
-    cases: list[_Case] = []
+    cases: list[Case] = []
     took_s = sum(run.story_ms for run in result.runs) / 1000
     story = next((run.trouble for run in result.runs if run.trouble), None)
     if story is None and result.trouble and result.trouble.kind == "could_not_run":
         story = result.trouble
-    tag = "" if story is None else "error" if story.kind == "could_not_run" else "failure"
-    cases.append(_Case("story", tag, story.message if story else "", took_s))
+    tag: CaseResult = "" if story is None else "error" if story.kind == "could_not_run" else "failure"
+    cases.append(_case("story", tag, story.message if story else "", took_s))
     for verdict in result.verdicts:
         text = f"{_value(verdict.value)} (n={verdict.n}) does not meet {verdict.threshold.expr}"
         name = f"{verdict.threshold.metric} {verdict.threshold.expr}"
         cases.append(
-            _Case(name, "" if verdict.passed else "failure", text + (f"; {verdict.note}" if verdict.note else ""), 0.0)
+            _case(name, "" if verdict.passed else "failure", text + (f"; {verdict.note}" if verdict.note else ""))
         )
     for verdict in result.skipped_verdicts():
         text = f"{_SKIPPED}; measured {_value(verdict.value)} (n={verdict.n})"
-        cases.append(_Case(f"{verdict.threshold.metric} {verdict.threshold.expr}", "skipped", text, 0.0))
+        cases.append(_case(f"{verdict.threshold.metric} {verdict.threshold.expr}", "skipped", text))
     if result.not_restored:
-        cases.append(_Case("cleanup", "error", result.not_restored, 0.0))
-    suite = ElementTree.Element(
-        "testsuite",
-        name=f"brokerdemo.{result.scenario.name}",
-        tests=str(len(cases)),
-        failures=str(sum(1 for case in cases if case.tag == "failure")),
-        errors=str(sum(1 for case in cases if case.tag == "error")),
-        skipped=str(len(result.skipped)),
-        time=f"{took_s:.3f}",
-    )
-    properties = ElementTree.SubElement(suite, "properties")
-    for key, value in {"seed": result.seed, "repeat": result.repeat, **result.environment}.items():
-        ElementTree.SubElement(properties, "property", name=str(key), value=str(value))
-    for name, tag, text, seconds in cases:
-        element = ElementTree.SubElement(
-            suite, "testcase", classname=f"brokerdemo.{result.scenario.name}", name=name, time=f"{seconds:.3f}"
-        )
-        if tag:
-            ElementTree.SubElement(element, tag, message=text.splitlines()[0] if text else "").text = text
-    return suite
+        cases.append(_case("cleanup", "error", result.not_restored))
+    properties = {"seed": result.seed, "repeat": result.repeat, **result.environment}
+    return Suite(f"brokerdemo.{result.scenario.name}", cases, took_s, properties)
 
 
 def _events(result: Result) -> Iterator[dict[str, Any]]:
