@@ -35,7 +35,7 @@ from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.observe.samples import ProducerSample
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.types import Verdict
+from brokerdemo.observe.statements.types import RecoveryVerdict
 from brokerdemo.observe.statements.wording import say, sentence
 
 EVENTS_PER_FAULT_MAX: Final = 5_000
@@ -43,10 +43,15 @@ NAMED_FAULTS_MAX: Final = 100
 OUTCOME_WITHIN_NS: Final = 2 * NS_PER_S
 """For how long after the recovery a replay continues, so that it has a sample of the outcome."""
 _OUTCOMES: Final = {
-    Verdict.WAS_SLOW: "slow writes", Verdict.IS_SLOW: "slow writes", Verdict.NO_OUTAGE: "no outage",
-    Verdict.NO_OUTAGE_SO_FAR: "no outage so far", Verdict.NO_FAILOVER: "no failover",
-    Verdict.NOT_RECOVERED: "not recovered", Verdict.NOT_CHECKED: "not judged yet", Verdict.NEEDS_LOAD: "not judged",
-}  # fmt: skip
+    RecoveryVerdict.WAS_SLOW: "slow writes",
+    RecoveryVerdict.IS_SLOW: "slow writes",
+    RecoveryVerdict.NO_OUTAGE: "no outage",
+    RecoveryVerdict.NO_OUTAGE_SO_FAR: "no outage so far",
+    RecoveryVerdict.NO_FAILOVER: "no failover",
+    RecoveryVerdict.NOT_RECOVERED: "not recovered",
+    RecoveryVerdict.NOT_CHECKED: "not judged yet",
+    RecoveryVerdict.NEEDS_LOAD: "not judged",
+}
 """What the list of faults shows in place of a recovery time."""
 
 

@@ -25,7 +25,7 @@ class DatedStop(BrokerStop):
 
 
 @dataclass(slots=True, eq=False)
-class _Outage:
+class _PolledOutage:
     key: TopicPartition
     effect: OutageEffect
     began_s: float
@@ -44,7 +44,7 @@ class Stop:
     back_s: float | None = None
     in_sync_s: float | None = None
     starts: int = 0
-    outages: set[_Outage] = field(default_factory=set)
+    outages: set[_PolledOutage] = field(default_factory=set)
 
 
 class StopLog:
@@ -54,7 +54,7 @@ class StopLog:
         self.min_isr: Mapping[str, int] = {}
         self._stops: list[Stop] = []
         self._open: dict[int, Stop] = {}
-        self._ongoing: dict[TopicPartition, _Outage] = {}
+        self._ongoing: dict[TopicPartition, _PolledOutage] = {}
         self._down_s: dict[int, float] = {}
 
     def begin(self, stop: Stop) -> None:
@@ -106,7 +106,9 @@ class StopLog:
                 effect = "waiting"
             else:
                 continue
-            outage = self._ongoing[key] = before.get(key) or _Outage(key, effect, min([asked_s, *silent_s]), asked_s)
+            outage = self._ongoing[key] = before.get(key) or _PolledOutage(
+                key, effect, min([asked_s, *silent_s]), asked_s
+            )
             if effect != "waiting":
                 outage.effect = effect
         for outage in before.values():

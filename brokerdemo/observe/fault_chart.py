@@ -12,7 +12,7 @@ from brokerdemo.observe.events import in_display_order, is_internal, partition_n
 from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.moments import WRITABLE
-from brokerdemo.observe.statements.types import Recovery, Verdict
+from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
 from brokerdemo.plurals import plural
 
 _DETECTED: Final = {
@@ -99,7 +99,7 @@ def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:
     # Clients may have to wait beyond the last stage. Example: the new leader rejects writes until a follower is back.
     # If faults overlap, that wait may be due to another one, and gets no row.
     # `recovery.ms` is None for a fault that is judged by its stages alone, if none of them has a time.
-    if recovery.verdict is Verdict.RECOVERED and (recovery.ms or 0) > start_ms and not recovery.overlapping:
+    if recovery.verdict is RecoveryVerdict.RECOVERED and (recovery.ms or 0) > start_ms and not recovery.overlapping:
         stages.append(Stage("writable", start_ms, recovery.ms, WRITABLE))
     return stages
 

@@ -11,7 +11,7 @@ from brokerdemo.observe.fault_kinds import kind_of, processes_name
 from brokerdemo.observe.fault_report import FaultReport, Incident, Row, StopReport
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.types import Verdict
+from brokerdemo.observe.statements.types import RecoveryVerdict
 
 ROWS_MAX: Final = 150
 ROWS_BESIDE_CHART_MAX: Final = 10
@@ -59,7 +59,10 @@ def summary_of(command: Sequence[FaultReport], incident: Incident | None = None)
     A supervisor of an earlier release reports no incident.
     """
     reports = with_latest_answers(command, incident)
-    if incident and measurements.recovery(reports).verdict in (Verdict.NO_OUTAGE, Verdict.NO_OUTAGE_SO_FAR):
+    if incident and measurements.recovery(reports).verdict in (
+        RecoveryVerdict.NO_OUTAGE,
+        RecoveryVerdict.NO_OUTAGE_SO_FAR,
+    ):
         # The list also has the changes of later faults, so the verdict must not deny their outages. Example: a slow
         # disk causes no outage, but a leader is killed while its command still waits.
         reports += [report for report in incident["reports"] if report["t_ns"] > command[-1]["t_ns"]]
@@ -184,7 +187,7 @@ def stamp_of(ms: float) -> str:
 def role_of(statement: t.Statement) -> str:
     """Return the colour role of a result."""
     match statement:
-        case t.Recovery(Verdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsLost():
+        case t.Recovery(RecoveryVerdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsLost():
             return "bad"
         # Without a time, the verdict confirms nothing: writes are delayed, nothing is judged, or no failover was seen.
         case t.Recovery(_, ms):

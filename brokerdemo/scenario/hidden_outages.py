@@ -20,7 +20,7 @@ _WHOLE_RECOVERY: Final = ("recovery_ms", "writable_ms", "replicated_ms", "first_
 """The metrics that a reader takes for the length of an outage. The others time one stage, or something else."""
 
 
-class Outage(NamedTuple):
+class RunOutage(NamedTuple):
     """The outage of one partition. Its times count from the call of the scenario's function."""
 
     began_ms: float
@@ -36,13 +36,13 @@ class Outage(NamedTuple):
         return self.ended_ms - self.began_ms
 
 
-def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[Outage]:
+def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[RunOutage]:
     """Return the outages between two times. `events` must begin with the start of the cluster."""
     outages = ClusterModel(event for event in events if event["t_ns"] <= ended_ns).outages
     intervals = [(key, one, one.ended_ns, True) for key, one in outages.ended if one.ended_ns > began_ns]
     intervals += [(key, one, ended_ns, False) for key, one in outages.ongoing()]
     return [
-        Outage(
+        RunOutage(
             max(0, one.began_ns - began_ns) / NS_PER_MS,
             (to_ns - began_ns) / NS_PER_MS,
             str(key),
@@ -53,7 +53,7 @@ def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[Outage
     ]
 
 
-def warnings(by_run: Mapping[int, Sequence[Outage]], passed: Iterable[Threshold]) -> Iterator[str]:
+def warnings(by_run: Mapping[int, Sequence[RunOutage]], passed: Iterable[Threshold]) -> Iterator[str]:
     """Yield a sentence for each of the longest outages that exceed one of the `passed` thresholds on times."""
     limits = [one for one in passed if one.op in ("<", "<=") and one.aggregation not in ("count", "rate")]
     if not (limits := [one for one in limits if one.metric in _WHOLE_RECOVERY] or limits):
@@ -75,14 +75,14 @@ def warnings(by_run: Mapping[int, Sequence[Outage]], passed: Iterable[Threshold]
         yield f"{len(found)} outages in all lasted longer than {readable_ms(lowest_ms)}"
 
 
-def _clearest(outages: list[Outage]) -> list[Outage]:
+def _clearest(outages: list[RunOutage]) -> list[RunOutage]:
     """Leave out the prober's slow writes if the state shows an outage at the same time."""
     return [one for one in outages if not one.is_slow] or outages
 
 
-def _overlapping(outages: Iterable[Outage]) -> list[list[Outage]]:
+def _overlapping(outages: Iterable[RunOutage]) -> list[list[RunOutage]]:
     """Group the outages that overlap in time."""
-    groups: list[list[Outage]] = []
+    groups: list[list[RunOutage]] = []
     ended_ms = -1.0
     for outage in sorted(outages):
         if outage.began_ms > ended_ms:

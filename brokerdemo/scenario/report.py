@@ -36,7 +36,7 @@ from brokerdemo.plurals import plural
 from brokerdemo.scenario import hidden_outages, mistakes
 from brokerdemo.scenario.assertions import Operands
 from brokerdemo.scenario.declare import Scenario
-from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, Verdict, is_maximum, judge, summary
+from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, ThresholdVerdict, is_maximum, judge, summary
 from coordination import exception_groups
 from coordination.durable_file import replace_file
 
@@ -108,7 +108,7 @@ class Run:
     """A sentence for each reason why the run has tested less than it seems to."""
     harm: list[str] = field(default_factory=list)
     """Those of the warnings that are about other people's topics on an external cluster, the worst first."""
-    outages: list[hidden_outages.Outage] = field(default_factory=list)
+    outages: list[hidden_outages.RunOutage] = field(default_factory=list)
     drill: drill_report.DrillReport | None = None
     """What the run has done to an external cluster."""
 
@@ -147,7 +147,7 @@ class Result:
     directory: Path
     environment: dict[str, Any]
     runs: list[Run] = field(default_factory=list)
-    verdicts: list[Verdict] = field(default_factory=list)
+    verdicts: list[ThresholdVerdict] = field(default_factory=list)
     finished: bool = False
     trouble: Trouble | None = None
     self_test: bool = False
@@ -179,7 +179,7 @@ class Result:
                 found.setdefault(metric, []).extend(samples)
         return found
 
-    def skipped_verdicts(self) -> list[Verdict]:
+    def skipped_verdicts(self) -> list[ThresholdVerdict]:
         """Evaluate the skipped thresholds, so that reports can show their values."""
         samples = self.samples()
         return [judge(t, samples.get(t.metric, []), self.scenario.kind_of(t.metric)) for t in self.skipped]
@@ -266,7 +266,7 @@ class Result:
             self.trouble = Trouble("threshold", "thresholds", reasons)
         self.finished = True
 
-    def _with_scope(self, verdict: Verdict) -> Verdict:
+    def _with_scope(self, verdict: ThresholdVerdict) -> ThresholdVerdict:
         """Say which topics a count of offline partitions covers. On an external cluster, others cause no events."""
         if verdict.threshold.metric != "offline" or not self.drills():
             return verdict
@@ -541,7 +541,7 @@ def _not_applied(result: Result) -> list[str]:
     return [f"not applied to this cluster: {', '.join(arguments)}"] if arguments else []
 
 
-def _skipped_line(verdict: Verdict, paint: Paint) -> str:
+def _skipped_line(verdict: ThresholdVerdict, paint: Paint) -> str:
     columns = f"{verdict.threshold.metric:<18}{verdict.threshold.expr:<14}{_value(verdict.value):>10}"
     return f"  {paint('skip', 'warn')}  {columns}   n={verdict.n} ({_SKIPPED})"
 
@@ -552,7 +552,7 @@ def _conditions(environment: Mapping[str, Any]) -> str:
     return f"  measured on {environment['cpus']} CPUs, {load}, {environment['writes_per_s'] or 'no'} writes/s"
 
 
-def _verdict_line(verdict: Verdict, paint: Paint) -> str:
+def _verdict_line(verdict: ThresholdVerdict, paint: Paint) -> str:
     mark = paint("pass", "good") if verdict.passed else paint("FAIL", "bad")
     more = f"n={verdict.n}" + (f" ({verdict.note})" if verdict.note else "")
     if not verdict.passed and verdict.worst is not None:

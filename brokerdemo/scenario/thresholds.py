@@ -73,7 +73,7 @@ class Threshold:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class ThresholdVerdict:
     """The outcome of one threshold. `value` is None without samples; `worst` is the least favourable sample."""
 
     threshold: Threshold
@@ -187,11 +187,15 @@ def aggregate(threshold: Threshold, values: Sequence[float], kind: Kind) -> floa
             return nearest_rank(values, threshold.percentile)
 
 
-def judge(threshold: Threshold, samples: Sequence[Sample], kind: Kind, missing: Sequence[NoValue] = ()) -> Verdict:
+def judge(
+    threshold: Threshold, samples: Sequence[Sample], kind: Kind, missing: Sequence[NoValue] = ()
+) -> ThresholdVerdict:
     """Evaluate a threshold against the samples. It fails if there are none, or if any are `missing`."""
     notes = [_missing_note(missing, len(samples))] if missing else []
     if not samples:
-        return Verdict(threshold, None, 0, passed=False, note="; ".join(notes) or "nothing in the run measured it")
+        return ThresholdVerdict(
+            threshold, None, 0, passed=False, note="; ".join(notes) or "nothing in the run measured it"
+        )
     values = [sample.value for sample in samples]
     value = aggregate(threshold, values, kind)
     if threshold.percentile and is_maximum(values, threshold.percentile):
@@ -199,7 +203,7 @@ def judge(threshold: Threshold, samples: Sequence[Sample], kind: Kind, missing: 
     pick = min if threshold.op in (">", ">=") else max
     worst = pick(samples, key=lambda sample: sample.value)
     passed = not missing and _OPERATORS[threshold.op](value, threshold.limit)
-    return Verdict(threshold, value, len(values), passed, "; ".join(notes), worst)
+    return ThresholdVerdict(threshold, value, len(values), passed, "; ".join(notes), worst)
 
 
 def _missing_note(missing: Sequence[NoValue], measured: int) -> str:

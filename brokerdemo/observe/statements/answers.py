@@ -18,7 +18,7 @@ from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.statements.measurements import Reports
-from brokerdemo.observe.statements.types import NoLoss, Verdict
+from brokerdemo.observe.statements.types import NoLoss, RecoveryVerdict
 
 SIMILAR_MS: Final = 500
 """Outages share a statement if they differ by less than this, or by less than half of the longest."""
@@ -78,7 +78,10 @@ def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
     if not (users := _users(reports)):
         return None
     # A loss can still come to light, for example when a replica is truncated after its return.
-    is_recovered = measurements.recovery(reports).verdict not in (Verdict.NOT_RECOVERED, Verdict.NOT_CHECKED)
+    is_recovered = measurements.recovery(reports).verdict not in (
+        RecoveryVerdict.NOT_RECOVERED,
+        RecoveryVerdict.NOT_CHECKED,
+    )
     return _loss(users, is_final=is_recovered and not any(map(measurements.is_lasting, reports)))
 
 
@@ -215,7 +218,11 @@ def _has_spared_users(reports: Reports) -> bool:
     """
     verdict = measurements.recovery(reports).verdict
     is_visible = all("users" in report for report in reports) and not _has_slow_fault(reports)
-    return is_visible and verdict in (Verdict.RECOVERED, Verdict.RECOVERED_AT_LAST, Verdict.NOT_RECOVERED)
+    return is_visible and verdict in (
+        RecoveryVerdict.RECOVERED,
+        RecoveryVerdict.RECOVERED_AT_LAST,
+        RecoveryVerdict.NOT_RECOVERED,
+    )
 
 
 def _has_slow_fault(reports: Reports) -> bool:

@@ -14,7 +14,7 @@ from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of
 from brokerdemo.observe.fault_report import FaultReport, MomentsReport
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import of_outages
-from brokerdemo.observe.statements.types import Method, Verdict
+from brokerdemo.observe.statements.types import Method, RecoveryVerdict
 
 BUSY: Final = 2
 """The load average per CPU above which the measured times say more about the machine than about the cluster."""
@@ -34,7 +34,7 @@ def size_of_command(report: FaultReport) -> int:
     return len(report["injected_with"]) if "injected_with" in report else 1
 
 
-def _verdict(reports: Reports) -> tuple[Verdict, float | None]:
+def _verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
     """Return the verdict, and when the last outage ended: 0 if there was none, and None if that is not known."""
     checked = [(report, report["moments"]) for report in reports if "moments" in report]
     if not checked:
@@ -43,26 +43,26 @@ def _verdict(reports: Reports) -> tuple[Verdict, float | None]:
     # An outage goes on. If only the prober's waits show it, writes are delayed, but not stopped.
     if outages := _outages(reports):
         is_slow = not any(isinstance(condition, t.Unwritable) for condition in of_outages(outages))
-        return Verdict.IS_SLOW if is_slow else Verdict.NOT_RECOVERED, None
+        return RecoveryVerdict.IS_SLOW if is_slow else RecoveryVerdict.NOT_RECOVERED, None
 
     # No outage is seen, but the evidence is missing.
     if any("not_measured" in moments for _, moments in checked):
-        return Verdict.NEEDS_LOAD, None
+        return RecoveryVerdict.NEEDS_LOAD, None
     if any(moments["writable_ms"] is None for _, moments in checked):
-        return Verdict.NOT_CHECKED, None
+        return RecoveryVerdict.NOT_CHECKED, None
 
     # There was no outage. A fault that lasts can still cause one.
     ends = [(_since_first(reports, report, ms), moments) for report, moments in checked if (ms := _end_ms(moments))]
     if not ends:
-        return Verdict.NO_OUTAGE_SO_FAR if any(map(is_lasting, reports)) else Verdict.NO_OUTAGE, 0.0
+        return RecoveryVerdict.NO_OUTAGE_SO_FAR if any(map(is_lasting, reports)) else RecoveryVerdict.NO_OUTAGE, 0.0
 
     # All outages are over. "Recovered in 5 s" suggests a single one, so it needs one command and no later outage.
     ms, last = max(ends, key=lambda end: end[0])
     if last.get("was_only_slow"):
-        return Verdict.WAS_SLOW, ms
+        return RecoveryVerdict.WAS_SLOW, ms
     if len(reports) > size_of_command(reports[0]) or last.get("later_outages"):
-        return Verdict.RECOVERED_AT_LAST, ms
-    return Verdict.RECOVERED, ms
+        return RecoveryVerdict.RECOVERED_AT_LAST, ms
+    return RecoveryVerdict.RECOVERED, ms
 
 
 def is_lasting(report: FaultReport) -> bool:
@@ -71,15 +71,15 @@ def is_lasting(report: FaultReport) -> bool:
     return report["healed_ms"] is None and bool(kind_of(report).part or report["kind"] == "pause")
 
 
-def _verdict_from_stages(reports: Reports) -> tuple[Verdict, float | None]:
+def _verdict_from_stages(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
     """Judge faults after which the partitions are not checked: request faults, and those of earlier releases."""
     # A stage is None if it was not reached. Without any stage, a failover is either still ahead or not needed.
     stages_ms = [_since_first(reports, report, ms) for report in reports for ms in report["stages_ms"].values() if ms]
     if not stages_ms and not any(map(_awaits_failover, reports)):
-        return Verdict.NO_FAILOVER, None
+        return RecoveryVerdict.NO_FAILOVER, None
     if all(map(_has_leaders_that_take_writes, reports)):
-        return Verdict.RECOVERED, max(stages_ms, default=None)
-    return Verdict.NOT_RECOVERED, None
+        return RecoveryVerdict.RECOVERED, max(stages_ms, default=None)
+    return RecoveryVerdict.NOT_RECOVERED, None
 
 
 def _awaits_failover(report: FaultReport) -> bool:
@@ -214,7 +214,7 @@ def notes_of(report: FaultReport) -> Iterator[t.Statement]:
     # Example: a pause ends before the session expires. If a broker was lost meanwhile, there was a failover, even if
     # this fault has no stages because something else may have caused the loss.
     if report["recovered"] and all(ms is None for ms in report["stages_ms"].values()) and not report["lost_brokers"]:
-        yield t.Recovery(Verdict.NO_FAILOVER)
+        yield t.Recovery(RecoveryVerdict.NO_FAILOVER)
     if "exit" in report:
         yield t.FaultBegan((report["target"],), report)
     # Only these two change what the times count from. The others follow from `detected_by` and `conditions`.

@@ -273,7 +273,7 @@ class OutageLasted(NamedTuple):
     is_slow: bool
 
 
-class Verdict(Enum):
+class RecoveryVerdict(Enum):
     RECOVERED = auto()
     RECOVERED_AT_LAST = auto()
     """There may have been several outages, with writes in between."""
@@ -291,7 +291,7 @@ class Verdict(Enum):
 class Recovery(NamedTuple):
     """By the supervisor: when clients could write again. `overlapping` has the incident's faults, if it has others."""
 
-    verdict: Verdict
+    verdict: RecoveryVerdict
     ms: float | None = None
     overlapping: Names = ()
 

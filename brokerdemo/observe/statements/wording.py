@@ -11,7 +11,15 @@ from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.moments import REPLICATED
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.types import Method, Missing, NoLoss, ProcessStep, ReplicaStep, Verdict, WritesStep
+from brokerdemo.observe.statements.types import (
+    Method,
+    Missing,
+    NoLoss,
+    ProcessStep,
+    RecoveryVerdict,
+    ReplicaStep,
+    WritesStep,
+)
 from brokerdemo.plurals import noun_for, plural
 
 NEEDS_LOAD: Final = "only writes can show the effect of a slow link or a disk fault, and there was no load"
@@ -47,16 +55,16 @@ _WORDS: Final[Mapping[object, str]] = {
     WritesStep.TOO_FEW_IN_SYNC: "{partitions} reject[s|] writes with acks=all: ISR too small",
     WritesStep.RESUMED: "{partitions} take[s|] writes again",
     WritesStep.ALL_RESUMED: "all partitions take writes",
-    Verdict.RECOVERED: "recovered in {time}",
-    Verdict.RECOVERED_AT_LAST: "recovered: the last outage ended at +{time}",
-    Verdict.WAS_SLOW: "all partitions acknowledged writes within 1 s again at +{time}",
-    Verdict.NO_OUTAGE: "no outage was seen",
-    Verdict.NO_OUTAGE_SO_FAR: "no outage was seen so far",
-    Verdict.NO_FAILOVER: "no failover was seen",
-    Verdict.NOT_RECOVERED: "not recovered yet",
-    Verdict.IS_SLOW: "writes are delayed",
-    Verdict.NOT_CHECKED: "not judged yet: the final check of the partitions is pending",
-    Verdict.NEEDS_LOAD: f"not judged: {NEEDS_LOAD}",
+    RecoveryVerdict.RECOVERED: "recovered in {time}",
+    RecoveryVerdict.RECOVERED_AT_LAST: "recovered: the last outage ended at +{time}",
+    RecoveryVerdict.WAS_SLOW: "all partitions acknowledged writes within 1 s again at +{time}",
+    RecoveryVerdict.NO_OUTAGE: "no outage was seen",
+    RecoveryVerdict.NO_OUTAGE_SO_FAR: "no outage was seen so far",
+    RecoveryVerdict.NO_FAILOVER: "no failover was seen",
+    RecoveryVerdict.NOT_RECOVERED: "not recovered yet",
+    RecoveryVerdict.IS_SLOW: "writes are delayed",
+    RecoveryVerdict.NOT_CHECKED: "not judged yet: the final check of the partitions is pending",
+    RecoveryVerdict.NEEDS_LOAD: f"not judged: {NEEDS_LOAD}",
     NoLoss.FINAL: "your topics lost no acknowledged record",
     NoLoss.SO_FAR: "your topics have lost no acknowledged record so far",
     NoLoss.ONLY_LATER: "your topics lost no acknowledged record until the recovery",

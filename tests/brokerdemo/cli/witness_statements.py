@@ -19,7 +19,7 @@ from brokerdemo.internal_topics import partition_of
 from brokerdemo.observe.incident import all_changes, incident_of, summarised_changes
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.types import Method, Missing, ProcessStep, ReplicaStep, Verdict, WritesStep
+from brokerdemo.observe.statements.types import Method, Missing, ProcessStep, RecoveryVerdict, ReplicaStep, WritesStep
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import timeline_of
 from brokerdemo.scenario import hidden_outages
@@ -376,18 +376,18 @@ def _(outage, seen):
 def _(recovery, seen):
     names = seen.sequence.witness.partitions
     match recovery.verdict:
-        case Verdict.RECOVERED | Verdict.RECOVERED_AT_LAST | Verdict.WAS_SLOW:
+        case RecoveryVerdict.RECOVERED | RecoveryVerdict.RECOVERED_AT_LAST | RecoveryVerdict.WAS_SLOW:
             return not seen.at(recovery.ms).fails(names)
-        case Verdict.NO_OUTAGE | Verdict.NO_OUTAGE_SO_FAR:
+        case RecoveryVerdict.NO_OUTAGE | RecoveryVerdict.NO_OUTAGE_SO_FAR:
             until = min([seen.began, *(step.began for step in seen.sequence.steps if step.began > seen.t0)])
             gaps = (gap for name in names for gap in seen.sequence.witness.gaps(name, OUTAGE_S))
             return not any(seen.t0 - LATE_S < began < until - OUTAGE_S for began, _ in gaps)
-        case Verdict.NOT_RECOVERED | Verdict.IS_SLOW:
+        case RecoveryVerdict.NOT_RECOVERED | RecoveryVerdict.IS_SLOW:
             afterwards = seen.at((seen.ended - seen.t0 + LATE_S) * 1000)
             return seen.may_be_stalled(seen.partitions()) or afterwards.fails(seen.partitions())
-        case Verdict.NEEDS_LOAD:
+        case RecoveryVerdict.NEEDS_LOAD:
             return seen.sequence.snapshots[0].status["prober"] is None
-        case Verdict.NO_FAILOVER:
+        case RecoveryVerdict.NO_FAILOVER:
             return seen.was_typed("on ")
     return seen.ended < seen.sequence.snapshots[-1].began  # in the end, everything must have been judged
 

@@ -2,7 +2,7 @@
 
 from brokerdemo.observe.fault_chart import headline
 from brokerdemo.observe.statements import measurements
-from brokerdemo.observe.statements.types import LongestWait, RecordsChecked, Verdict
+from brokerdemo.observe.statements.types import LongestWait, RecordsChecked, RecoveryVerdict
 from tests.brokerdemo.cli.conftest import FAULT
 from tests.brokerdemo.observe.example_events import CHECK
 
@@ -17,7 +17,7 @@ def test_a_stage_is_reached_with_the_last_process_and_counts_from_the_first_sign
 def test_a_stage_that_one_process_has_not_reached_is_not_reached():
     reports = [FAULT, {**OTHER, "recovered": False, "stages_ms": {**NO_STAGES, "detected": 5.0}}]
     assert {stage: measurements.stage_ms(reports, stage) for stage in NO_STAGES} == {**NO_STAGES, "detected": 11.8}
-    assert measurements.recovery(reports).verdict is Verdict.NOT_RECOVERED
+    assert measurements.recovery(reports).verdict is RecoveryVerdict.NOT_RECOVERED
 
 
 def test_a_cut_that_nobody_has_noticed_does_not_hide_the_failover_of_another_broker():

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from brokerdemo.scenario import runner, scenario
-from brokerdemo.scenario.hidden_outages import Outage, warnings
+from brokerdemo.scenario.hidden_outages import RunOutage, warnings
 from brokerdemo.scenario.thresholds import parse_flag
 
 
@@ -19,18 +19,18 @@ from brokerdemo.scenario.thresholds import parse_flag
     ],
 )
 def test_the_warning_names_the_highest_limit_that_is_exceeded(thresholds, named):
-    found = warnings({1: [Outage(1000, 7000, "demo/0")]}, map(parse_flag, thresholds.split()))
+    found = warnings({1: [RunOutage(1000, 7000, "demo/0")]}, map(parse_flag, thresholds.split()))
     assert list(found) == [f"demo/0 took no writes for 6.00 s, from +1.00 s, although {named} passed"] * bool(named)
 
 
 def test_simultaneous_outages_share_a_warning():
     first = [
-        Outage(0, 2000, "a/0"),
-        Outage(500, 3000, "a/1"),
-        Outage(0, 20, "a/2"),
-        Outage(4000, 5500, "a/0", is_slow=True),
+        RunOutage(0, 2000, "a/0"),
+        RunOutage(500, 3000, "a/1"),
+        RunOutage(0, 20, "a/2"),
+        RunOutage(4000, 5500, "a/0", is_slow=True),
     ]
-    second = [Outage(0, 1100, "b/0"), Outage(2000, 9000, "b/0", is_over=False)]
+    second = [RunOutage(0, 1100, "b/0"), RunOutage(2000, 9000, "b/0", is_over=False)]
     found = warnings({1: first, 2: second}, [parse_flag("writable_ms:max<1000")])
     assert [sentence.partition(", although")[0] for sentence in found] == [
         "b/0 took no writes for 7.00 s, from +2.00 s in run 2 until the scenario ended",
