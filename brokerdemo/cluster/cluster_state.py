@@ -20,7 +20,7 @@ from brokerdemo.controller.model import ControllerView, Draining, TopicView
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import PartitionStatus
 from brokerdemo.observe.model.entities import Leadership, Partition
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.topic_partition import PartitionKey, TopicPartition
 
 NO_STATE = znodes.PartitionState(znodes.NO_LEADER, 0, (), 0)
 
@@ -61,7 +61,7 @@ class ClusterState:
         return {b: worker.rack for b, (worker, _epoch) in self.workers.items() if b not in self.draining.brokers}
 
     @property
-    def targets(self) -> dict[tuple[str, int], tuple[int, ...]]:
+    def targets(self) -> dict[PartitionKey, tuple[int, ...]]:
         """The replicas that each partition has once its reassignment, if any, is complete."""
         return {key: partition.target for key, partition in self.partitions.items()}
 

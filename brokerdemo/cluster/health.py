@@ -106,7 +106,7 @@ def lines_of(selected: Iterable[t.Condition]) -> list[str]:
     for condition in selected:
         lines.append(say(condition, most=4))
         if isinstance(condition, t.Offline) and (names := in_display_order(condition.electable)):
-            chosen = names if len(names) <= NAMED_MAX else sorted({name.split("/")[0] for name in names})
+            chosen = names if len(names) <= NAMED_MAX else sorted({TopicPartition.parse(name).topic for name in names})
             lines.append(f"  to continue without those records: brokerdemo elect --unclean {' '.join(chosen)}")
     return lines
 

@@ -67,7 +67,11 @@ async def _report_election(brokers: LocalBrokers, election: UncleanElection) -> 
 
 def _directories(brokers: LocalBrokers, key: TopicPartition, replicas: Iterable[int]) -> list[Path]:
     """Return the log directories of those replicas of a partition that are on this host."""
-    return [brokers.by_id[broker].data_dir / f"{key[0]}-{key[1]}" for broker in replicas if broker in brokers.by_id]
+    return [
+        brokers.by_id[broker].data_dir / f"{key.topic}-{key.partition}"
+        for broker in replicas
+        if broker in brokers.by_id
+    ]
 
 
 def _segments(directory: Path) -> list[Segment]:

@@ -18,6 +18,7 @@ from typing import Literal, Protocol, TypeAlias, TypeVar
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.topic_partition import TopicPartition
 
 Coordination: TypeAlias = str
 """The name of a coordination server: `coordination`, or `coordination:2` for a member of an ensemble."""
@@ -78,8 +79,8 @@ class Candidates:
     brokers: tuple[int, ...]
     live: frozenset[int]
     controller: int | None = None
-    leaders: Mapping[tuple[str, int], int] = field(default_factory=dict)
-    followers: Mapping[tuple[str, int], tuple[int, ...]] = field(default_factory=dict)
+    leaders: Mapping[TopicPartition, int] = field(default_factory=dict)
+    followers: Mapping[TopicPartition, tuple[int, ...]] = field(default_factory=dict)
     coordination: tuple[Coordination, ...] = (COORDINATION,)
     """The cluster's coordination servers. Empty if the coordination service is external."""
     coordination_leader: Coordination | None = None
@@ -107,13 +108,13 @@ class Candidates:
         if self.leaders:
             names.append("leader")
         names += [f"{_RACK}{rack}" for rack in sorted(set(self.racks.values()))]
-        for (topic, partition), leader in sorted(self.leaders.items()):
-            if topic in OWN_TOPICS:
+        for key, leader in sorted(self.leaders.items()):
+            if key.topic in OWN_TOPICS:
                 continue
             if leader >= 0 and leader not in self.remote:
-                names.append(f"leader:{topic}/{partition}")
-            if set(self.followers.get((topic, partition), ())) - self.remote:
-                names.append(f"follower:{topic}/{partition}")
+                names.append(f"leader:{key}")
+            if set(self.followers.get(key, ())) - self.remote:
+                names.append(f"follower:{key}")
         if self.coordination:
             names.append(COORDINATION)
         if len(self.coordination) > 1:
@@ -288,22 +289,22 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
 
 
 def _of_partition(part: Part, view: Candidates) -> Sequence[Target]:
-    name, key = f"{part.topic}/{part.partition}", (part.topic, part.partition)
+    key = TopicPartition(part.topic, part.partition)
     if key not in view.leaders:
-        raise UnknownTargetError(f"partition {name} does not exist", view.valid())
+        raise UnknownTargetError(f"partition {key} does not exist", view.valid())
     if part.kind == "leader":
         leader = view.leaders[key]
         if leader < 0:
-            raise VacantRoleError(f"partition {name} has no leader now", view.valid())
+            raise VacantRoleError(f"partition {key} has no leader now", view.valid())
         chosen: Sequence[int] = (leader,)
     else:
         followers = [broker for broker in view.followers.get(key, ()) if broker in view.brokers]
         # Prefer live followers: the ISR may still contain a broker that has just died.
         chosen = sorted(followers, key=lambda broker: broker not in view.live)[:1]
         if not chosen and view.remote.intersection(view.followers.get(key, ())):
-            raise UnknownTargetError(f"every follower of partition {name} runs on another host", view.valid())
+            raise UnknownTargetError(f"every follower of partition {key} runs on another host", view.valid())
         if not chosen:
-            raise UnknownTargetError(f"partition {name} has no live follower now", view.valid())
+            raise UnknownTargetError(f"partition {key} has no live follower now", view.valid())
     return (_local_broker(chosen[0], view),)
 
 

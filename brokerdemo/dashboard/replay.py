@@ -26,6 +26,7 @@ from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import explain
+from brokerdemo.topic_partition import TopicPartition
 
 SLOWER: Final = 100
 WAIT_MAX_S, LATER_WAIT_MAX_S = 1.2, 0.2
@@ -54,6 +55,11 @@ class Frame(NamedTuple):
     changes: Values
     is_expiring: bool
     caption: Caption | None = None
+
+
+class _LeaderEpoch(NamedTuple):
+    partition: TopicPartition
+    epoch: int
 
 
 class _Sampled(NamedTuple):
@@ -179,7 +185,8 @@ def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[
         if is_a(event, ev.ReplicaMovesScheduled):
             return max(t_ns, delay_ns)
         if is_a(event, ev.AssignmentWritten):
-            written = ((topic, number, epoch) for topic, number, _, epoch in event.get("changes", ()))
+            changes = event.get("changes", ())
+            written = (_LeaderEpoch(TopicPartition(topic, number), epoch) for topic, number, _, epoch in changes)
             return min([followed_ns[t_ns], *(acted[key] for key in written if key in acted)])
         return t_ns
 
@@ -189,12 +196,12 @@ def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[
     return iter(sorted(dated, key=lambda entry: (entry[0], rank.get(entry[1]["event"], 0))))
 
 
-def _first_acted_ns(events: Iterable[BaseEvent]) -> dict[tuple[str, int, int], int]:
-    """Return when a broker first started to lead or to follow, keyed by topic, partition and leader epoch."""
-    first_ns: dict[tuple[str, int, int], int] = {}
+def _first_acted_ns(events: Iterable[BaseEvent]) -> dict[_LeaderEpoch, int]:
+    """Return when a broker first started to lead or to follow in each leader epoch."""
+    first_ns: dict[_LeaderEpoch, int] = {}
     for event in events:
         if is_a(event, ev.LeaderStarted | ev.FollowerStarted):
-            key = (event["topic"], event["partition"], event["leader_epoch"])
+            key = _LeaderEpoch(TopicPartition(event["topic"], event["partition"]), event["leader_epoch"])
             first_ns[key] = min(event["t_ns"], first_ns.get(key, event["t_ns"]))
     return first_ns
 
@@ -206,14 +213,14 @@ def _first_followed_ns(events: Iterable[BaseEvent]) -> dict[int, int]:
     That holds only if the plan begins the partition's move. Other followers start because of an earlier write.
     """
     first_ns: dict[int, int] = {}
-    since_plan: dict[tuple[str, int], int] = {}
+    since_plan: dict[TopicPartition, int] = {}
     moving: set[str] = set()
     for event in sorted(events, key=lambda event: event["t_ns"]):
         if is_a(event, ev.AssignmentPlanned):
             since_plan, moving = {}, set(event.get("moving", ()))
         elif is_a(event, ev.FollowerStarted) and partition_of(event) in moving:
-            since_plan.setdefault((event["topic"], event["partition"]), event["t_ns"])
+            since_plan.setdefault(TopicPartition(event["topic"], event["partition"]), event["t_ns"])
         elif is_a(event, ev.AssignmentWritten):
-            assigned = [(topic, number) for topic, number, _ in event.get("replicas", ())]
+            assigned = [TopicPartition(topic, number) for topic, number, _ in event.get("replicas", ())]
             first_ns[event["t_ns"]] = min([event["t_ns"], *(since_plan[key] for key in assigned if key in since_plan)])
     return first_ns

@@ -46,7 +46,7 @@ from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreateTop
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.event_types import BaseEvent, RecordsChecked
-from brokerdemo.observe.events import JSON, partition_name, some
+from brokerdemo.observe.events import JSON, some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerState
@@ -130,7 +130,7 @@ class ExternalCluster:
             listed = f"{processes_are(down)} down"
         if len(live) < brokers:
             raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(live)}", listed)
-        if short := [partition_name(*key) for key, p in partitions.items() if set(p.replicas) - set(p.isr)]:
+        if short := [str(key) for key, p in partitions.items() if set(p.replicas) - set(p.isr)]:
             raise _unfit(f"the cluster is not healthy: {some(short, 3)} are under-replicated", listed)
         guards.check_planned_stops(self._observer.voters, live, away, is_hidden=self._observer.is_quorum_hidden)
         if controller:

@@ -20,9 +20,9 @@ from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.controller.replica_moves import drain_obstacle, off_brokers
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.events import in_display_order, partition_name, some
+from brokerdemo.observe.events import in_display_order, some
 from brokerdemo.plurals import plural
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.topic_partition import PartitionKey, TopicPartition
 
 RETRY_AFTER_S = 0.5
 CLEAN_UP_WAIT_S = 5.0
@@ -71,7 +71,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
             raise ClusterError(Code.CONFLICT, what, "its drain was not complete", "brokerdemo status --wide")
         with suppress(ClusterError):
             await _request_moves(context, state, ids, prober_replicas_min)
-        missing = f"the new replicas of {some(in_display_order(partition_name(*key) for key in held))}"
+        missing = f"the new replicas of {some(in_display_order(map(str, held)))}"
         if awaited := {broker for key in held for broker in state.partitions[key].waiting_for} - state.workers.keys():
             missing = f"the return of {some(f'broker {broker}' for broker in sorted(awaited))}, to copy from"
             if missing != reported:
@@ -109,13 +109,13 @@ def _prober_replicas_min(state: ClusterState, ids: frozenset[int]) -> int:
 
 def _fewer_prober_replicas(
     state: ClusterState, ids: frozenset[int], fewest: int = 1
-) -> dict[tuple[str, int], tuple[int, ...]]:
+) -> dict[PartitionKey, tuple[int, ...]]:
     """Return new replicas for the prober's partitions that have more replicas than the remaining brokers can hold."""
     left = state.racks.keys() - ids
-    shrunk: dict[tuple[str, int], tuple[int, ...]] = {}
+    shrunk: dict[PartitionKey, tuple[int, ...]] = {}
     for key in _held(state, ids):
         replicas = state.partitions[key].target
-        if key[0] == PROBER_TOPIC and fewest <= len(left) < len(replicas):
+        if key.topic == PROBER_TOPIC and fewest <= len(left) < len(replicas):
             kept = [broker for broker in replicas if broker in left]
             shrunk[key] = (*kept, *sorted(left - set(kept)))
     return shrunk
@@ -145,7 +145,7 @@ async def _request_moves(
     """
     if state.controller is None:
         return
-    moves: Mapping[tuple[str, int], tuple[int, ...]] = _fewer_prober_replicas(state, ids, prober_replicas_min)
+    moves: Mapping[PartitionKey, tuple[int, ...]] = _fewer_prober_replicas(state, ids, prober_replicas_min)
     if not moves and state.controller.broker not in context.brokers.by_id:
         moves = off_brokers(state.targets, state.racks, ids).targets
     if moves:

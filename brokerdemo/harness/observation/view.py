@@ -20,6 +20,7 @@ from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport, UsersReport
 from brokerdemo.observe.metrics import of_fault, of_moments
+from brokerdemo.topic_partition import TopicPartition
 
 JSON = Mapping[str, Any]
 
@@ -376,7 +377,7 @@ class View:
     def _of_run(self, partitions: list[str]) -> list[str]:
         """Leave out the partitions of other people's topics on an external cluster, which must not stall a run."""
         run_topics = cast("list[str] | None", self.status.get("run_topics"))
-        return [name for name in partitions if run_topics is None or name.rpartition("/")[0] in run_topics]
+        return [name for name in partitions if run_topics is None or TopicPartition.parse(name).topic in run_topics]
 
     def not_spread(self) -> list[str]:
         """Describe ongoing reassignments, and new brokers still waiting for replicas. Return an empty list if none."""

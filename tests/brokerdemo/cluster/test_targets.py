@@ -7,14 +7,26 @@ import pytest
 
 from brokerdemo.cluster.targets import Candidates, UnknownTargetError, VacantRoleError, find, parse
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.topic_partition import TopicPartition
 
 VIEW = Candidates(
     brokers=(1, 2, 3, 4),
     live=frozenset({1, 2, 4}),
     controller=2,
-    leaders={("demo", 0): 1, ("demo", 1): 2, ("demo", 2): 1, ("demo", 3): -1, ("far", 0): 9},
+    leaders={
+        TopicPartition("demo", 0): 1,
+        TopicPartition("demo", 1): 2,
+        TopicPartition("demo", 2): 1,
+        TopicPartition("demo", 3): -1,
+        TopicPartition("far", 0): 9,
+    },
     coordinators={"shop": 4, "a:b/0": 2},
-    followers={("demo", 0): (2, 3), ("demo", 1): (9, 4), ("demo", 2): (), ("far", 0): (1,)},
+    followers={
+        TopicPartition("demo", 0): (2, 3),
+        TopicPartition("demo", 1): (9, 4),
+        TopicPartition("demo", 2): (),
+        TopicPartition("far", 0): (1,),
+    },
 )
 
 
