@@ -32,7 +32,7 @@ from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.model.cluster_model import Update, roles_of
 from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.observe.model.fault import Fault, healed_event
-from brokerdemo.observe.model.injections import ends_process
+from brokerdemo.observe.model.injections import ends_process, is_signal
 from brokerdemo.observe.model.state import State
 
 SIGNALS = {"KILL": signal.SIGKILL, "TERM": signal.SIGTERM, "INT": signal.SIGINT, "STOP": signal.SIGSTOP}
@@ -75,7 +75,7 @@ class FaultInjector:
     @property
     def present(self) -> list[ev.FaultInjected]:
         """The network and disk faults that have not been healed."""
-        return [fault for fault in self._model.state.faults.values() if kind_of(fault).part]
+        return [fault for fault in self._model.state.faults.values() if kind_of(fault).affects_link_or_disk]
 
     # --- injecting
 
@@ -303,7 +303,7 @@ class FaultInjector:
 
     def pause_of(self, target: Target) -> ev.FaultInjected | None:
         """Return the fault that has paused a process, or None if it is not paused."""
-        return next((fault for fault in self._model.state.faults.of(target) if not kind_of(fault).part), None)
+        return next(filter(is_signal, self._model.state.faults.of(target)), None)
 
     def resume(self, target: Target, only: str | None = None) -> ev.FaultInjected | None:
         """Send SIGCONT to a paused process. Return the fault that paused it, or None if nothing was resumed.

@@ -8,7 +8,7 @@ failover is under way, and none at all in a cluster without faults or restarts.
 import time
 from collections.abc import Collection, Mapping
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -55,6 +55,11 @@ _WITHOUT_CHANGES: Final = {"fault_injected", "fault_healed", "log_truncated", "g
 """The events that call for new samples, although they may not change the model's state."""
 
 
+class _SeenGroup(NamedTuple):
+    sampled_ns: int
+    group: GroupSample
+
+
 class Sampler:
     """Takes the samples of one cluster. `listen` must see every event."""
 
@@ -67,8 +72,7 @@ class Sampler:
         """The processes that have yet to answer, by broker id."""
         self._answered = trio.lowlevel.ParkingLot()
         self._logs: dict[int, BrokerLogs] = {}
-        self._groups: dict[str, tuple[int, GroupSample]] = {}
-        """Each group, and the time at which its coordinator last reported it."""
+        self._groups: dict[str, _SeenGroup] = {}
         self._writes: list[Writes] = []
         self._connected: dict[int, list[str]] = {}
         """The producers that have a connection, by broker."""
@@ -93,14 +97,14 @@ class Sampler:
             await self._ask(logs_max)
         now_ns = time.monotonic_ns()
         producers = self._sample_producers(now_ns)
-        self._groups = {name: seen for name, seen in self._groups.items() if now_ns - seen[0] < VALID_NS}
+        self._groups = {name: seen for name, seen in self._groups.items() if now_ns - seen.sampled_ns < VALID_NS}
         self._logs = {
             broker: logs
             for broker, logs in self._logs.items()
             if broker in self._brokers.by_id
             and (now_ns - logs["t_ns"] < VALID_NS or not self._model.state.broker(broker).is_running)
         }
-        groups = {name: group for name, (_, group) in self._groups.items()}
+        groups = {name: seen.group for name, seen in self._groups.items()}
         return {"logs": list(self._logs.values()), "groups": groups, "producers": producers}
 
     def _sample_producers(self, now_ns: int) -> dict[str, ProducerSample]:
@@ -158,8 +162,8 @@ class Sampler:
         self._unanswered[broker] = sample["unanswered"]
         self._lost_acks.note_log_starts(sample["log_starts"])
         if (groups := sample["groups"]) is not None:
-            self._groups = {name: seen for name, seen in self._groups.items() if seen[1]["coordinator"] != broker}
-            self._groups |= {name: (sample["logs"]["t_ns"], group) for name, group in groups.items()}
+            self._groups = {name: seen for name, seen in self._groups.items() if seen.group["coordinator"] != broker}
+            self._groups |= {name: _SeenGroup(sample["logs"]["t_ns"], group) for name, group in groups.items()}
 
     def listen(self, event: BaseEvent, update: Update) -> None:
         """Forget the logs that a fault has made unknown, and schedule the samples for its replay."""

@@ -26,7 +26,7 @@ from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.observe.events import some
-from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, named_clients, processes_name
+from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import STAGES, FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
@@ -131,7 +131,7 @@ class FaultRecord:
         A cut of several brokers may cost only some of them their session. Once one has failed over, the faults of links
         and disks that nobody has detected are not waited for.
         """
-        awaited = [fault for fault in self._faults if fault.detected_by or not kind_of(fault.injected).part]
+        awaited = [one for one in self._faults if one.detected_by or not kind_of(one.injected).affects_link_or_disk]
         return all(fault.settled for fault in awaited or self._faults)
 
     def _reports(self, now_ns: int | None = None) -> list[FaultReport]:
@@ -239,7 +239,7 @@ def _name(reports: Sequence[FaultReport]) -> str:
     """Return the fault's name in the list of faults, such as `kill broker 3` or `power cut of broker 3`."""
     report = reports[0]
     kind, target = kind_of(report), named_clients(report) or processes_name([one["target"] for one in reports])
-    if "znode" in report:
+    if is_znode_deletion(report):
         return f"delete {report['znode']}"
     if report["signal"] in GRACEFUL and report["kind"] == "kill":
         return f"stop {target}"

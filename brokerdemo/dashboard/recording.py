@@ -21,6 +21,7 @@ from brokerdemo.dashboard.traffic import update_delays
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.observe.event_types import BaseEvent, FaultInjected, is_a
 from brokerdemo.observe.events import JSON
+from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.samples import ProducerSample
@@ -86,7 +87,7 @@ class Recording:
         if is_a(event, FaultInjected) and event["fault"] == _record_id(event):
             # A replay begins with the state before its command. A deleted znode becomes a fault only after its first
             # effects, which must be undone.
-            before = model.state_before(event["t_ns"]) if "znode" in event else model.state.copy()
+            before = model.state_before(event["t_ns"]) if is_znode_deletion(event) else model.state.copy()
         update = model.apply(event)
         self._sampled.apply(event)
         changed = {_record_id(fault.injected) for fault in update.touched.values()}

@@ -2,7 +2,7 @@
 
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -43,6 +43,13 @@ def update_delays(users: UsersReport, name: str, producers: Mapping[str, Produce
             users["silences"][client_id] = delays["silence"]
 
 
+class _AwaitedOffset(NamedTuple):
+    """A log end offset that the high watermark has not reached."""
+
+    offset: int
+    since_ns: int
+
+
 class Traffic:
     """The present `conditions` of the logs and the consumers, and the latest `changes` of the groups."""
 
@@ -52,8 +59,8 @@ class Traffic:
         self._groups: Values = {}
         self._owners: dict[tuple[str, str], str] = {}
         """The member that last owned a partition, by group and partition."""
-        self._awaited: dict[tuple[str, int], tuple[int, int]] = {}
-        """A log end offset that the high watermark has not reached, and its time, by partition and leader epoch."""
+        self._awaited: dict[tuple[str, int], _AwaitedOffset] = {}
+        """By partition and leader epoch."""
         self._stable_ns: dict[tuple[str, int], int] = {}
         """Since when a partition has had its last stable offset, by both."""
 
@@ -89,10 +96,10 @@ class Traffic:
         waiting = []
         for name, log in leaders.items():
             partition = values[f"partition {name}"]
-            offset, since_ns = before.get((name, partition["epoch"]), (0, 0))
+            offset, since_ns = before.get((name, partition["epoch"]), _AwaitedOffset(0, 0))
             if offset <= log[HIGH_WATERMARK]:
                 offset, since_ns = log[END], now_ns
-            self._awaited[name, partition["epoch"]] = offset, since_ns
+            self._awaited[name, partition["epoch"]] = _AwaitedOffset(offset, since_ns)
             if now_ns - since_ns >= WATERMARK_WAITS_NS:
                 # A replica without a sample is not blamed.
                 behind = (b for b in sorted(partition["isr"]) if (values.get(f"log {name} {b}") or log)[END] < offset)

@@ -10,7 +10,7 @@ from brokerdemo.durations import readable_ms
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, Outage, is_a
 from brokerdemo.observe.events import EVERY, JSON, describe_given_up, partition_of, some
-from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name, processes_name
+from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, lasting_fault, process_name, processes_name
 from brokerdemo.observe.moments import REPLICATED, SERVING
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural
@@ -79,13 +79,12 @@ def _plan(event: ev.AssignmentPlanned) -> str:
 
 
 def _fault(event: ev.FaultInjected) -> str:
-    # Only a request fault has `strike`, and only the deletion of a broker's ephemeral znode by a client has `znode`.
+    # Only a request fault has `strike`.
     if "strike" in event:
         return f"at {process_name(event['target'])}, {event['strike']}"
-    if "znode" in event:
+    if is_znode_deletion(event):
         return f"{event['znode']} of {process_name(event['target'])} was deleted"
-    # A fault of a link or a disk, as opposed to a signal.
-    if kind_of(event).part:
+    if kind_of(event).affects_link_or_disk:
         return lasting_fault(event)
     roles = ", ".join(str(role) for role in event.get("roles", ()))
     damage = f" --{event['damage']}" if "damage" in event else ""

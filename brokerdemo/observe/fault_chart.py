@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from brokerdemo import znodes
 from brokerdemo.observe.events import in_display_order, is_internal, partition_name, some
-from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of, named_clients, processes_name
+from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.moments import WRITABLE
 from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
@@ -40,7 +40,7 @@ class Stage(NamedTuple):
 def headline(reports: Sequence[FaultReport]) -> str:
     """Name the faults of one command and their targets' roles, as in `SIGKILL -> broker 2 (leads demo/1)`."""
     fault = reports[0]
-    if "znode" in fault:
+    if is_znode_deletion(fault):
         return f"deletion -> {fault['znode']} (of broker {fault['target']})"
     # A kill with damage is named after the damage, such as `power cut`.
     did = f"SIG{fault['signal']}" if fault.get("signal") and "damage" not in fault else kind_of(fault).name
@@ -81,8 +81,8 @@ def has_chart(fault: FaultReport) -> bool:
     if fault["stages_ms"].get("detected") is not None:
         return True
     # Nothing was detected. If a signal is still in effect, the chart shows which stages are missing.
-    # A fault of a link or a disk has a `part`, and need not cause a failover at all.
-    return not kind_of(fault).part and not fault.get("recovered") and fault.get("healed_ms") is None
+    # A fault of a link or a disk need not cause a failover at all.
+    return not kind_of(fault).affects_link_or_disk and not fault.get("recovered") and fault.get("healed_ms") is None
 
 
 def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:

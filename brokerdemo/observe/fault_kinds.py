@@ -38,7 +38,8 @@ class Button(NamedTuple):
 class FaultKind:
     """A kind of fault. Its texts may contain `{who}`, `{peers}`, `{delay_ms}`, `{jitter}`, `{strike}`.
 
-    A process fault is a signal, and ends when the process is back. A fault with a `part` lasts until it is healed.
+    A process fault is a signal, and ends when the process is back. A fault of a link or a disk lasts until it is
+    healed.
     """
 
     name: str
@@ -60,6 +61,10 @@ class FaultKind:
     button: Button | None = None
     ends_process: bool = False
     """True if the fault makes its target hand over its partitions and exit."""
+
+    @property
+    def affects_link_or_disk(self) -> bool:
+        return bool(self.part)
 
 
 KINDS: Final = {
@@ -149,6 +154,11 @@ def kind_of(fault: JSON) -> FaultKind:
     # The details of `disk` and `exit` are in a field of that name, and have their own kind, as in `disk full`.
     variant = f" {fault[kind]['kind']}" if kind in fault else ""
     return KINDS.get(kind + variant, FaultKind(name=kind))
+
+
+def is_znode_deletion(fault: JSON) -> bool:
+    """Return True if the fault is a client's deletion of `/master` or `/workers/<id>`, which its `znode` names."""
+    return "znode" in fault
 
 
 def details_of(fault: JSON) -> "FaultDetails":

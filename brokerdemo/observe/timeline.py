@@ -7,7 +7,7 @@ from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe import broker_stops
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
-from brokerdemo.observe.fault_kinds import kind_of, processes_name
+from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, processes_name
 from brokerdemo.observe.fault_report import FaultReport, Incident, Row, StopReport
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
@@ -216,8 +216,8 @@ def _repair(fault: FaultReport) -> Iterator[str]:
     target = fault.get("target")
     if fault.get("kind") == "pause":
         yield f"brokerdemo resume {target}"
-    elif kind_of(fault).part:
+    elif kind_of(fault).affects_link_or_disk:
         yield f"brokerdemo heal {fault['fault']}"
     # A coordination server is restarted automatically, and a broker whose znode was deleted registers again.
-    elif isinstance(target, int) and "znode" not in fault:
+    elif isinstance(target, int) and not is_znode_deletion(fault):
         yield f"brokerdemo restart {target}"

@@ -23,7 +23,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 
@@ -229,7 +229,7 @@ async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster, p
                 await cluster._undo(journal)
                 one.warnings += journal.remarks
                 if await _load_of(cluster) != before:
-                    await Cluster.load(cluster, before[0], topic=before[1])
+                    await Cluster.load(cluster, before.rate, topic=before.topic)
                 problem = ""
             except (AssertionError, ClusterError) as error:
                 problem = str(error)
@@ -239,9 +239,14 @@ async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster, p
             one.trouble = one.trouble or Trouble("could_not_run", "heal", message)
 
 
-async def _load_of(cluster: Cluster) -> tuple[str, str | None]:
+class _Load(NamedTuple):
+    rate: str
+    topic: str | None
+
+
+async def _load_of(cluster: Cluster) -> _Load:
     prober = (await cluster.refresh()).status["prober"]
-    return (f"{prober['rate_per_s']:.0f}/s", prober["topic"]) if prober else ("0", None)
+    return _Load(f"{prober['rate_per_s']:.0f}/s", prober["topic"]) if prober else _Load("0", None)
 
 
 async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trouble | None:

@@ -20,6 +20,7 @@ from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, Outage, TargetRoles, is_a, is_evidence, is_prober_exit
 from brokerdemo.observe.events import JSON
+from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model import recovery
 from brokerdemo.observe.model.entities import Change, PartitionChange
@@ -409,8 +410,8 @@ class ClusterModel:
 
     def may_be_silent(self, broker: int) -> bool:
         """Return True if a broker is fenced, or a fault of it or of a server may be holding up its heartbeats."""
-        # A fault with `znode` is a client's deletion of /master or /workers/<id>, which delays no heartbeat.
-        faults = [fault for fault in self._recovering.values() if not fault.settled and "znode" not in fault.injected]
+        # The deletion of a znode delays no heartbeat.
+        faults = [one for one in self._recovering.values() if not one.settled and not is_znode_deletion(one.injected)]
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         known = self.state.broker(broker)
         return is_hit or bool(self.state.faults.of(broker)) or known.is_fenced or known.state == "paused"

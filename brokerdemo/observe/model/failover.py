@@ -12,6 +12,7 @@ from brokerdemo import znodes
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a
+from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change, PartitionChange, Process
 from brokerdemo.observe.model.injections import concerns_heartbeats, ends_process, is_signal, shuts_down
@@ -117,7 +118,7 @@ class Failover:
         seen = self.seen
         # A deleted znode has no rival, as it is recorded only once the znode is gone. For any other fault, what begins
         # after the loss was detected cannot have caused it.
-        if "znode" in self._injected:
+        if is_znode_deletion(self._injected):
             event = self._date_deletion(event)
         elif self.reached.detected is None and seen.rival is None and self._is_rival(event, changes):
             seen.rival = event["t_ns"]

@@ -14,6 +14,7 @@ from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, GivenUp
 from brokerdemo.observe.events import JSON
+from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change
@@ -69,7 +70,7 @@ class Fault:
         """The faults of the next command. Their own `next_faults` continue the chain."""
         absent = {broker for broker, known in state.brokers.items() if not known.is_registered}
         # The deletion of a znode becomes a fault only after it has ended the target's registration.
-        self.absent = tuple(sorted(absent - {self.target} if "znode" in injected else absent))
+        self.absent = tuple(sorted(absent - {self.target} if is_znode_deletion(injected) else absent))
         """The brokers that were not registered when the fault began."""
         self.groups = state.groups_by_partition()
         """The consumer groups when the fault began."""

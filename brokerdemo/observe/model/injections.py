@@ -8,7 +8,7 @@ from brokerdemo.observe.moments import STALL_NS
 
 def is_signal(injected: FaultInjected) -> bool:
     """Return False for a fault of a link or a disk. All others count, also a request fault or a deleted znode."""
-    return not kind_of(injected).part
+    return not kind_of(injected).affects_link_or_disk
 
 
 def shuts_down(injected: FaultInjected) -> bool:

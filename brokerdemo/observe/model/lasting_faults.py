@@ -26,6 +26,7 @@ class LastingFaults(dict[str, ev.FaultInjected]):
         return healed
 
     def end_pause(self, target: int | str) -> None:
+        """Remove the pause of a process, if it has one. The faults of its links and its disk remain."""
         for fault in self.of(target):
-            if not kind_of(fault).part:
+            if not kind_of(fault).affects_link_or_disk:
                 del self[fault["fault"]]

@@ -7,7 +7,7 @@ an outage or a cut. No broker can tell whether a silent producer has anything to
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.model.disruptions import Disruptions
@@ -48,6 +48,11 @@ class _Longest:
     has_tried: bool = False
 
 
+class _Total(NamedTuple):
+    sampled_ns: int
+    records: int
+
+
 @dataclass(slots=True)
 class _Producer:
     name: str
@@ -59,8 +64,7 @@ class _Producer:
     """The time of the last acknowledgement, by partition."""
     fresh_ns: int = 0
     """When a record last had the time of its arrival as its timestamp, or else the first acknowledgement."""
-    totals: deque[tuple[int, int]] = field(default_factory=deque)
-    """The time of each recent sample, and `records` at that time."""
+    totals: deque[_Total] = field(default_factory=deque)
     longest: dict[str, _Longest] = field(default_factory=dict)
     """By the id of each fault and stop in which the producer has taken part."""
 
@@ -73,10 +77,10 @@ class _Producer:
         """Record a sample, and return the rate since the latest one within `RATE_WINDOW_NS`, or None without one."""
         shortest_ns, longest_ns = RATE_WINDOW_NS
         totals = self.totals
-        totals.append((now_ns, self.records))
-        while now_ns - totals[0][0] > longest_ns:
+        totals.append(_Total(now_ns, self.records))
+        while now_ns - totals[0].sampled_ns > longest_ns:
             totals.popleft()
-        while len(totals) > 1 and now_ns - totals[1][0] >= shortest_ns:  # the next one is old enough too
+        while len(totals) > 1 and now_ns - totals[1].sampled_ns >= shortest_ns:  # the next one is old enough too
             totals.popleft()
         since_ns, records = totals[0]
         if now_ns - since_ns < shortest_ns:

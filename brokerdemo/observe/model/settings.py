@@ -10,7 +10,7 @@ from brokerdemo.observe.events import SafetyOff
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.topic_partition import TopicPartition
 
-# These repeat `znodes` and `settings`, which are too slow to import for `brokerdemo status`.
+# These repeat `znodes` and `brokerdemo.settings`, which are too slow to import for `brokerdemo status`.
 CLUSTER_CONFIG, TOPIC_CONFIGS = "/config/cluster", "/config/topics/"
 MIN_ISR: Final = "min.insync.replicas"
 TRANSACTIONS_MIN_ISR: Final = "transaction.state.log.min.isr"

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import FaultInjected, LostBy
+from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model.injections import shuts_down
 
 
@@ -140,7 +141,7 @@ def detected_by(injected: FaultInjected, seen: Milestones, progress: Progress) -
 
     `goodbye` is a controlled shutdown. `certificate` means that the supervisor closed the session of a dead broker.
     """
-    if "znode" in injected:
+    if is_znode_deletion(injected):
         return "deletion"
     if isinstance(injected["target"], str):
         # A coordination server has no session, so only the exit of its process counts as a detection.

@@ -10,7 +10,7 @@ from typing import Final
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import Outage
-from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of
+from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of
 from brokerdemo.observe.fault_report import FaultReport, MomentsReport
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import of_outages
@@ -68,7 +68,7 @@ def _verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
 def is_lasting(report: FaultReport) -> bool:
     """Return True for a pause, or a fault of a link or a disk, that has not ended."""
     # A kill acts only once, so it does not count, even while the process is still down.
-    return report["healed_ms"] is None and bool(kind_of(report).part or report["kind"] == "pause")
+    return report["healed_ms"] is None and (kind_of(report).affects_link_or_disk or report["kind"] == "pause")
 
 
 def _verdict_from_stages(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
@@ -84,7 +84,7 @@ def _verdict_from_stages(reports: Reports) -> tuple[RecoveryVerdict, float | Non
 
 def _awaits_failover(report: FaultReport) -> bool:
     """Return True for a signal that is still in effect, without a recovery. A link or a disk need not cause one."""
-    return not report.get("recovered") and report.get("healed_ms") is None and not kind_of(report).part
+    return not report.get("recovered") and report.get("healed_ms") is None and not kind_of(report).affects_link_or_disk
 
 
 def _has_leaders_that_take_writes(report: FaultReport) -> bool:
@@ -197,7 +197,7 @@ def detection(report: FaultReport) -> Method | None:
 
 def circumstances(report: FaultReport) -> Iterator[t.Statement]:
     """Yield what a reader must know in order to compare a fault's times with others."""
-    if "znode" in report:
+    if is_znode_deletion(report):
         yield Method.DELETION_SEEN
     elif report.get("kind") == "exit":
         yield Method.EXIT_SEEN

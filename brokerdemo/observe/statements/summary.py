@@ -16,11 +16,17 @@ from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import BURST_NS, Listed, Observed, dated_in, merged_in, without_internal
 from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
+from brokerdemo.topic_partition import TopicPartition
 
 ONE_PLAN_NS: Final = 2 * NS_PER_S
 """Reassignments that begin and end within this time of each other may share a row."""
 REGISTERS_WITHIN_NS: Final = 2 * NS_PER_S
 """A registration within this time of the broker's start is routine."""
+
+
+class _OngoingMove(NamedTuple):
+    old_replicas: tuple[int, ...]
+    began_ns: int
 
 
 class _Move(NamedTuple):
@@ -94,7 +100,7 @@ def _without_registrations_after_start(dated: Iterator[Observed]) -> Iterator[Ob
 
 def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
     """Yield the reassignments that have changed a partition's replicas. A cancelled one keeps its separate steps."""
-    began: dict[object, tuple[tuple[int, ...], int]] = {}  # by moving partition: its old replicas, and since when
+    began: dict[TopicPartition, _OngoingMove] = {}
     for entry in history:
         if not isinstance(entry, PartitionChange):
             continue
@@ -104,10 +110,10 @@ def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
             began.pop(key, None)
         elif after.moving:
             # `original` is set only if the partition was already moving. `replicas` then includes the added ones.
-            began.setdefault(key, (before.original or before.replicas, event["t_ns"]))
+            began.setdefault(key, _OngoingMove(before.original or before.replicas, event["t_ns"]))
         else:
             # If the move began before this history, its last change stands for its beginning.
-            old, began_ns = began.pop(key, (before.original or before.replicas, event["t_ns"]))
+            old, began_ns = began.pop(key, _OngoingMove(before.original or before.replicas, event["t_ns"]))
             # The sets are equal after a cancellation, a mere reordering, or a change of only the leader or the ISR.
             if set(old) != set(after.replicas):
                 yield _Move(str(key), old, after.replicas, began_ns, event, [])
@@ -166,8 +172,10 @@ def _reassignments(moves: Sequence[_Move]) -> Iterator[Observed]:
         rows = [plan] if is_one_way else [same for _, same in grouped(((one.old, one.new), one) for one in plan)]
         for row in rows:
             last = max(row, key=_end_ns)
-            leaders = tuple((one.partition, change.old, change.new) for one in row for change in one.elections)
-            replicas = tuple((one.old, one.new) for one in row)
+            leaders = tuple(
+                t.MovedLeader(one.partition, change.old, change.new) for one in row for change in one.elections
+            )
+            replicas = tuple(t.MovedReplicas(one.old, one.new) for one in row)
             statement = t.Reassigned(tuple(one.partition for one in row), replicas, leaders)
             yield Observed(_end_ns(last), statement, last.ended)
 

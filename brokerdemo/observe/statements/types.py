@@ -108,13 +108,23 @@ class ReplicaChanged(NamedTuple):
     step: ReplicaStep
 
 
+class MovedReplicas(NamedTuple):
+    old: tuple[int, ...]
+    new: tuple[int, ...]
+
+
+class MovedLeader(NamedTuple):
+    partition: str
+    old: int
+    new: int
+
+
 class Reassigned(NamedTuple):
-    """Reassignments have finished. `replicas` has the old and the new replicas of each partition."""
+    """Reassignments have finished. `replicas` has an entry for each of the `subjects`."""
 
     subjects: Names
-    replicas: tuple[tuple[tuple[int, ...], tuple[int, ...]], ...]
-    leaders: tuple[tuple[str, int, int], ...] = ()
-    """Each partition whose leader the reassignment has changed, with its old and its new leader."""
+    replicas: tuple[MovedReplicas, ...]
+    leaders: tuple[MovedLeader, ...] = ()
 
 
 class CoordinatorChanged(NamedTuple):

@@ -6,7 +6,7 @@ from typing import Final
 
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.events import describe_given_up, in_display_order, is_internal, some
-from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, lasting_fault, listed, processes_name
+from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, lasting_fault, listed, processes_name
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.moments import REPLICATED
@@ -331,10 +331,10 @@ def _fault(began: t.FaultBegan) -> str:
     kind, who = kind_of(injected), processes_name(targets)
     if "strike" in injected:  # a request fault
         return f"at {who}, {injected['strike']}"
-    if "znode" in injected:
+    if is_znode_deletion(injected):
         return f"a client deletes {injected['znode']}"
     # `lasting_fault` names only the one target in `injected`, so several targets get the general sentence below.
-    if kind.part and len(targets) == 1:  # the details of a link or a disk, as in `broker 2 is cut from clients`
+    if kind.affects_link_or_disk and len(targets) == 1:  # as in `broker 2 is cut from clients`
         return lasting_fault(injected)
     if injected.get("signal") in GRACEFUL:
         happens = "[is|are] asked to stop"

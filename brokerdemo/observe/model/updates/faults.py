@@ -34,8 +34,7 @@ def _on_fault_injected(step: Transition, event: ev.FaultInjected) -> None:
     state = step.state
     target, process = event["target"], _process_after(event)
     state.losses.are_counted = event.get("counts_acks", False)
-    # Only a fault of a link or a disk has a `part`.
-    if kind_of(event).part or process is Process.PAUSED:
+    if kind_of(event).affects_link_or_disk or process is Process.PAUSED:
         state.faults[event["fault"]] = event
     if process is not None and isinstance(target, str):
         step.put_server(target, state.servers.get(target, Server())._replace(process=process))
@@ -76,7 +75,7 @@ def _on_fault_healed(step: Transition, event: ev.FaultHealed) -> None:
     healed = step.state.faults.heal(event["fault"])
     # Only the end of a pause resumes a process. Example: healing a cut of a paused broker leaves it paused.
     was_signal = event.get("kind", "pause") in ("pause", "kill")
-    was_on_link_or_disk = healed is not None and kind_of(healed).part
+    was_on_link_or_disk = healed is not None and kind_of(healed).affects_link_or_disk
     if was_signal and not was_on_link_or_disk:
         _on_resumed(step, event["target"])
     _update_silences(step, event)

@@ -259,3 +259,16 @@ def test_a_fenced_leader_takes_writes_only_with_like_kafka(like_kafka: bool) -> 
     log.add(0, "cluster_starting", cluster="c", wall_time="", connect="", session_timeout_ms=1, like_kafka=like_kafka)
     log.add(1, "broker_fenced", broker=log.model.state.partitions["t", 0].leader, reason="not heard")
     assert log.model.outages.is_writable is like_kafka
+
+
+def test_later_events_do_not_change_a_copy_of_the_state() -> None:
+    log = Log()
+    copied = log.model.state.copy()
+    changed = {"unclean.leader.election.enable": True}
+    log.inject(0, "pause", 1)
+    log.add(1, "config_written", znode="/config/cluster", settings=changed)
+    log.add(2, "config_applied", 2, znode="/config/cluster", version=1, changed=changed)
+    log.add(3, "records_lost", records=[{"partition": "t/0", "first": 0, "last": 1, "is_exact": True, "acks": ["1"]}])
+    log.add(4, "topic_deleted", 4, topic="t")
+    assert not any([copied.faults, copied.losses.latest, copied.deleted_topics])
+    assert not any([copied.settings.written, copied.settings.applied, copied.settings.safety_off.now])
