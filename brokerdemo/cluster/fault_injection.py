@@ -203,9 +203,10 @@ class FaultInjector:
 
     def listen(self, _event: BaseEvent, update: Update) -> None:
         """Request the prober's checks and emit the events that are due. This is a listener of the event log."""
-        for fault in update.to_check if self._prober.alive else ():
-            self.unchecked.add(fault.id)
-            self._prober.read_back(fault.t0_ns, fault=fault.id)
+        for fault in update.to_check:
+            if self._prober.alive:
+                self.unchecked.add(fault.id)
+                self._prober.read_back(fault.t0_ns, fault=fault.id)
         for fault in update.recovered:
             self._log.emit(fault.recovered_event(checking=self._prober.alive))
 

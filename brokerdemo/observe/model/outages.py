@@ -51,6 +51,8 @@ class Cause(Enum):
     FOLLOWER_SILENT = auto()
     STALLED = auto()
 
+    __hash__ = object.__hash__  # each event of a failover hashes a cause, and `Enum` does that in Python
+
     @property
     def effect(self) -> OutageEffect:
         """What clients experience."""
@@ -145,8 +147,9 @@ class Interval:
 
     def extend(self, t_ns: int) -> None:
         """Continue the outage up to `t_ns`. Events come from several processes, so that may be in the past."""
-        self.ns_by_cause[self.cause] = self.ns_by_cause.get(self.cause, 0) + max(0, t_ns - self.ended_ns)
-        self.ended_ns = max(self.ended_ns, t_ns)
+        added_ns = max(0, t_ns - self.ended_ns)
+        self.ns_by_cause[self.cause] = self.ns_by_cause.get(self.cause, 0) + added_ns
+        self.ended_ns += added_ns
 
 
 class ShownOutage(NamedTuple):

@@ -13,7 +13,8 @@ def apply_event(state: State, event: BaseEvent) -> list[Change]:
     if not is_evidence(event):
         return []
     # `metadata` is the source of the events that are derived from an external cluster's responses.
-    state.is_external |= event.get("source") == "metadata"
+    if event.get("source") == "metadata":
+        state.is_external = True
     step = Transition(state, event)
     if is_a(event, partitions.PartitionEvent):
         partitions.apply(step, event)
