@@ -8,6 +8,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import paused_servers
+from brokerdemo.kafka.request_faults import ACTIONS, SIGNALS_CLIENT, Action
 from brokerdemo.observe.fault_kinds import lasting_fault, processes_are, without_further_parts
 
 if TYPE_CHECKING:
@@ -23,25 +24,19 @@ For = Annotated[
     str, typer.Option("--for", metavar="DURATION", help="Heal the fault automatically after this duration.")
 ]
 
-FAULTS_AT_A_REQUEST = """\b
-WHEN:FAULT (WHEN is before or after the request takes effect):
-  before|after:drop             close the connection
-  before|after:ERROR_NAME       respond with this Kafka error code
-  before:ERROR_NAME=5s          the same, and to all retries for that long
-  before|after:delay=3s         delay the request or the response
-  before|after:hold             hold the request or response until `heal`
-  after:disconnect              close the connection once it is idle
-  after:throttle=3s             throttle the client, as a quota does
-  before|after:kill_broker      kill the broker that received the request
-  before|after:kill_broker=10s  the same, and its failover takes that long
-  after:kill_leader_ahead       kill the leader before its followers fetch
-  before|after:kill_client      hold the request or response, and kill --pid
-  before|after:stop_client      the same, with SIGTERM instead of SIGKILL
-  before|after:pause_client=9s  the same, but pause --pid for that long
-  before:expel                  remove the member from its group
-  before:expire                 time out the open transaction
 
-"""
+def _request_faults_help() -> str:
+    """Return the table of faults in the help of `on`."""
+    lines = ["\b", "WHEN:FAULT (WHEN is before or after the request takes effect):"]
+    for action, traits in ACTIONS.items():
+        name = "ERROR_NAME" if action is Action.ERROR else action.value
+        for row in traits.help:
+            moments = ["before"] if traits.before else []
+            if traits.after and not row.only_before:
+                moments.append("after")
+            fault = f"{'|'.join(moments)}:{name}" + (f"={row.duration}" if row.duration else "")
+            lines.append(f"  {fault:<28}  {row.text}")
+    return "\n".join(lines) + "\n\n"
 
 
 def add(app: typer.Typer) -> None:
@@ -67,7 +62,7 @@ def add(app: typer.Typer) -> None:
         )
     )(disk)
     app.command(
-        epilog=FAULTS_AT_A_REQUEST
+        epilog=_request_faults_help()
         + opt.examples(
             "brokerdemo on 'Produce#3:after:drop' --topic orders",
             "brokerdemo on OffsetCommit:before:NOT_COORDINATOR --times 5",
@@ -177,8 +172,6 @@ def on(
 
     Matching requests are counted across all brokers. Run `heal` to remove the fault.
     """
-    from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Action
-
     signals = next((action for action in SIGNALS_CLIENT if f":{action}" in point), None)
     if bool(signals) != bool(pid):
         what = f"{signals} needs --pid, the client" if signals else f"--pid is only for {', '.join(SIGNALS_CLIENT)}"

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import StrEnum
 from fnmatch import fnmatchcase
-from typing import Final, NamedTuple, Self
+from typing import Final, Literal, NamedTuple, Self
 
 from brokerdemo.durations import format_ms, parse_ms
 from brokerdemo.kafka.client_ids import is_internal_client
@@ -63,18 +63,39 @@ class Action(StrEnum):
     ABORTED_TRANSACTION = "aborted_transaction"
     OFFSET_GAP = "offset_gap"
 
+    @property
+    def traits(self) -> "ActionTraits":
+        return ACTIONS[self]
 
-SIGNALS_CLIENT: Final = (Action.KILL_CLIENT, Action.STOP_CLIENT, Action.PAUSE_CLIENT)
-HOLDS: Final = (Action.HOLD, Action.STOP_CLIENT, Action.PAUSE_CLIENT, Action.SECOND_INSTANCE)
-"""The actions that hold a request or its response until another process releases it."""
-ODD_INPUTS: Final[Mapping[Action, str]] = {
-    Action.NULL_VALUE: "a record has no value",
-    Action.EMPTY_VALUE: "a record has an empty value",
-    Action.UNPARSABLE_VALUE: "a record is neither UTF-8 nor JSON",
-    Action.ABORTED_TRANSACTION: "a record belongs to an aborted transaction",
-    Action.OFFSET_GAP: "a transaction marker leaves a gap in the offsets",
-}
-_TIMED: Final = (Action.DELAY, Action.THROTTLE, Action.ERROR, Action.DISCONNECT, Action.KILL_BROKER, *SIGNALS_CLIENT)
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActionTraits:
+    """Where an action can strike, what it takes, and how it is described."""
+
+    before: str | None = None
+    """What happens if it strikes before the request takes effect, or None if it cannot strike then."""
+    after: str | None = None
+    """What happens if it strikes after the request has taken effect, or None if it cannot strike then."""
+    only_at: tuple[str, ...] | None = None
+    """The requests that it can strike, or None for all."""
+    duration: Literal["none", "optional", "required"] = "none"
+    default_ms: int = 0
+    signals_client: bool = False
+    holds: bool = False
+    """True if it holds a request or its response until another process releases it."""
+    kills_broker: bool = False
+    help: tuple["HelpRow", ...] = ()
+    """Its rows in `brokerdemo on --help`. An action that only `explore` can take has none."""
+
+    def sentence(self, *, after: bool) -> str | None:
+        return self.after if after else self.before
+
+
+class HelpRow(NamedTuple):
+    text: str
+    duration: str = ""
+    """An example of a duration, if the row is about the action with one."""
+    only_before: bool = False
 
 
 class LegalErrors(NamedTuple):
@@ -139,38 +160,106 @@ LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
 }
 """The APIs that faults can be injected into, each with the errors of Kafka that can be injected there."""
 
-_ONLY_AT: Final[Mapping[Action, tuple[str, ...]]] = {
-    Action.KILL_LEADER_AHEAD: ("Produce",),
-    Action.EXPEL: ("OffsetCommit", "TxnOffsetCommit", "Heartbeat", "SyncGroup", "ConsumerGroupHeartbeat"),
-    Action.EXPIRE: ("EndTxn", "AddPartitionsToTxn", "AddOffsetsToTxn", *IMPLICIT_ADDS),
-    **dict.fromkeys(ODD_INPUTS, (INPUT,)),
+ACTIONS: Final[Mapping[Action, ActionTraits]] = {
+    Action.DROP: ActionTraits(
+        before="the request is lost",
+        after="it takes effect, and the response is lost",
+        help=(HelpRow("close the connection"),),
+    ),
+    Action.ERROR: ActionTraits(
+        before="it is rejected with {error}",
+        after="it takes effect, and the response is {error}",
+        duration="optional",
+        help=(
+            HelpRow("respond with this Kafka error code"),
+            HelpRow("the same, and to all retries for that long", "5s", only_before=True),
+        ),
+    ),
+    Action.DELAY: ActionTraits(
+        before="it takes effect {duration} late",
+        after="it takes effect, and the response is {duration} late",
+        duration="required",
+        help=(HelpRow("delay the request or the response", "3s"),),
+    ),
+    Action.HOLD: ActionTraits(
+        before="the request is held",
+        after="it takes effect, and the response is held",
+        holds=True,
+        help=(HelpRow("hold the request or response until `heal`"),),
+    ),
+    Action.DISCONNECT: ActionTraits(
+        after="the connection is closed once it is idle",
+        duration="optional",
+        default_ms=IDLE_MS,
+        help=(HelpRow("close the connection once it is idle"),),
+    ),
+    Action.THROTTLE: ActionTraits(
+        after="the client is throttled for {duration}",
+        duration="required",
+        help=(HelpRow("throttle the client, as a quota does", "3s"),),
+    ),
+    Action.KILL_BROKER: ActionTraits(
+        before="the broker is killed before it takes effect",
+        after="it takes effect, and the broker is killed before it responds",
+        duration="optional",
+        kills_broker=True,
+        help=(
+            HelpRow("kill the broker that received the request"),
+            HelpRow("the same, and its failover takes that long", "10s"),
+        ),
+    ),
+    Action.KILL_LEADER_AHEAD: ActionTraits(
+        after="the leader appends it, and is killed before its followers fetch",
+        only_at=("Produce",),
+        kills_broker=True,
+        help=(HelpRow("kill the leader before its followers fetch"),),
+    ),
+    Action.KILL_CLIENT: ActionTraits(
+        before="the request is held until the client is killed",
+        after="it takes effect, and the client is killed before the response",
+        duration="optional",
+        default_ms=KILL_CLIENT_AFTER_MS,
+        signals_client=True,
+        help=(HelpRow("hold the request or response, and kill --pid"),),
+    ),
+    Action.STOP_CLIENT: ActionTraits(
+        before="the request is held, and the client gets SIGTERM",
+        after="the response is held, and the client gets SIGTERM",
+        duration="optional",
+        default_ms=STOP_CLIENT_HOLD_MS,
+        signals_client=True,
+        holds=True,
+        help=(HelpRow("the same, with SIGTERM instead of SIGKILL"),),
+    ),
+    Action.PAUSE_CLIENT: ActionTraits(
+        before="the request is held, and the client is paused",
+        after="the response is held, and the client is paused",
+        duration="optional",
+        signals_client=True,
+        holds=True,
+        help=(HelpRow("the same, but pause --pid for that long", "9s"),),
+    ),
+    Action.EXPEL: ActionTraits(
+        before="the member is first removed from its group",
+        only_at=("OffsetCommit", "TxnOffsetCommit", "Heartbeat", "SyncGroup", "ConsumerGroupHeartbeat"),
+        help=(HelpRow("remove the member from its group"),),
+    ),
+    Action.EXPIRE: ActionTraits(
+        before="the transaction first times out",
+        only_at=("EndTxn", "AddPartitionsToTxn", "AddOffsetsToTxn", *IMPLICIT_ADDS),
+        help=(HelpRow("time out the open transaction"),),
+    ),
+    Action.SECOND_INSTANCE: ActionTraits(before="the request is held, and a second instance joins", holds=True),
+    Action.NULL_VALUE: ActionTraits(before="a record has no value", only_at=(INPUT,)),
+    Action.EMPTY_VALUE: ActionTraits(before="a record has an empty value", only_at=(INPUT,)),
+    Action.UNPARSABLE_VALUE: ActionTraits(before="a record is neither UTF-8 nor JSON", only_at=(INPUT,)),
+    Action.ABORTED_TRANSACTION: ActionTraits(before="a record belongs to an aborted transaction", only_at=(INPUT,)),
+    Action.OFFSET_GAP: ActionTraits(before="a transaction marker leaves a gap in the offsets", only_at=(INPUT,)),
 }
-_SENTENCES: Final[Mapping[tuple[Action, bool], str]] = {
-    (Action.DROP, False): "the request is lost",
-    (Action.DROP, True): "it takes effect, and the response is lost",
-    (Action.ERROR, False): "it is rejected with {error}",
-    (Action.ERROR, True): "it takes effect, and the response is {error}",
-    (Action.DELAY, False): "it takes effect {duration} late",
-    (Action.DELAY, True): "it takes effect, and the response is {duration} late",
-    (Action.THROTTLE, True): "the client is throttled for {duration}",
-    (Action.KILL_BROKER, False): "the broker is killed before it takes effect",
-    (Action.KILL_BROKER, True): "it takes effect, and the broker is killed before it responds",
-    (Action.KILL_LEADER_AHEAD, True): "the leader appends it, and is killed before its followers fetch",
-    (Action.KILL_CLIENT, False): "the request is held until the client is killed",
-    (Action.KILL_CLIENT, True): "it takes effect, and the client is killed before the response",
-    (Action.EXPEL, False): "the member is first removed from its group",
-    (Action.EXPIRE, False): "the transaction first times out",
-    (Action.HOLD, False): "the request is held",
-    (Action.HOLD, True): "it takes effect, and the response is held",
-    (Action.DISCONNECT, True): "the connection is closed once it is idle",
-    (Action.STOP_CLIENT, False): "the request is held, and the client gets SIGTERM",
-    (Action.STOP_CLIENT, True): "the response is held, and the client gets SIGTERM",
-    (Action.PAUSE_CLIENT, False): "the request is held, and the client is paused",
-    (Action.PAUSE_CLIENT, True): "the response is held, and the client is paused",
-    (Action.SECOND_INSTANCE, False): "the request is held, and a second instance joins",
-    **{(action, False): sentence for action, sentence in ODD_INPUTS.items()},
-}
-"""The description of each valid (action, `after`) pair. Any other pair is invalid."""
+"""Every action, in the order of the help."""
+SIGNALS_CLIENT: Final = tuple(action for action in Action if action.traits.signals_client)
+HOLDS: Final = tuple(action for action in Action if action.traits.holds)
+ODD_INPUTS: Final = tuple(action for action in Action if action.traits.only_at == (INPUT,))
 _POINT = re.compile(r"(\w+)(?:#(\d{1,9}))?:(before|after):(\w+)(?:=([^@]+))?(?:@(.+))?")
 
 
@@ -192,21 +281,22 @@ class Point:
     topic: str = ""
 
     def __post_init__(self) -> None:
+        traits = self.action.traits
         if self.action not in ODD_INPUTS:
             _require_one_of(self.request, LEGAL_ERRORS, f"no fault can strike the request {self.request!r}")
         if self.nth < 1:
             raise ValueError(f"nth={self.nth!r} is not valid: requests are counted from 1")
-        if self.request not in _ONLY_AT.get(self.action, (self.request,)):
-            raise ValueError(f"{self.action} cannot strike {self.request}, only {', '.join(_ONLY_AT[self.action])}")
-        if (self.action, self.after) not in _SENTENCES:
+        if traits.only_at is not None and self.request not in traits.only_at:
+            raise ValueError(f"{self.action} cannot strike {self.request}, only {', '.join(traits.only_at)}")
+        if traits.sentence(after=self.after) is None:
             raise ValueError(f"{self.action} happens {'before' if self.after else 'after'} the request takes effect")
         if self.request == AUTHENTICATE and self.action is Action.THROTTLE:
             raise ValueError(f"throttle cannot strike {AUTHENTICATE}, whose response has no throttle time; use delay")
         if self.request == AUTHENTICATE and self.topic:
             raise ValueError(f"topic={self.topic!r} is not valid: {AUTHENTICATE} names no topic; select a client id")
-        if self.action in (Action.DELAY, Action.THROTTLE) and not self.ms:
+        if traits.duration == "required" and not self.ms:
             raise ValueError(f"{self.action} needs a duration, such as {self.action}=3s")
-        if self.ms and self.action not in _TIMED:
+        if traits.duration == "none" and self.ms:
             raise ValueError(f"{self._what} has no duration")
         if not 0 <= self.ms <= DURATION_MS_MAX:
             raise ValueError(f"the duration of {self.action} is at most {format_ms(DURATION_MS_MAX)}")
@@ -257,7 +347,9 @@ class Point:
     @property
     def effect(self) -> str:
         """The fault's effect as a clause, such as `it is rejected with NOT_COORDINATOR`."""
-        sentence = _SENTENCES[self.action, self.after].format(error=self.error, duration=format_ms(self.ms))
+        template = self.action.traits.sentence(after=self.after)
+        assert template is not None
+        sentence = template.format(error=self.error, duration=format_ms(self.ms))
         if self.outage_ms:
             return f"{sentence}; the failover takes {format_ms(self.outage_ms)}"
         retries = "these records" if self.persists_for_records else "its retries"
@@ -295,13 +387,12 @@ class Point:
 
     @property
     def kills_broker(self) -> bool:
-        return self.action in (Action.KILL_BROKER, Action.KILL_LEADER_AHEAD)
+        return self.action.traits.kills_broker
 
     @property
     def duration_ms(self) -> int:
         """`ms`, or else the default of the action."""
-        defaults = {Action.KILL_CLIENT: KILL_CLIENT_AFTER_MS, Action.STOP_CLIENT: STOP_CLIENT_HOLD_MS}
-        return self.ms or (defaults | {Action.DISCONNECT: IDLE_MS}).get(self.action, 0)
+        return self.ms or self.action.traits.default_ms
 
     def as_python(self, client: str = "") -> str:
         """Return the line of a test that injects this fault, for all clients or for one client id; "" for odd input."""
