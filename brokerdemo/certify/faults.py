@@ -1,13 +1,13 @@
-"""The broker faults that `certify` injects.
+"""The faults that `certify` injects. `FAULTS` has one record for each.
 
-Each fault is a context manager: it is in effect inside the block and is healed afterwards. The block is entered once
-the cluster serves clients again, so a program that does not resume its work from then on is at fault.
+A fault of the brokers is a context manager: it is in effect inside the block and is healed afterwards. The block is
+entered once the cluster serves clients again, so a program that does not resume its work from then on is at fault.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import NamedTuple
 
 import trio
 
@@ -62,7 +62,33 @@ class Used:
         return "leader:{}/{}".format(*self.partition)
 
 
-Fault: TypeAlias = Callable[[Cluster, Used], AbstractAsyncContextManager[None]]
+class Need(NamedTuple):
+    """Something that a program must use for a fault to apply to it."""
+
+    is_met: Callable[[Used], bool]
+    reason_to_skip: str
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """What one fault does, and where it applies."""
+
+    title: str
+    inject: Callable[[Cluster, Used], AbstractAsyncContextManager[None]] | None = None
+    """Injects it into the brokers. None for a fault of the program, whose process `Run` owns."""
+    need: Need | None = None
+    external_commands: tuple[str, ...] | None = None
+    """The user's commands that it needs on an external cluster, or None if it needs our brokers."""
+    healed_after_s: float = 0
+    """The longest time from the failover until it is healed. It is healed sooner if the program resumes its work."""
+    is_outage: bool = False
+    """True if an exit or a stall is only a warning, unless the user has chosen `--like-kafka` or the short form."""
+    separates_output_leader: bool = False
+    """True if the output's leadership is first moved to a broker that has no other role for the program."""
+
+    @property
+    def hits_brokers(self) -> bool:
+        return self.inject is not None
 
 
 @asynccontextmanager
@@ -75,14 +101,12 @@ async def _dead(cluster: Cluster, kill: InjectedFault) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def kill_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Kill the leader of a partition (kill -9)."""
     async with _dead(cluster, await cluster.kill(used.leader)):
         yield
 
 
 @asynccontextmanager
 async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Kill a leader that has records which its followers have not fetched yet."""
     if (batch := used.weakest_write) is None:
         kill = await cluster.kill(used.leader)  # a consumer never sees such records
     else:
@@ -95,7 +119,6 @@ async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]
 
 @asynccontextmanager
 async def pause_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Pause a leader (SIGSTOP), so that it hangs with its connections open."""
     async with AsyncExitStack() as stack:
         async with used.between_inputs() if used.between_inputs else nullcontext():
             fault = await stack.enter_async_context(cluster.paused(used.leader))
@@ -105,7 +128,6 @@ async def pause_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def cut_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Cut all network links of a leader."""
     async with cluster.cut(used.leader) as fault:
         await cluster.recovered(fault, within=WITHIN)
         yield
@@ -113,7 +135,6 @@ async def cut_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def kill_two_brokers(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Kill all brokers but one, so that writes are rejected for 3 s."""
     # The survivor is the partition's leader, so that it is there to reject the writes.
     _survivor, *others = sorted(cluster.live, key=lambda broker: broker != cluster.leader(*used.partition))
     await cluster.kill_together(*others)
@@ -124,21 +145,18 @@ async def kill_two_brokers(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def rolling_restart(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Restart the brokers one at a time, as in an upgrade."""
     await cluster.restart("all", rolling=True, down_for=used.down_for, within=WITHIN)
     yield
 
 
 @asynccontextmanager
 async def kill_coordinator(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Kill the coordinator of the program's consumer group."""
     async with _dead(cluster, await cluster.kill(used.coordinator)):
         yield
 
 
 @asynccontextmanager
 async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Kill the leader of an output, and replace it only after 10 s, as Apache Kafka does."""
     if used.between_inputs:
         async with used.between_inputs():
             kill = await _kill_for_outage(cluster, used.leader)
@@ -152,7 +170,6 @@ async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def input_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Kill the leader of an input, and replace it only after 10 s."""
     assert used.last_read is not None
     async with _dead(cluster, await _kill_for_outage(cluster, "leader:{}/{}".format(*used.last_read))):
         yield
@@ -160,7 +177,6 @@ async def input_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def coordinator_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Kill the coordinator of the program's group, or else of its transactions, and replace it only after 10 s."""
     async with _dead(cluster, await _kill_for_outage(cluster, used.any_coordinator)):
         yield
 
@@ -171,40 +187,75 @@ async def _kill_for_outage(cluster: Cluster, target: int | str) -> InjectedFault
     return kill
 
 
-_OUTAGES = (output_outage, input_outage, coordinator_outage)
-OUTAGES = tuple(fault.__name__ for fault in _OUTAGES)
-"""The faults at which an exit or a stall is only a warning, unless the user has chosen `--like-kafka`."""
-_FAULTS = (
-    kill_leader, kill_leader_ahead, pause_leader, cut_leader, kill_two_brokers, rolling_restart, kill_coordinator,
-    *_OUTAGES,
-)  # fmt: skip
-FAULTS: Mapping[str, Fault] = {fault.__name__: fault for fault in _FAULTS}
-REPAIRED_AFTER_S = {
-    "kill_leader": 10.0,
-    "kill_leader_ahead": 10.0,
-    "pause_leader": 9.0,
-    "cut_leader": 1.0,
-    "kill_coordinator": 10.0,
-    **dict.fromkeys(OUTAGES, 10.0),
-}
-"""The longest time from the failover until each fault is healed. It is healed sooner if the program resumes its work.
-
-Most clients wait 30 s or more for an unresponsive broker. One long outage (`pause_leader`) shows what a program does
-when its own timeouts expire, so `cut_leader` can be short.
-"""
-EXTERNAL_COMMANDS = {
-    **dict.fromkeys(("kill_leader", "kill_coordinator", *OUTAGES), ("kill", "restart")),
-    "pause_leader": ("pause", "resume"),
-    "rolling_restart": ("restart",),
-    "kill_program": (),
-    "stop_program": (),
-}
-"""The faults that an external cluster allows, with the user's commands that each needs."""
 KILL_PROGRAM, SECOND_INSTANCE, STOP_PROGRAM = "kill_program", "second_instance", "stop_program"
-TITLES = {
-    **{name: " ".join((fault.__doc__ or "").split()) for name, fault in FAULTS.items()},
-    KILL_PROGRAM: "Kill the program (kill -9), and start it again.",
-    SECOND_INSTANCE: "Start a second instance in the same consumer group, then stop it (SIGTERM).",
-    STOP_PROGRAM: "Stop the program (SIGTERM).",
+FAULTS: Mapping[str, Fault] = {
+    "kill_leader": Fault(
+        "Kill the leader of a partition (kill -9).",
+        kill_leader,
+        external_commands=("kill", "restart"),
+        healed_after_s=10,
+    ),
+    "kill_leader_ahead": Fault(
+        "Kill a leader that has records which its followers have not fetched yet.",
+        kill_leader_ahead,
+        healed_after_s=10,
+    ),
+    "pause_leader": Fault(
+        "Pause a leader (SIGSTOP), so that it hangs with its connections open.",
+        pause_leader,
+        external_commands=("pause", "resume"),
+        healed_after_s=9,
+        separates_output_leader=True,
+    ),
+    "cut_leader": Fault(
+        "Cut all network links of a leader.",
+        cut_leader,
+        # Most clients wait 30 s or more for an unresponsive broker. `pause_leader` already shows what a program does
+        # when its own timeouts expire, so this fault can be short.
+        healed_after_s=1,
+    ),
+    "kill_two_brokers": Fault("Kill all brokers but one, so that writes are rejected for 3 s.", kill_two_brokers),
+    "rolling_restart": Fault(
+        "Restart the brokers one at a time, as in an upgrade.",
+        rolling_restart,
+        external_commands=("restart",),
+    ),
+    "kill_coordinator": Fault(
+        "Kill the coordinator of the program's consumer group.",
+        kill_coordinator,
+        need=Need(lambda used: used.coordinator >= 0, "it has no consumer group"),
+        external_commands=("kill", "restart"),
+        healed_after_s=10,
+    ),
+    "output_outage": Fault(
+        "Kill the leader of an output, and replace it only after 10 s, as Apache Kafka does.",
+        output_outage,
+        need=Need(lambda used: used.is_output, "it writes no record"),
+        external_commands=("kill", "restart"),
+        healed_after_s=10,
+        is_outage=True,
+        separates_output_leader=True,
+    ),
+    "input_outage": Fault(
+        "Kill the leader of an input, and replace it only after 10 s.",
+        input_outage,
+        need=Need(lambda used: used.last_read is not None, "it reads no record"),
+        external_commands=("kill", "restart"),
+        healed_after_s=10,
+        is_outage=True,
+    ),
+    "coordinator_outage": Fault(
+        "Kill the coordinator of the program's group, or else of its transactions, and replace it only after 10 s.",
+        coordinator_outage,
+        need=Need(lambda used: used.any_coordinator >= 0, "it has neither a consumer group nor transactions"),
+        external_commands=("kill", "restart"),
+        healed_after_s=10,
+        is_outage=True,
+    ),
+    KILL_PROGRAM: Fault("Kill the program (kill -9), and start it again.", external_commands=()),
+    SECOND_INSTANCE: Fault("Start a second instance in the same consumer group, then stop it (SIGTERM)."),
+    STOP_PROGRAM: Fault("Stop the program (SIGTERM).", external_commands=()),
 }
-"""The description of every fault, in the order in which `certify` injects them."""
+"""Every fault by its name, in the order in which `certify` injects them."""
+TITLES = {name: fault.title for name, fault in FAULTS.items()}
+OUTAGES = tuple(name for name, fault in FAULTS.items() if fault.is_outage)

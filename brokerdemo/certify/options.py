@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
-from brokerdemo.certify.faults import TITLES
+from brokerdemo.certify.faults import FAULTS
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions
@@ -58,8 +58,8 @@ class CertifyOptions:
 
     def __post_init__(self) -> None:
         for name in self.faults:
-            if name not in TITLES:
-                raise _usage(f"there is no fault {name!r}", f"--fault with {', '.join(TITLES)}")
+            if name not in FAULTS:
+                raise _usage(f"there is no fault {name!r}", f"--fault with {', '.join(FAULTS)}")
 
     @property
     def is_short_form(self) -> bool:

@@ -17,7 +17,6 @@ from brokerdemo.certify.faults import (
     KAFKA_START,
     KILL_PROGRAM,
     OUTAGES,
-    REPAIRED_AFTER_S,
     SECOND_INSTANCE,
     STOP_PROGRAM,
     WITHIN,
@@ -340,7 +339,7 @@ class Run:
             outcome.missing, outcome.waited_s = await self._await_resumption(within_s), within_s
         if not outcome.ended:
             self._note_exit(outcome)
-        if outcome.fault in FAULTS and not self._program.runs():
+        if FAULTS[outcome.fault].hits_brokers and not self._program.runs():
             if self._exited_ns is None:  # it has exited only after the broker's fault was healed
                 self._exited_ns = time.monotonic_ns()
             if outcome.fault in OUTAGES:
@@ -394,7 +393,7 @@ class Run:
         """Move the replicas that would keep a broker's fault from meeting traffic, and inject that fault."""
         cluster, fault = self._cluster, outcome.fault
         try:
-            is_at_output = fault in ("pause_leader", "output_outage")
+            is_at_output = FAULTS[fault].separates_output_leader
             has_moved = is_at_output and await separate_output_leader(cluster, self._admin, used)
             broker = (cluster.leader(*used.partition) if is_at_output else used.any_coordinator) or 0
             # A script could finish while the replicas move.
@@ -422,12 +421,13 @@ class Run:
 
     async def _fail_and_heal(self, outcome: Outcome, used: Used, *, needs_input: bool) -> None:
         """Inject a fault of a broker, and heal it when the program has followed the failover or its time is up."""
-        began_ns = time.monotonic_ns()
+        fault, began_ns = FAULTS[outcome.fault], time.monotonic_ns()
+        assert fault.inject is not None
         try:
-            async with FAULTS[outcome.fault](self._cluster, used):
+            async with fault.inject(self._cluster, used):
                 if needs_input:
                     outcome.not_judged = self._lack_of_traffic(began_ns)
-                await self._await_failover_of_clients(REPAIRED_AFTER_S.get(outcome.fault, 0))
+                await self._await_failover_of_clients(fault.healed_after_s)
             await self._cluster.steady(within=WITHIN)
         except NotInTime as late:
             outcome.not_judged = f"the fault did not take effect: {str(late).splitlines()[0]}"
@@ -584,7 +584,7 @@ class Run:
         outcome.advice += advise(outcome.findings, history, events)
         outcome.client_bug = stalled_transaction(history) if outcome.missing else ""
         outcome.warnings = portability_warnings(history)
-        if outcome.fault in FAULTS and (outcome.ended or outcome.missing):
+        if FAULTS[outcome.fault].hits_brokers and (outcome.ended or outcome.missing):
             self._explain_outage(outcome, events)
 
     def _lack_of_evidence(self, fault: str, used: Used, events: Sequence[Event], *, runs: bool) -> str:

@@ -1,6 +1,6 @@
 """Decides whether a fault applies to a program, what it is to hit, and what it must leave working."""
 
-from brokerdemo.certify.faults import EXTERNAL_COMMANDS, SECOND_INSTANCE, Used
+from brokerdemo.certify.faults import FAULTS, SECOND_INSTANCE, Used
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.api.produce import ACKS_ALL
@@ -27,20 +27,14 @@ def used_in(history: ProgramHistory) -> Used:
 def reason_to_skip(fault: str, used: Used, options: CertifyOptions, history: ProgramHistory, started_ns: int) -> str:
     """Return why a fault does not apply to the program, or an empty string if it does."""
     if external := options.external:
-        if fault not in EXTERNAL_COMMANDS:
+        if (commands := FAULTS[fault].external_commands) is None:
             return "it needs the brokers of brokerdemo"
-        if lacking := [f"--{name}" for name in EXTERNAL_COMMANDS[fault] if not external.command(name)]:
+        if lacking := [f"--{name}" for name in commands if not external.command(name)]:
             return f"it needs {' and '.join(lacking)}"
         if fault == "coordinator_outage" and used.coordinator < 0:
             return "no consumer group was found; a transaction coordinator needs the brokers of brokerdemo"
-    if fault == "kill_coordinator" and used.coordinator < 0:
-        return "it has no consumer group"
-    if fault == "output_outage" and not used.is_output:
-        return "it writes no record"
-    if fault == "input_outage" and used.last_read is None:
-        return "it reads no record"
-    if fault == "coordinator_outage" and used.any_coordinator < 0:
-        return "it has neither a consumer group nor transactions"
+    if (need := FAULTS[fault].need) is not None and not need.is_met(used):
+        return need.reason_to_skip
     if fault == SECOND_INSTANCE and not any(group.members for group in history.groups):
         return "it is not a member of a consumer group"
     if fault == SECOND_INSTANCE and (setting := history.reused_id(started_ns)):

@@ -7,9 +7,10 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from typer.core import TyperCommand
 
 from brokerdemo.cli import external_options, program_options, screen
 from brokerdemo.cli import shared_options as opt
@@ -26,14 +27,26 @@ if TYPE_CHECKING:
 FEED_FROM_RATE = "100/s"
 
 
+class _CommandWithFaults(TyperCommand):
+    """A command whose help lists the faults. They are imported only when the help is shown."""
+
+    def format_epilog(self, ctx: Any, formatter: Any) -> None:
+        from brokerdemo.certify.faults import TITLES
+
+        with formatter.section("Faults"):
+            formatter.write_dl(list(TITLES.items()))
+        super().format_epilog(ctx, formatter)
+
+
 def add(app: typer.Typer) -> None:
     app.command(
+        cls=_CommandWithFaults,
         epilog=opt.examples(
             "brokerdemo certify './shop {bootstrap}' --reads orders --writes invoices",
             "brokerdemo certify 'node api.js' --writes orders --feed-from orders.jsonl \\",
             "    --feed-command 'curl -sSf --json @- 127.0.0.1:$BROKERDEMO_PORT/orders'",
             "brokerdemo certify './orders.py {bootstrap}' --fault kill_leader --json",
-        )
+        ),
     )(certify)
 
 
