@@ -50,7 +50,7 @@ from brokerdemo.harness.programs.program_output import PORT_IN_USE
 from brokerdemo.harness.programs.run_variables import RunVariables
 from brokerdemo.judge.advice import Event, advise, portability_warnings
 from brokerdemo.judge.known_bugs import stalled_transaction
-from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_full_buffer, advise_on_outage
+from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, advise_on_full_buffer, advise_on_outage
 from brokerdemo.judge.reads import Group, Member
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import KafkaError
@@ -615,7 +615,7 @@ class Run:
             reaction = Reaction.EXITS if outcome.ended else Reaction.STALLS
             outcome.outage_warning = OutageWarning(reaction, faults.OUTAGE_MS, advice.setting if advice else "")
 
-    def _outage(self, fault: str, events: Sequence[Event]) -> Outage | None:
+    def _outage(self, fault: str, events: Sequence[Event]) -> ProgramInOutage | None:
         """Return the slow failover that the program has met in a fault, or None if it has met none."""
         if fault not in OUTAGES and self._options.listeners.certificates:
             return None  # a death certificate ends the failover at once
@@ -625,7 +625,7 @@ class Run:
             return None
         if self._exited_ns is not None and self._exited_ns < kill["t_ns"]:
             return None  # the program had ended before the broker did
-        return Outage(
+        return ProgramInOutage(
             history=self._history, broker=kill["broker"], began_ns=kill["t_ns"], ended_ns=loss["t_ns"],
             exited_ns=self._exited_ns, output=self._program.excerpt(since=self._reported_bytes),
         )  # fmt: skip

@@ -56,7 +56,7 @@ class Trial:
 
 
 @dataclass(frozen=True)
-class Verdict:
+class Grade:
     """The result of a check: the name of the verdict, and the sentence that explains it to the student."""
 
     name: str
@@ -105,7 +105,7 @@ def check(
     output: Path,
     cluster: str = "",
     report: Callable[[str], None] = lambda _text: None,
-) -> Verdict:
+) -> Grade:
     """Run the exercise's check on the program in `file` or on the student's cluster, and return the verdict."""
     rng = random.Random(seed)
     connected = _connected(cluster or cluster_name(exercise), rng)
@@ -125,8 +125,8 @@ def check(
         sentence = exercise.verdict(failed.verdict, **failed.values) + failed.also
         sentence = "\n\n".join([sentence, *trial.advice.values()])
         excerpts = (trial.history.excerpt(size, failed.involved) for size in (STEPS_SHOWN, STEPS_ON_PAGE))
-        return Verdict(failed.verdict, sentence, seed, *excerpts)
-    return Verdict(PASSED, exercise.verdict(PASSED, **values), seed)
+        return Grade(failed.verdict, sentence, seed, *excerpts)
+    return Grade(PASSED, exercise.verdict(PASSED, **values), seed)
 
 
 @contextmanager
@@ -175,7 +175,7 @@ class Proof:
     answer: str
     expected: tuple[str, ...]
     """The acceptable verdicts. Empty for the template file, which may fail for any reason."""
-    verdict: Verdict
+    verdict: Grade
 
     @property
     def holds(self) -> bool:

@@ -16,7 +16,7 @@ from brokerdemo.judge.advice import Advice, advise_on_symptoms
 from brokerdemo.judge.content import FieldChange, changed_fields
 from brokerdemo.judge.findings import records_were
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_outage
+from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, advise_on_outage
 from brokerdemo.judge.reference import Difference
 from brokerdemo.judge.unsent_records import Downtime
 from brokerdemo.kafka.request_faults import INPUT, Action
@@ -306,7 +306,7 @@ def advice(outcome: Outcome[Run]) -> list[Advice]:
     downtimes = [] if run.crashes else [Downtime(strike.broker, strike.t_ns, kafka.outage.ended_ns)]
     if on_symptoms := advise_on_symptoms(findings, kafka.history, failures, downtimes):
         return on_symptoms
-    outage = Outage(
+    outage = ProgramInOutage(
         history=kafka.history, broker=strike.broker, began_ns=strike.t_ns, ended_ns=kafka.outage.ended_ns,
         exited_ns=run.crashes[0].t_ns if run.crashes else None, output=run.last_output,
     )  # fmt: skip

@@ -40,8 +40,8 @@ class OutageWarning(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outage:
-    """The outage of one broker, with the requests and the output of the program under test."""
+class ProgramInOutage:
+    """The requests and the output of the program under test during the outage of one broker."""
 
     history: ProgramHistory
     broker: int
@@ -67,7 +67,7 @@ def headline(warnings: Iterable[OutageWarning]) -> str:
     return text
 
 
-def advise_on_outage(outage: Outage) -> Advice | None:
+def advise_on_outage(outage: ProgramInOutage) -> Advice | None:
     """Return the setting that made a program exit, stall or lose records in an outage, with the evidence, or None."""
     if advice := advise_on_full_buffer(outage.history, outage.output):
         return advice
@@ -89,7 +89,7 @@ def advise_on_full_buffer(history: ProgramHistory, output: str) -> Advice | None
     return for_their_libraries([Advice("buffer.memory", why)], history)[0]
 
 
-def _transaction_timeout_is_shorter(outage: Outage) -> Advice | None:
+def _transaction_timeout_is_shorter(outage: ProgramInOutage) -> Advice | None:
     """Blame `transaction.timeout.ms` if no transaction can outlast the outage and a retry.
 
     Example: InitProducerId asks for 5 s. A write of the transaction waits 10 s for its new leader, so the coordinator
@@ -103,7 +103,7 @@ def _transaction_timeout_is_shorter(outage: Outage) -> Advice | None:
     return Advice("transaction.timeout.ms", f"{why}, so they cannot wait for a new leader or coordinator")
 
 
-def _write_was_abandoned(outage: Outage) -> Advice | None:
+def _write_was_abandoned(outage: ProgramInOutage) -> Advice | None:
     """Blame `delivery.timeout.ms` if a write waited in the outage, and the program never got its acknowledgement.
 
     Example: with `delivery.timeout.ms=5000`, the delivery report fails after 5 s, and the program exits. No request
@@ -137,7 +137,7 @@ def _missed_acknowledgement(batch: SentBatch, exited_ns: int | None) -> bool:
     return exited_ns is not None and batch.acked_ns >= exited_ns
 
 
-def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
+def _session_timeout_is_shorter(outage: ProgramInOutage) -> Advice | None:
     """Blame `session.timeout.ms` if the group's coordinator was dead for longer, and the program lasted that long.
 
     Example: JoinGroup asks for 6 s. After 6 s without a response to a heartbeat, the consumer gives up its partitions,

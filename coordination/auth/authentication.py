@@ -202,7 +202,7 @@ def _enforced(properties: Mapping[str, str], schemes: Mapping[str, Scheme]) -> f
 # --- connections
 
 
-class Verdict(NamedTuple):
+class AuthResult(NamedTuple):
     """The outcome of an authentication request.
 
     Attributes:
@@ -243,7 +243,7 @@ class ConnectionAuth:
         self._sasl: DigestMd5Server | None = None
         self.identities: tuple[Identity, ...] = settings.schemes["ip"].prove(self._peer, b"")
 
-    def certified(self, certificate: bytes) -> Verdict:
+    def certified(self, certificate: bytes) -> AuthResult:
         """Add the x509 identity from a certificate that TLS has verified.
 
         If its subject cannot be parsed, the verdict closes the connection.
@@ -253,12 +253,12 @@ class ConnectionAuth:
         proven = () if scheme is None else scheme.prove(self._peer, b"")
         self._add(proven)
         if scheme is not None and not proven:
-            return Verdict(
+            return AuthResult(
                 AuthFailedError.code, close=True, why="the subject of the client's certificate cannot be read"
             )
-        return Verdict()
+        return AuthResult()
 
-    def auth(self, scheme_name: str, credential: bytes | None) -> Verdict:
+    def auth(self, scheme_name: str, credential: bytes | None) -> AuthResult:
         """Handle an auth request.
 
         The digest scheme rejects a null credential, but accepts an empty one.
@@ -269,28 +269,28 @@ class ConnectionAuth:
         if scheme is None:
             known = ", ".join(self._settings.schemes)
             why = f"no authentication scheme {scheme_name[:_SHOWN_MAX]!r}; there are {known}"
-            return Verdict(AuthFailedError.code, close=True, why=why)
+            return AuthResult(AuthFailedError.code, close=True, why=why)
         missing = credential is None and scheme_name == DigestScheme.name
         proven = () if missing else scheme.prove(self._peer, credential or b"")
         if not proven:
-            return Verdict(AuthFailedError.code, close=True, why=f"authentication failed for scheme {scheme_name}")
+            return AuthResult(AuthFailedError.code, close=True, why=f"authentication failed for scheme {scheme_name}")
         if (length := max(len(identity.id) for identity in proven)) > IDENTITY_LENGTH_MAX:
             why = f"an identity of {length} characters; at most {IDENTITY_LENGTH_MAX} are allowed"
-            return Verdict(AuthFailedError.code, close=True, why=why)
+            return AuthResult(AuthFailedError.code, close=True, why=why)
         if len(self.identities) >= IDENTITIES_MAX:
             why = f"the connection has {len(self.identities)} identities, which is the limit"
-            return Verdict(AuthFailedError.code, close=True, why=why)
+            return AuthResult(AuthFailedError.code, close=True, why=why)
         self._add(proven)
-        return Verdict()
+        return AuthResult()
 
-    def sasl(self, token: bytes) -> Verdict:
+    def sasl(self, token: bytes) -> AuthResult:
         """Handle a SASL request.
 
         Each connection gets one SASL exchange. Once it has succeeded or failed, further tokens are rejected.
         """
         users = self._settings.sasl_users
         if users is None:
-            return Verdict()  # like ZooKeeper without a JAAS file: an empty reply and no identity
+            return AuthResult()  # like ZooKeeper without a JAAS file: an empty reply and no identity
         from coordination.auth.sasl import DONE, DigestMd5Server, SaslError  # imported lazily: rarely used
 
         if self._sasl is None:
@@ -304,9 +304,9 @@ class ConnectionAuth:
             self._add((Identity("sasl", self._sasl.user),))
             if self._sasl.user in self._settings.sasl_super_users:
                 self._add((Identity(SUPER_SCHEME, ""),))
-        return Verdict(token=answer)
+        return AuthResult(token=answer)
 
-    def rejection(self) -> Verdict | None:
+    def rejection(self) -> AuthResult | None:
         """Return the verdict that rejects ordinary requests if the connection lacks an enforced scheme, or else None.
 
         Source: AuthenticationHelper.enforceAuthentication.
@@ -315,9 +315,9 @@ class ConnectionAuth:
         if not enforced or any(identity.scheme in enforced for identity in self.identities):
             return None
         why = f"the connection has authenticated with none of {', '.join(sorted(enforced))}"
-        return Verdict(SessionClosedRequireSaslAuthError.code, close=True, why=why)
+        return AuthResult(SessionClosedRequireSaslAuthError.code, close=True, why=why)
 
-    def _check_ensemble(self, credential: bytes, names: frozenset[str]) -> Verdict:
+    def _check_ensemble(self, credential: bytes, names: frozenset[str]) -> AuthResult:
         """Check the ensemble name that the client expects against this ensemble's `names`.
 
         On a mismatch, the connection is closed without a reply. An error reply would be fatal for the client, whereas a
@@ -325,15 +325,15 @@ class ConnectionAuth:
         """
         name = credential.decode(errors="replace")
         if not name or not names or name in names:
-            return Verdict()
-        return Verdict(close=True, why=f"the client looks for the ensemble {name[:_SHOWN_MAX]!r}", answered=False)
+            return AuthResult()
+        return AuthResult(close=True, why=f"the client looks for the ensemble {name[:_SHOWN_MAX]!r}", answered=False)
 
-    def _sasl_failed(self, why: str) -> Verdict:
+    def _sasl_failed(self, why: str) -> AuthResult:
         if "sasl" in self._settings.enforced_schemes:
-            return Verdict(SessionClosedRequireSaslAuthError.code, close=True, why=why)
+            return AuthResult(SessionClosedRequireSaslAuthError.code, close=True, why=why)
         if self._settings.allow_failed_sasl:
-            return Verdict(why=f"{why}; the connection stays unauthenticated")
-        return Verdict(AuthFailedError.code, close=True, why=why)
+            return AuthResult(why=f"{why}; the connection stays unauthenticated")
+        return AuthResult(AuthFailedError.code, close=True, why=why)
 
     def _add(self, proven: tuple[Identity, ...]) -> None:
         self.identities = (*self.identities, *(each for each in proven if each not in self.identities))

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from coordination.auth.acl import Identities
-from coordination.auth.authentication import ConnectionAuth, Verdict
+from coordination.auth.authentication import AuthResult, ConnectionAuth
 from coordination.processors.session_tracker import Session
 from coordination.processors.stats import Counters
 from coordination.processors.watch_manager import WatchManager
@@ -210,19 +210,19 @@ class Authentication:
         self._counters = counters
 
     def auth(self, connection: Connection, request: requests.Auth) -> None:
-        verdict = connection.auth.auth(request.scheme, request.credential)
-        self._reply(connection, request.xid, verdict, b"")
+        result = connection.auth.auth(request.scheme, request.credential)
+        self._reply(connection, request.xid, result, b"")
 
     def sasl(self, connection: Connection, request: requests.Sasl) -> None:
-        verdict = connection.auth.sasl(request.token)
-        self._reply(connection, request.xid, verdict, put_buffer(verdict.token))
+        result = connection.auth.sasl(request.token)
+        self._reply(connection, request.xid, result, put_buffer(result.token))
 
     def add_certificate(self, connection: Connection, certificate: bytes) -> None:
         """Add the identity from a client certificate (DER) that the TLS layer has verified."""
-        verdict = connection.auth.certified(certificate)
+        result = connection.auth.certified(certificate)
         connection.identities = connection.auth.identities
-        if verdict.close:
-            self._log_failure(connection, verdict)
+        if result.close:
+            self._log_failure(connection, result)
             self._responses.close(connection)
 
     def require(self, connection: Connection, incoming: list[Event]) -> Iterator[Event]:
@@ -242,19 +242,19 @@ class Authentication:
             self._responses.close_in_order(connection, error_reply(request.xid, 0, rejection.code))  # type: ignore[union-attr]
             return
 
-    def _reply(self, connection: Connection, xid: int, verdict: Verdict, body: bytes) -> None:
+    def _reply(self, connection: Connection, xid: int, result: AuthResult, body: bytes) -> None:
         connection.identities = connection.auth.identities
-        if verdict.why:
-            self._log_failure(connection, verdict)
-        if not verdict.answered:
+        if result.why:
+            self._log_failure(connection, result)
+        if not result.answered:
             self._responses.close(connection)
             return
-        encoded = pack_reply_head(HEADER_BYTES + len(body), xid, 0, verdict.code) + body
-        if verdict.close:
+        encoded = pack_reply_head(HEADER_BYTES + len(body), xid, 0, result.code) + body
+        if result.close:
             self._responses.close_in_order(connection, encoded)
         else:
             self._responses.send_in_order(connection, encoded)
 
-    def _log_failure(self, connection: Connection, verdict: Verdict) -> None:
+    def _log_failure(self, connection: Connection, result: AuthResult) -> None:
         self._counters.auth_failed += 1
-        self._responses.log("auth_failed", reason=verdict.why, host=connection.host, session_id=connection.session_id)
+        self._responses.log("auth_failed", reason=result.why, host=connection.host, session_id=connection.session_id)

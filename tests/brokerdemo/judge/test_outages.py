@@ -3,12 +3,12 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_outage, headline
+from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, advise_on_outage, headline
 from tests.brokerdemo.judge.clients import Clients
 
 
 def advice_on(clients, began_ns, exits_after_s, output="", broker=1):
-    outage = Outage(
+    outage = ProgramInOutage(
         history=clients.history, broker=broker, began_ns=began_ns, ended_ns=began_ns + 10 * NS_PER_S,
         exited_ns=exits_after_s and began_ns + round(exits_after_s * NS_PER_S), output=output,
     )  # fmt: skip

@@ -3,7 +3,7 @@
 import pytest
 
 from coordination.auth.acl import Identity, generate_digest
-from coordination.auth.authentication import ConnectionAuth, Verdict, read
+from coordination.auth.authentication import AuthResult, ConnectionAuth, read
 from coordination.auth.sasl import client_response
 from coordination.secret import Secret
 
@@ -17,7 +17,7 @@ def connection(properties: dict[str, str] | None = None, jaas: str | None = None
     return ConnectionAuth(read(properties or {}, jaas_text=jaas, secure=True), "::1", NONCE)
 
 
-def exchange(auth: ConnectionAuth, user: str, password: bytes) -> Verdict:
+def exchange(auth: ConnectionAuth, user: str, password: bytes) -> AuthResult:
     first = auth.sasl(b"")
     assert first.token is not None
     return auth.sasl(client_response(first.token, user=user, password=Secret(password), cnonce="c" * 16)[0])
@@ -26,9 +26,9 @@ def exchange(auth: ConnectionAuth, user: str, password: bytes) -> Verdict:
 def test_identities_start_with_the_address_and_have_no_duplicates() -> None:
     auth = connection()
     before = auth.identities
-    assert auth.auth("digest", b"a:b") == Verdict()
-    assert auth.auth("digest", b"a:b") == Verdict()
-    assert auth.auth("ip", b"") == Verdict()
+    assert auth.auth("digest", b"a:b") == AuthResult()
+    assert auth.auth("digest", b"a:b") == AuthResult()
+    assert auth.auth("ip", b"") == AuthResult()
     assert auth.identities == (Identity("ip", "0:0:0:0:0:0:0:1"), Identity("digest", generate_digest("a:b")))
     assert before == (Identity("ip", "0:0:0:0:0:0:0:1"),)  # an in-flight request keeps its identities
 
