@@ -254,12 +254,12 @@ class CountedRun(Run):
         ledger, by_requests = self._ledger, None if self._options.external else await super()._used()
         written = (one for topic in self._topics for one in reversed(ledger.outputs_ns) if one.topic == topic)
         output, last_input = next(written), next(reversed(ledger.inputs_ns))
-        partition = output.topic, output.partition
+        partition = output.topic_partition
         used = by_requests or Used(partition, -1, None)
         return replace(
             used, partition=partition, is_output=True, inputs=(), between_inputs=self._between_inputs,
             coordinator=await self._admin.find_coordinator(self._group, GROUP) if self._group else used.coordinator,
-            last_read=(last_input.topic, last_input.partition) if self._options.reads else None,
+            last_read=last_input.topic_partition if self._options.reads else None,
         )  # fmt: skip
 
     @asynccontextmanager

@@ -17,7 +17,7 @@ from brokerdemo.harness.observation.observer import DefaultTimeout
 from brokerdemo.harness.observation.view import Fault as InjectedFault
 from brokerdemo.judge.records import SentBatch
 from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
 REJECTED_S = 3.0
 """How long `kill_two_brokers` leaves too few replicas for a write with `acks=all`."""
@@ -32,15 +32,15 @@ WITHIN = DefaultTimeout("60s")
 class Used:
     """The partitions and the coordinator that the program uses, which determine the target of a fault."""
 
-    partition: PartitionKey
+    partition: TopicPartition
     """The partition that the program last wrote to, or last read from if it does not write."""
     coordinator: int
     """The broker that coordinates the program's consumer group, or -1 if it has no group."""
     weakest_write: SentBatch | None
     """The program's last batch with `acks=0` or `acks=1`, or else its last batch; None if it has written nothing."""
-    inputs: tuple[PartitionKey, ...] = ()
+    inputs: tuple[TopicPartition, ...] = ()
     """The partitions that the program reads, except those in the same topic as `partition`."""
-    last_read: PartitionKey | None = None
+    last_read: TopicPartition | None = None
     """The partition from which the program last got a record, or None if it has read none."""
     transaction_coordinator: int = -1
     """The broker that ended the program's last transaction, or -1."""
@@ -59,7 +59,7 @@ class Used:
     @property
     def leader(self) -> str:
         """The leader of `partition` as the target of a fault, such as `leader:invoices/0`."""
-        return "leader:{}/{}".format(*self.partition)
+        return f"leader:{self.partition}"
 
 
 class Need(NamedTuple):
@@ -110,7 +110,7 @@ async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]
     if (batch := used.weakest_write) is None:
         kill = await cluster.kill(used.leader)  # a consumer never sees such records
     else:
-        write = cluster.on("Produce", topic=batch.partition[0], client=batch.client_id or "")
+        write = cluster.on("Produce", topic=batch.partition.topic, client=batch.client_id or "")
         async with write.kill_leader_ahead() as armed:
             kill = await cluster.struck(armed, within="20s")
     async with _dead(cluster, kill):
@@ -161,7 +161,7 @@ async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
         async with used.between_inputs():
             kill = await _kill_for_outage(cluster, used.leader)
     else:  # the broker dies with a batch in hand, because no request would show a record that expires in a queue
-        write = cluster.on("Produce", topic=used.partition[0])
+        write = cluster.on("Produce", topic=used.partition.topic)
         async with write.kill_broker(after=False, outage=f"{OUTAGE_MS}ms") as armed:
             kill = await cluster.struck(armed, within="20s")
     async with _dead(cluster, kill):
@@ -171,7 +171,7 @@ async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 @asynccontextmanager
 async def input_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     assert used.last_read is not None
-    async with _dead(cluster, await _kill_for_outage(cluster, "leader:{}/{}".format(*used.last_read))):
+    async with _dead(cluster, await _kill_for_outage(cluster, f"leader:{used.last_read}")):
         yield
 
 

@@ -12,7 +12,7 @@ from brokerdemo.client.admin import AdminClient
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.view import View
 from brokerdemo.observe.model.settings import MIN_ISR
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
 
 async def separate_output_leader(cluster: Cluster, admin: AdminClient, used: Used) -> bool:
@@ -25,7 +25,7 @@ async def separate_output_leader(cluster: Cluster, admin: AdminClient, used: Use
     view, (topic, number) = await cluster.refresh(), used.partition
     if not used.is_output:
         return False
-    matching_inputs = [(name, index) for name, index in used.inputs if index == number % len(view.topic(name))]
+    matching_inputs = [one for one in used.inputs if one.partition == number % len(view.topic(one.topic))]
     busy = {used.coordinator, *(view.leader(*partition) for partition in matching_inputs)}
     if cluster.external:
         busy.add(view.controller)  # the loss of Kafka's active controller would add an election of the quorum
@@ -40,7 +40,7 @@ async def separate_output_leader(cluster: Cluster, admin: AdminClient, used: Use
     # An election prefers the first replica.
     others = [broker for broker in view.replicas(topic, number) if broker != successor]
     await _reassign(cluster, admin, {used.partition: [successor, *others]})
-    await cluster.until(has_moved, f"broker {successor} to lead {topic}/{number}", within=WITHIN)
+    await cluster.until(has_moved, f"broker {successor} to lead {used.partition}", within=WITHIN)
     await cluster.steady(within=WITHIN)
     return True
 
@@ -53,24 +53,24 @@ async def kept_off(cluster: Cluster, admin: AdminClient, broker: int, topics: Co
     """
     view, min_isr = await cluster.refresh(), await admin.topic_setting(topics, MIN_ISR) if topics else {}
     during, after = {}, {}
-    for key in ((topic, number) for topic in topics for number in view.topic(topic)):
+    for key in (TopicPartition(topic, number) for topic in topics for number in view.topic(topic)):
         replicas = view.replicas(*key)
         others = [one for one in replicas if one != broker]
         spare = [one for one in view.live if one not in replicas][:1]
-        if broker in replicas and len(others + spare) >= min(len(replicas), int(min_isr.get(key[0], 1))):
+        if broker in replicas and len(others + spare) >= min(len(replicas), int(min_isr.get(key.topic, 1))):
             during[key], after[key] = others + spare, [*others, broker]
     await _reassign(cluster, admin, during)
     yield bool(during)
     await _reassign(cluster, admin, after)
 
 
-async def _reassign(cluster: Cluster, admin: AdminClient, replicas: Mapping[PartitionKey, list[int]]) -> None:
+async def _reassign(cluster: Cluster, admin: AdminClient, replicas: Mapping[TopicPartition, list[int]]) -> None:
     """Reassign partitions, and wait until their new replicas are in sync. Raises KafkaError and NotInTime."""
 
     def is_done(view: View) -> bool:
         return all({*view.replicas(*key)} == {*view.isr(*key)} == {*wanted} for key, wanted in replicas.items())
 
     if replicas:
-        for error in (await admin.move(replicas)).values():
+        for error in (await admin.move(dict(replicas.items()))).values():
             raise error
         await cluster.until(is_done, "the reassignment of the program's partitions", within=WITHIN)

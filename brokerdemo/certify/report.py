@@ -131,7 +131,7 @@ class Report:
             yield warning
         if early := sum(len(outcome.findings.at_risk) for outcome in self.outcomes):
             yield f"it committed {plural(early, 'input')} before the output was safe, so a crash can lose records"
-        if topics := sorted({batch.partition[0] for outcome in self.outcomes for batch in outcome.findings.lost}):
+        if topics := sorted({batch.partition.topic for outcome in self.outcomes for batch in outcome.findings.lost}):
             yield f"it lost writes to {' and '.join(topics)}, whose records are not counted"
         if rejected := sum(outcome.count.rejected for outcome in self.outcomes if outcome.count):
             yield f"it rejected {plural(rejected, 'input')}"

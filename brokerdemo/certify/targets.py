@@ -17,7 +17,7 @@ def used_in(history: ProgramHistory) -> Used:
         partition=partition,
         coordinator=max((group.coordinator for group in history.groups), default=-1),
         weakest_write=next(iter(weak_writes or newest_first), None),
-        inputs=tuple(one for one in history.positions if one[0] != partition[0]),
+        inputs=tuple(one for one in history.positions if one.topic != partition.topic),
         last_read=history.last_read,
         transaction_coordinator=next((entry.broker for entry in ends), -1),
         is_output=bool(newest_first),
@@ -48,6 +48,6 @@ def topics_that_must_flow(fault: str, used: Used, options: CertifyOptions) -> li
     is_slow_pause = fault == "pause_leader" and (options.external or not options.listeners.certificates)
     if fed and fault == "coordinator_outage" and options.is_short_form:
         return [topic.name for topic in options.topics]
-    if fed and fed != used.partition[0] and used.is_output and (fault == "output_outage" or is_slow_pause):
+    if fed and fed != used.partition.topic and used.is_output and (fault == "output_outage" or is_slow_pause):
         return [fed]
     return []

@@ -40,6 +40,13 @@ WATCHES_WITHIN_S = 2
 CLOCKS_DIFFER_S = 600
 
 
+class _RequestCount(NamedTuple):
+    """How many requests a process has sent to the server and the check."""
+
+    requests: int
+    changed_at_s: float
+
+
 class Position(NamedTuple):
     """A process's current line in the student's file. `line` is 0 if there is no such line, or if there are several."""
 
@@ -76,8 +83,7 @@ class Programs:
         """The sessions of killed and paused processes whose timeout is too long for the referee to expire them."""
         self._questions = Counter[str]()
         self._positions: dict[str, Position] = {}
-        self._active_at_s: dict[str, tuple[int, float]] = {}
-        """For each process, the number of requests to the server and the check, and when that number last changed."""
+        self._request_counts: dict[str, _RequestCount] = {}
 
     # --- starting processes and injecting faults
 
@@ -240,8 +246,8 @@ class Programs:
         for name in running:
             self._processes[name].signal(signal.SIGUSR1)
             activity = self._questions[name] + len(self.history.calls[name])
-            if self._active_at_s.get(name, (-1, 0))[0] != activity:
-                self._active_at_s[name] = activity, trio.current_time()
+            if name not in self._request_counts or self._request_counts[name].requests != activity:
+                self._request_counts[name] = _RequestCount(activity, trio.current_time())
         with trio.move_on_after(POSITION_WITHIN_S):
             await self._wait_for(lambda: (running & self._processes.keys()) - self._paused <= self._positions.keys())
 
@@ -256,7 +262,9 @@ class Programs:
         A line is named if a process keeps executing it without sending a request, or if all processes wait at it.
         """
         since_s = trio.current_time() - min(SILENT_S, WITHIN_S / 2)
-        silent = [position for name, position in self._positions.items() if self._active_at_s[name][1] <= since_s]
+        silent = [
+            position for name, position in self._positions.items() if self._request_counts[name].changed_at_s <= since_s
+        ]
         stuck = [position for position in silent if position.is_running]
         if not stuck and len(silent) == len(self._positions) and len(set(silent)) == 1:
             stuck = silent

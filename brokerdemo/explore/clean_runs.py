@@ -411,8 +411,8 @@ def _status_topics(run: Run) -> set[str]:
     first_input_ns = _first_input_ns(run)
     written_before_input = Counter[str]()
     for batch in run.kafka.history.writes.batches:
-        if batch.sent_ns[0] < first_input_ns:
-            written_before_input[batch.partition[0]] += batch.records
+        if batch.first_sent_ns < first_input_ns:
+            written_before_input[batch.partition.topic] += batch.records
     contents = {topic: set(map(masked, records)) for topic, records in run.kafka.output.findings.outputs.items()}
     return {topic for topic in contents if 0 < len(contents[topic]) <= written_before_input[topic]}
 

@@ -116,7 +116,7 @@ def twice(run: Run) -> list[TopicRecord]:
     if not _must_not_repeat(run):
         return []
     repeated = (record for one in run.kafka.output.findings.differences for record in one.twice)
-    return sorted(repeated, key=lambda record: (record.topic, record.partition, record.offset))
+    return sorted(repeated, key=lambda record: record.position)
 
 
 def surplus(run: Run) -> list[TopicRecord]:

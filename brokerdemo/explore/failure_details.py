@@ -88,8 +88,8 @@ def _on_records(outcome: Outcome[Run]) -> Lines:
         for difference in differences:
             yield from _on_wrong_content(difference)
         yield "surplus", _named(surplus(run))
-    for late, early in run.kafka.output.reordered[:RECORDS_NAMED]:
-        yield "order", f"{late} came before {early}"
+    for reordering in run.kafka.output.reordered[:RECORDS_NAMED]:
+        yield "order", f"{reordering.too_soon} came before {reordering.overtaken}"
 
 
 def _on_wrong_content(difference: Difference) -> Lines:
@@ -101,8 +101,8 @@ def _on_wrong_content(difference: Difference) -> Lines:
         changes = changed_fields(record, clean, difference.compared)
         field_names += map(_field_name, changes)
         yield "wrong", f"{record}: {'; '.join(_contrasts(record, clean, changes))}"
-    # `changed[0]` is a pair: the first wrong record, and the one that the clean runs wrote instead.
-    is_json = any((record.value or b"").startswith(b"{") for record in difference.changed[0])
+    first = difference.changed[0]
+    is_json = any((record.value or b"").startswith(b"{") for record in (first.written, first.in_clean_runs))
     # `--id-field` names a JSON field, and has an effect only if outputs are matched to inputs.
     if difference.matches and is_json:
         do = "compare only an identifier with --id-field NAME"

@@ -64,8 +64,8 @@ class Lingering:
             return
         batches = self._context.history.writes.batches
         for topic in self._context.written_topics:
-            # `sent_ns[0]` is the first attempt of a batch. A retry is no new output.
-            last_write_ns = max(batch.sent_ns[0] for batch in batches if batch.partition[0] == topic)
+            # A retry is no new output.
+            last_write_ns = max(batch.first_sent_ns for batch in batches if batch.partition.topic == topic)
             # A topic that was still written at the end of the wait holds heartbeats, and no late results.
             is_periodic = last_write_ns > now_ns - self.linger.always_ns
             if not is_periodic:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
 FEED_COMMAND = "--feed-command"
 """Stands in for the topic of an input that was not written to Kafka. No topic of a run has this name."""
@@ -21,7 +21,7 @@ class Acceptance(NamedTuple):
 
     offered_ns: int
     accepted_ns: int
-    ends: Mapping[PartitionKey, int]
+    ends: Mapping[TopicPartition, int]
     """The new end offset of each partition to which the command has written for this record."""
 
 
@@ -43,7 +43,7 @@ class Offers:
     refusals: list[Refusal] = field(default_factory=list)
     offered_ns: int = 0
     """When the latest offer began."""
-    _ends: dict[PartitionKey, int] = field(default_factory=dict)
+    _ends: dict[TopicPartition, int] = field(default_factory=dict)
     """The end offsets at the latest acceptance."""
 
     def refuse(self, output: str, now_ns: int = 0) -> None:
@@ -52,7 +52,7 @@ class Offers:
         self.refusal = output
         self.refusals.append(Refusal(now_ns, output))
 
-    def accept(self, now_ns: int, ends: Mapping[PartitionKey, int]) -> None:
+    def accept(self, now_ns: int, ends: Mapping[TopicPartition, int]) -> None:
         """Record that the command has exited with 0. `ends` are the end offsets of all that it has written so far."""
         advanced = {partition: end for partition, end in ends.items() if end != self._ends.get(partition)}
         self.accepted.append(Acceptance(self.offered_ns, now_ns, advanced))

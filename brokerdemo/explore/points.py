@@ -157,8 +157,8 @@ def _writes_after_their_commit(history: ProgramHistory, comparison: Comparison) 
         # This only narrows the types: an input is at risk only if the program has sent an output for it.
         if violation.output and (batch := violation.output.batch):
             # The number of the request that first carried the batch. Later times in `sent_ns` are retries.
-            nth = sum(write.t_ns <= batch.sent_ns[0] for write in writes)
-            delays_ns[nth] = batch.sent_ns[0] - violation.committed_ns
+            nth = sum(write.t_ns <= batch.first_sent_ns for write in writes)
+            delays_ns[nth] = batch.first_sent_ns - violation.committed_ns
     return sorted(delays_ns, key=lambda nth: delays_ns[nth], reverse=True)
 
 

@@ -62,5 +62,5 @@ class RunContext:
             # may never become readable, for example if its transaction was aborted.
             position = self.history.positions.get(batch.partition, 0)
             if batch.is_delivered and position < batch.offset + batch.records:
-                topics.add(batch.partition[0])
+                topics.add(batch.partition.topic)
         return topics

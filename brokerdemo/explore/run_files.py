@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from brokerdemo.explore.project_files import absolute_path, with_absolute_paths, with_paths
-from brokerdemo.explore.working_directory import file_versions
+from brokerdemo.explore.working_directory import FileVersion, file_versions
 
 NEIGHBOUR_FILES_MAX, NEIGHBOUR_BYTES_MAX = 1_000, 32 << 20
 """The limits for all the files that are copied only because they lie beside a named one. Every run copies them."""
@@ -77,8 +77,8 @@ class RunFiles:
         `helpers` are the setup and the feed command, and `programs` are the program and the check.
         """
         self._origin, self._working_directory, self._root = origin, working_directory, root
-        self._versions: dict[str, tuple[int, int]] = {}
-        """The modification time and the size of each copy when it was made."""
+        self._versions: dict[str, FileVersion] = {}
+        """The version of each copy when it was made."""
         self._written_by_setup: set[Path] = set()
         """The originals that the program names, and in whose place the setup has written to the working directory."""
         self._in_project = [command for command in (*helpers, *programs) if _runs_in_project(command)]
@@ -285,8 +285,8 @@ class RunFiles:
         elif is_named:  # a mere neighbour gets no link, as the links lead out of the copies
             copy.symlink_to(target)  # a socket or an installed program works only in its place
 
-    def _current_versions(self) -> dict[str, tuple[int, int]]:
-        """Return the modification time and the size of each copy of a file in the project, by its path."""
+    def _current_versions(self) -> dict[str, FileVersion]:
+        """Return the version of each copy of a file in the project, by its path."""
         return file_versions(self._copy_of(self._origin)) if self.originals else {}
 
     def share(self) -> None:

@@ -11,7 +11,7 @@ from brokerdemo.explore.offers import Offers
 from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.run_context import RunContext
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
 
 @dataclass(slots=True, eq=False)
@@ -100,13 +100,13 @@ class RunInput:
     # --- how much the program has read and committed
 
     @property
-    def _end_offsets(self) -> dict[PartitionKey, int]:
+    def _end_offsets(self) -> dict[TopicPartition, int]:
         """The offset after the last record that has been fed to each partition."""
         plan, history = self._context.plan, self._context.history
         if plan.has_feed_command:
             topics = self.topics
-            return {partition: end for partition, end in history.fed_ends.items() if partition[0] in topics}
-        return {(record.topic, record.partition): record.offset + 1 for record in plan.inputs[: self.records_fed]}
+            return {partition: end for partition, end in history.fed_ends.items() if partition.topic in topics}
+        return {record.topic_partition: record.offset + 1 for record in plan.inputs[: self.records_fed]}
 
     @property
     def positions(self) -> list[int]:
@@ -159,7 +159,7 @@ class RunInput:
         record = self.records[index]
         commits_ns = []
         for group in self._context.history.reads.groups.values():
-            cursor = group.cursors.get((record.topic, record.partition))
+            cursor = group.cursors.get(record.topic_partition)
             if cursor and (commit := cursor.commit_of(record.offset)):
                 commits_ns.append(commit.t_ns)
         # If several of the program's groups read the input, the first commit counts.

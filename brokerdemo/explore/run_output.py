@@ -10,9 +10,9 @@ from brokerdemo.judge.content import exact
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.records import Log
-from brokerdemo.judge.reference import Difference, Reference
+from brokerdemo.judge.reference import Difference, Reference, Reordering
 from brokerdemo.kafka.request_faults import INPUT, Action, Point
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
 
 @dataclass(slots=True, eq=False)
@@ -21,12 +21,12 @@ class RunOutput:
 
     _context: RunContext
     _input: RunInput
-    logs: Mapping[PartitionKey, Log] = field(default_factory=dict)
+    logs: Mapping[TopicPartition, Log] = field(default_factory=dict)
     compared_ns: int = 0
     """The time just before `logs` were read. Later writes may be missing from them."""
     findings: Findings = field(default_factory=Findings)
-    reordered: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
-    """With `--ordered`, each record that came too soon, and the one that it has overtaken."""
+    reordered: list[Reordering] = field(default_factory=list)
+    """Empty without `--ordered`."""
     is_all_found: bool = False
     """True if the latest comparison found every record of the clean runs. New input or progress resets it."""
 

@@ -6,6 +6,7 @@ import stat
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 IDLE_PER_SCAN = 10
 """After a scan of the working directory, we wait this many times as long, so that scans take a tenth of a core."""
@@ -13,14 +14,19 @@ _NOT_STATE = re.compile(r"^/(dev|proc|sys)/|/hsperfdata_|\.log$| \(deleted\)$")
 """Matches the files that a later run does not read: devices, a JVM's counters, logs, and deleted temporary files."""
 
 
-def file_versions(directory: Path) -> dict[str, tuple[int, int]]:
-    """Return the modification time and the size of everything below a directory, by path."""
+class FileVersion(NamedTuple):
+    modified_ns: int
+    size: int
+
+
+def file_versions(directory: Path) -> dict[str, FileVersion]:
+    """Return the version of everything below a directory, by path."""
     versions = {}
     for parent, directories, files in os.walk(directory):
         for name in (*directories, *files):
             with suppress(OSError):  # it has just been removed
                 status = os.lstat(path := os.path.join(parent, name))
-                versions[path] = status.st_mtime_ns, status.st_size
+                versions[path] = FileVersion(status.st_mtime_ns, status.st_size)
     return versions
 
 
@@ -29,7 +35,7 @@ class FileWatcher:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._versions: dict[str, tuple[int, int]] = {}
+        self._versions: dict[str, FileVersion] = {}
         self._due_s = 0.0
 
     @property

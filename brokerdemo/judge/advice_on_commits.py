@@ -12,7 +12,7 @@ from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import AT_ONCE_NS, SentBatch
 from brokerdemo.judge.suggestion import Advice
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
 AUTO_COMMIT_S = 5.0
 """The default auto-commit interval of most clients. Any other interval may be the program's own timer."""
@@ -33,7 +33,7 @@ def on_skipped_input(findings: Findings, history: ProgramHistory) -> Iterator[Ad
     """Yield advice on input that no consumer of the service has fetched."""
     asked_for_end = {partition for entry in history.requests for partition in entry.latest}
     for name, records in findings.skipped.items():
-        partition = records[0][:2]  # the first skipped record stands for all
+        partition = records[0].topic_partition  # the first skipped record stands for all
         # A record can have expired without an OFFSET_OUT_OF_RANGE so far, if the group has not fetched since.
         if partition in history.reads.out_of_range or records[0] in findings.expired:
             yield _on_retention(name, records[0])
@@ -53,7 +53,7 @@ def on_skipped_input(findings: Findings, history: ProgramHistory) -> Iterator[Ad
 
 def _on_retention(group: str, first: TopicRecord) -> Advice:
     """Blame the topic's retention for a record that was deleted before the group needed it."""
-    why = f"{first.topic}/{first.partition} no longer had offset {first.offset} when the group {group} needed it"
+    why = f"{first.topic_partition} no longer had offset {first.offset} when the group {group} needed it"
     return Advice("retention.ms", f"{why}: let the topic keep its records for longer than the group can lag")
 
 
@@ -63,20 +63,20 @@ def _has_skipped_beyond_retention(skipped: list[TopicRecord], findings: Findings
     Example: retention deletes offset 3 before the group has read it. Its fetch gets OFFSET_OUT_OF_RANGE, and with
     `auto.offset.reset=latest` it also skips the offsets 4 to 9, which still exist. The program has not sought.
     """
-    partition = skipped[0][:2]
+    partition = skipped[0].topic_partition
     rejected_offset = history.reads.out_of_range.get(partition)
     if rejected_offset is None:
         return False
-    later = (one for one in skipped if one[:2] == partition and one.offset > rejected_offset)
+    later = (one for one in skipped if one.topic_partition == partition and one.offset > rejected_offset)
     return any(one not in findings.expired for one in later)
 
 
-def _on_jump_to_end(group: Group, partition: PartitionKey) -> Iterator[Advice]:
+def _on_jump_to_end(group: Group, partition: TopicPartition) -> Iterator[Advice]:
     """Yield advice for a group that has skipped records by asking for the end of the log.
 
     The client asks for it by itself only if the group has no committed offset. Otherwise the program has sought.
     """
-    cursor, where = group.cursors[partition], "{}/{}".format(*partition)
+    cursor, where = group.cursors[partition], str(partition)
     # Both flags are set if the group had an offset at one OffsetFetch and none at another, which suffices for a reset.
     # Neither is set if its OffsetFetch came before the history began. Only a commit then shows that it has an offset.
     if cursor.had_no_offset:
@@ -87,12 +87,12 @@ def _on_jump_to_end(group: Group, partition: PartitionKey) -> Iterator[Advice]:
         yield Advice("", f"{why}: do not seek to the end when partitions are assigned")
 
 
-def _on_start_at_end(comparison: Comparison, asked_for_end: set[PartitionKey]) -> Iterator[Advice]:
+def _on_start_at_end(comparison: Comparison, asked_for_end: set[TopicPartition]) -> Iterator[Advice]:
     """Yield advice if a new group began at the end of the log, after some of its input had been written.
 
     Example: a test writes five orders, and then starts a service that has `auto.offset.reset=latest`.
     """
-    unread = [record for record in comparison.before_start if record[:2] in asked_for_end]
+    unread = [record for record in comparison.before_start if record.topic_partition in asked_for_end]
     if comparison.group and unread:
         why = f"{records_were(len(unread))} never read, beginning with {unread[0]}: the group"
         yield Advice("auto.offset.reset=earliest", f"{why} {comparison.group.name} began at the end of the log")
@@ -175,8 +175,8 @@ def _on_output_in_flight(comparison: Comparison, history: ProgramHistory) -> Adv
         return None
     # The request log has no values to match with the input, so any unacknowledged output is taken to be the input's.
     for batch in history.writes.batches:
-        is_output = batch.partition[0] in comparison.expectation.output_topics
-        if is_output and batch.lacks_acknowledgement and batch.sent_ns[0] < history.killed_ns:
+        is_output = batch.partition.topic in comparison.expectation.output_topics
+        if is_output and batch.lacks_acknowledgement and batch.first_sent_ns < history.killed_ns:
             return _on_early_commit(first, batch, comparison.group)
     return None
 
@@ -187,7 +187,7 @@ def _on_early_commit(violation: Violation, output: SentBatch, group: Group) -> A
     if output.fields.transactional and not group.producer_ids:
         why = f"{record} was committed outside the transaction of its output, and before it"
         return Advice("", f"{why}: send the offsets to the transaction")
-    if (sent_ns := output.sent_ns[0]) > committed_ns:
+    if (sent_ns := output.first_sent_ns) > committed_ns:
         evidence = f"{record} was committed {(sent_ns - committed_ns) / NS_PER_MS:.0f} ms before its output was sent"
     else:
         evidence = f"{record} was committed before its output was acknowledged"

@@ -142,8 +142,8 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
     else:
         cause = _kept_stale_metadata(failover, requests) or _reconnected_late(failover, requests, events)
     if cause is not None:
-        (topic, number), late_s = wait.partition, failover.delay_ns / NS_PER_S
-        delay = f"{topic}/{number} had a new leader for {late_s:.1f} s before the program asked it"
+        late_s = failover.delay_ns / NS_PER_S
+        delay = f"{wait.partition} had a new leader for {late_s:.1f} s before the program asked it"
         yield Advice(cause.setting, f"{delay}: {cause.why}")
 
 
@@ -185,8 +185,8 @@ def _last_election(wait: Wait, events: Sequence[Event]) -> Event | None:
 def _is_attempt_to_end(wait: Wait, entry: LogEntry) -> bool:
     """Return whether a request writes or fetches the partition that a record was waiting for."""
     if wait.verb == "write":
-        return any(batch[:2] == wait.partition for batch in entry.batches)
-    return any(fetched.key == wait.partition for fetched in entry.fetched)
+        return any(batch.topic_partition == wait.partition for batch in entry.batches)
+    return any(fetched.topic_partition == wait.partition for fetched in entry.fetched)
 
 
 def _broker_faults(events: Sequence[Event]) -> list[Event]:

@@ -86,7 +86,7 @@ class _Abandoned:
             return batch.answered_ns - self.history.wanted_ns(batch)
         # Without a response, the producer had moved on by the time of the partition's next acknowledgement.
         acks_ns = [one.acked_ns for one in self.history.writes.batches if one.partition == batch.partition]
-        moved_on_ns = min((t_ns for t_ns in acks_ns if t_ns > batch.sent_ns[-1]), default=inf)
+        moved_on_ns = min((t_ns for t_ns in acks_ns if t_ns > batch.last_sent_ns), default=inf)
         return moved_on_ns - self.history.wanted_ns(batch)
 
     @property

@@ -9,13 +9,6 @@ from brokerdemo.judge.matching import Match, TopicRecord, parts_of, texts_of
 
 Groups = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
-Field = tuple[str, Literal["exact", "masked", "present"]]
-"""The name of a part of a record, and how that part is compared.
-
-The part is the key, a header, a JSON field, or one word of a value that is not JSON. For example,
-`("field total", "exact")` compares the JSON field `total` as it is. `masked` ignores timestamps and random ids in it,
-and `present` only requires that the field exists.
-"""
 _SEPARATORS = re.compile(rb"[,;|\s]+")
 _SMALL_NUMBER = re.compile(rb"\d{1,9}(\.\d+)?")
 """A number that may be a counter. With ten digits or more, `_VOLATILE` takes it for a timestamp or an id."""
@@ -29,6 +22,15 @@ _VOLATILE = re.compile(
 _MASK = b"\0"
 _MASK_OR_SHORT_ID = rb"(?:\0|[\da-fA-F]{4,})"
 """A placeholder, or an id that is too short for `_VOLATILE`. A random id hardly ever has under four digits."""
+
+
+class Field(NamedTuple):
+    """A part of a record, and how that part is compared."""
+
+    label: str
+    """Names the key, a header, a JSON field (`field total`), or one word of a value that is not JSON."""
+    mode: Literal["exact", "masked", "present"]
+    """`masked` ignores timestamps and random ids, and `present` only requires that the part exists."""
 
 
 def exact(record: TopicRecord) -> Hashable:
@@ -75,12 +77,12 @@ def _fields_in(texts: Iterable[tuple[str, str, str]]) -> Iterator[tuple[Field, b
     for part, name, text in texts:
         data = text.encode(errors="replace")  # a JSON string may hold a lone surrogate, which UTF-8 cannot encode
         for place, word in _words(part, name, data):
-            yield (f"{part} {place}", "exact"), word
+            yield Field(f"{part} {place}", "exact"), word
         for place, word in _words(part, name, mask(data) or b""):
-            yield (f"{part} {place}", "masked"), word
+            yield Field(f"{part} {place}", "masked"), word
         # This reveals a JSON field that has become null or absent, even if its content differs in every run.
         if part == "field":
-            yield (f"{part} {name}", "present"), b""
+            yield Field(f"{part} {name}", "present"), b""
 
 
 class FieldChange(NamedTuple):
@@ -103,12 +105,11 @@ def changed_fields(record: TopicRecord, clean: TopicRecord, compared: Container[
     contents, clean_contents = _contents(record), _contents(clean)
     changes: dict[FieldChange, FieldChange] = {}
     for label in dict.fromkeys(label for label, _ in clean_contents | contents):
-        field: Field
         # A `present` field has no content of its own, so the record that has the field shows its exact content.
-        if (label, "exact") in differing or (label, "present") in differing:
-            field = label, "exact"
-        elif (label, "masked") in differing:
-            field = label, "masked"
+        if Field(label, "exact") in differing or Field(label, "present") in differing:
+            field = Field(label, "exact")
+        elif Field(label, "masked") in differing:
+            field = Field(label, "masked")
         else:
             continue
         part, _, name = label.partition(" ")
@@ -122,7 +123,7 @@ def _contents(record: TopicRecord) -> dict[Field, bytes]:
     """Return each field as the user has written it. The elements of a JSON array are joined."""
     elements = defaultdict(list)
     for field, text in _fields_in(parts_of(record)):
-        elements[field].append(text.replace(_MASK, b"*") if field[1] == "masked" else text)
+        elements[field].append(text.replace(_MASK, b"*") if field.mode == "masked" else text)
     return {field: b", ".join(texts) for field, texts in elements.items()}
 
 
@@ -141,7 +142,7 @@ class Shapes:
             # A tombstone counts as an empty value.
             self._known[None].add(mask(record.value) or b"")
             for name, text in fields(record):
-                if name[1] == "masked":
+                if name.mode == "masked":
                     self._known[name].add(text)
 
     def masked(self, record: TopicRecord) -> Hashable:
@@ -192,9 +193,9 @@ def constant_fields(samples: Sequence[Groups]) -> dict[Field, bytes]:
     if not records:
         return {}
     common = frozenset.intersection(*map(fields, records))
-    exact_ones = {name: text for name, text in common if name[1] == "exact"}
+    exact_ones = {name: text for name, text in common if name.mode == "exact"}
     # Example: `paid at 1700000000` keeps the constant words `paid at`. A mere timestamp keeps nothing.
-    with_words = ((name, text) for name, text in common if name[1] == "masked" and text.strip(_MASK))
+    with_words = ((name, text) for name, text in common if name.mode == "masked" and text.strip(_MASK))
     masked_ones = {name: text for name, text in with_words if not re.search(rb"\d", text)}
     return exact_ones | masked_ones
 
@@ -232,7 +233,7 @@ def result_fields(samples: Sequence[Groups]) -> set[Field]:
     records = sum(map(len, samples[0].values()))
     columns = {name: {text for _, text in column} for name, column in _columns(samples[0]).items()}
     results = {name for name, texts in columns.items() if len(texts) > 1 and not _is_running_number(texts, records)}
-    return {name for name in stable_fields(samples) if name in results or name[1] == "present"}
+    return {name for name in stable_fields(samples) if name in results or name.mode == "present"}
 
 
 def _columns(groups: Groups) -> Mapping[Field, set[tuple[Hashable, bytes]]]:

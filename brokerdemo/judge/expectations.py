@@ -16,7 +16,12 @@ from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.matching import Match, Matcher, Matching, TopicRecord, UnknownFieldError, every_nth
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import RETRY_NS, Log, SentBatch
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
+
+
+class GroupChange(NamedTuple):
+    previous: str
+    new: str
 
 
 class WrongExpectationError(ValueError):
@@ -84,8 +89,8 @@ class Comparison:
     """True unless most of the processed inputs have two or more outputs."""
     rivals: list[str] = field(default_factory=list)
     """The other consumer groups that read the input and might have been the service."""
-    regrouped: tuple[str, str] | None = None
-    """The service's previous and new group, if it skipped inputs by changing its group at a restart."""
+    regrouped: GroupChange | None = None
+    """Set if the service skipped inputs by changing its group at a restart."""
     safe: int = 0
     """The number of inputs whose output was safe when they were committed."""
     gone: list[Violation] = field(default_factory=list)
@@ -110,12 +115,12 @@ def compare(
     expectation: Expectation,
     matchers: Mapping[str, Matcher],
     history: ProgramHistory,
-    logs: Mapping[PartitionKey, Log],
+    logs: Mapping[TopicPartition, Log],
     until_ns: int,
 ) -> Comparison:
     """Check that each input committed by `until_ns` had a safe output in time. Raises `WrongExpectationError`."""
     _check_topics(expectation, history, logs)
-    inputs = [one for key, log in sorted(logs.items()) if key[0] == expectation.inputs for one in log.records]
+    inputs = [one for key, log in sorted(logs.items()) if key.topic == expectation.inputs for one in log.records]
     by_topic = {topic: outputs_in(topic, history, logs) for topic in expectation.output_topics}
     outputs = {record: output for written in by_topic.values() for record, output in written.items()}
     try:
@@ -141,7 +146,7 @@ def _count_outputs(
 
     def is_due(record: TopicRecord) -> bool:
         """Return False for an input from before the history that the group had already moved past."""
-        partition = record.topic, record.partition
+        partition = record.topic_partition
         start = cursors[partition].start if partition in cursors else None
         return start is None or record.offset >= start or history.reads.written_ns(partition, record.offset) > 0
 
@@ -153,14 +158,14 @@ def _count_outputs(
         comparison.duplicates += [one for one in repeated if outputs[one].batch]
 
 
-def _check_topics(expectation: Expectation, history: ProgramHistory, logs: Mapping[PartitionKey, Log]) -> None:
+def _check_topics(expectation: Expectation, history: ProgramHistory, logs: Mapping[TopicPartition, Log]) -> None:
     """Raise `WrongExpectationError` if a topic does not exist, or if nobody has read the input."""
     existing = {topic for topic, _ in logs}
     # One of the output topics suffices, because a dead letter topic may not exist yet.
     for topics in ([expectation.inputs], expectation.output_topics):
         if existing.isdisjoint(topics):
             raise WrongExpectationError(f"expect {expectation}: there is no topic {topics[0]!r}")
-    is_due = expectation.covers_unread and any(log.end for key, log in logs.items() if key[0] == expectation.inputs)
+    is_due = expectation.covers_unread and any(log.end for key, log in logs.items() if key.topic == expectation.inputs)
     if expectation.inputs not in history.reads.topics and not is_due:
         read = ", ".join(sorted(history.reads.topics)) or "nothing"
         why = f"nobody read a record of {expectation.inputs} (read: {read})"
@@ -196,17 +201,20 @@ def _is_new_and_before_start(record: TopicRecord, group: Group, history: Program
     Example: the orders 0 and 1 are written, and then a new group with `auto.offset.reset=latest` begins at offset 2.
     Older records are left out, because a service may be meant to ignore what the topic held before.
     """
-    cursor = group.cursors.get(record[:2])
+    cursor = group.cursors.get(record.topic_partition)
     if cursor is None or cursor.start is None or not cursor.had_no_offset:
         return False
-    return record.offset < cursor.start and history.reads.written_ns(record[:2], record.offset) > history.fault_ns
+    return (
+        record.offset < cursor.start
+        and history.reads.written_ns(record.topic_partition, record.offset) > history.fault_ns
+    )
 
 
-def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[PartitionKey, Log]) -> dict[TopicRecord, Output]:
+def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[TopicPartition, Log]) -> dict[TopicRecord, Output]:
     """Return the records of a topic with the time at which each was safe, which is infinite in an open transaction."""
     outputs: dict[TopicRecord, Output] = {}
     for partition, log in sorted(logs.items()):
-        if partition[0] != topic:
+        if partition.topic != topic:
             continue
         for stored, is_open in log.data_batches:
             batch = history.writes.origin(partition, stored.header)
@@ -219,7 +227,7 @@ def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[PartitionKey, 
             elif batch.acked_ns:
                 output = Output(batch.acked_ns, batch)
             else:  # without an acknowledgement, the client may have found out in another way that it was stored
-                output = Output(batch.sent_ns[0], batch)
+                output = Output(batch.first_sent_ns, batch)
             outputs |= dict.fromkeys(stored.records, output)
     return outputs
 
@@ -234,9 +242,9 @@ def _is_swapped(matching: Matching, sent: Mapping[TopicRecord, Output], history:
 
     def written_ns(record: TopicRecord) -> int:
         if batch := sent.get(record, Output()).batch:  # with acks=0 there is no acknowledgement to go by
-            return batch.sent_ns[0]
+            return batch.first_sent_ns
         # An input, or an output that no client under test has sent, goes by the time of its acknowledgement.
-        return history.reads.written_ns(record[:2], record.offset)
+        return history.reads.written_ns(record.topic_partition, record.offset)
 
     sample = every_nth([one for one in matching.matches if one.outputs], at_most=200)
     swapped = [one for one in sample if max(map(written_ns, one.outputs)) < min(map(written_ns, one.inputs))]
@@ -273,7 +281,7 @@ def _present_during_the_writes(groups: list[Group], batches: list[SentBatch]) ->
 
     Example: a test reads the input with a group of its own, after the service has written all of its outputs.
     """
-    seen = {group: sum(group.first_ns <= batch.sent_ns[0] <= group.last_ns for batch in batches) for group in groups}
+    seen = {group: sum(group.first_ns <= batch.first_sent_ns <= group.last_ns for batch in batches) for group in groups}
     return [group for group in groups if 2 * seen[group] >= max(seen.values())]
 
 
@@ -303,13 +311,13 @@ def _add_skipped_by_successor(
         for old, new in restarts:
             if _falls_between(record, old, new):
                 comparison.gone.append(Violation(record, 0, None))
-                comparison.regrouped = old.name, new.name
+                comparison.regrouped = GroupChange(old.name, new.name)
                 break
 
 
 def _falls_between(record: TopicRecord, old: Group, new: Group) -> bool:
     """Return whether a record comes after the last commit of the old group, and before the start of the new one."""
-    before, after = old.cursors.get(record[:2]), new.cursors.get(record[:2])
+    before, after = old.cursors.get(record.topic_partition), new.cursors.get(record.topic_partition)
     if before is None or after is None or after.start is None:
         return False  # one of the groups has not read this partition
     return before.committed <= record.offset < after.start
@@ -341,7 +349,7 @@ def _commits_of(inputs: list[TopicRecord], group: Group, until_ns: int) -> list[
     """Return the inputs that a group had committed by `until_ns`, each after the time of its commit, earliest first."""
     commits = []
     for record in inputs:
-        cursor = group.cursors.get(record[:2])
+        cursor = group.cursors.get(record.topic_partition)
         commit = None if cursor is None else cursor.commit_of(record.offset)
         if commit is not None and commit.t_ns <= until_ns:
             commits.append((commit.t_ns, record))

@@ -17,7 +17,7 @@ from brokerdemo.judge.matching import Matcher, Matching, TopicRecord
 from brokerdemo.judge.records import Log, SentBatch
 from brokerdemo.judge.reference import Difference, Reference
 from brokerdemo.plurals import plural
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
 RECORDS_SHOWN = 3
 RECORDS_IN_JSON = 10
@@ -76,7 +76,7 @@ class Findings:
                 named_by_input[record.topic] -= 1
             else:
                 outputs.append(record)
-        return [*sorted(inputs, key=lambda record: record[:3]), *outputs]
+        return [*sorted(inputs, key=lambda record: record.position), *outputs]
 
     @property
     def at_risk(self) -> list[TopicRecord]:
@@ -106,7 +106,7 @@ class Findings:
     def limit_losses_to(self, missing: Collection[TopicRecord], counted: Collection[str]) -> None:
         """Keep the losses that can explain the `missing` inputs of a count, and lost writes to topics not `counted`."""
         if not missing:
-            self.lost = [batch for batch in self.lost if batch.partition[0] not in counted]
+            self.lost = [batch for batch in self.lost if batch.partition.topic not in counted]
             self.given_up, self.skipped = [], {}
         for comparison in self.comparisons:
             comparison.gone = [one for one in comparison.gone if one.record in missing]
@@ -195,9 +195,11 @@ class Judge:
         """The topics whose logs `findings` needs."""
         expected = {topic for one in self.expectations for topic in (one.inputs, *one.output_topics)}
         written = {topic for topic, _ in self.history.writes.partitions}
-        return expected | written | {key[0] for group in self.history.reads.groups.values() for key in group.cursors}
+        return expected | written | {key.topic for group in self.history.reads.groups.values() for key in group.cursors}
 
-    def findings(self, logs: Mapping[PartitionKey, Log], until_ns: int, pending: Sequence[SentBatch] = ()) -> Findings:
+    def findings(
+        self, logs: Mapping[TopicPartition, Log], until_ns: int, pending: Sequence[SentBatch] = ()
+    ) -> Findings:
         """Return the losses up to `until_ns`, except those passed to `mark_reported`.
 
         `logs` must have been read after `until_ns`. The batches in `pending` may still be retried, so they do not count
@@ -216,7 +218,9 @@ class Judge:
         self._add_duplicates(findings, logs)
         return findings
 
-    def _new_violations(self, expectation: Expectation, logs: Mapping[PartitionKey, Log], until_ns: int) -> Comparison:
+    def _new_violations(
+        self, expectation: Expectation, logs: Mapping[TopicPartition, Log], until_ns: int
+    ) -> Comparison:
         """Check an expectation, and keep only the violations that have not been reported."""
         comparison = self._compare(expectation, logs, until_ns)
 
@@ -230,29 +234,29 @@ class Judge:
         duplicates = [record for record in comparison.duplicates if (expectation, record) not in self._reported]
         return replace(comparison, gone=unreported(gone), at_risk=unreported(comparison.at_risk), duplicates=duplicates)
 
-    def _add_lost_batches(self, findings: Findings, logs: Mapping[PartitionKey, Log], until_ns: int) -> None:
+    def _add_lost_batches(self, findings: Findings, logs: Mapping[TopicPartition, Log], until_ns: int) -> None:
         """Add the batches that the producer took for delivered, and that the logs lack."""
         for batch in self.history.writes.lost(logs, until_ns):
             if _identity(batch) in self._reported:
                 continue
             # A batch with acks=0 was never acknowledged, so the clean runs decide whether its records are needed.
-            if batch.acks == 0 and self.references is not None and not _lacks_records(batch.partition[0], findings):
+            if batch.acks == 0 and self.references is not None and not _lacks_records(batch.partition.topic, findings):
                 continue
             findings.lost.append(batch)
 
     def _add_abandoned_batches(
-        self, findings: Findings, logs: Mapping[PartitionKey, Log], until_ns: int, pending: Sequence[SentBatch]
+        self, findings: Findings, logs: Mapping[TopicPartition, Log], until_ns: int, pending: Sequence[SentBatch]
     ) -> None:
         """Add each batch that the producer gave up, as a loss or as harmless."""
         for batch in self.history.writes.given_up(logs, pending):
-            if batch.sent_ns[0] > until_ns or _identity(batch) in self._reported:
+            if batch.first_sent_ns > until_ns or _identity(batch) in self._reported:
                 continue
             if self._is_loss(batch, findings):
                 findings.given_up.append(batch)
             else:
                 findings.redone.append(batch)
 
-    def _add_skipped_records(self, findings: Findings, logs: Mapping[PartitionKey, Log]) -> None:
+    def _add_skipped_records(self, findings: Findings, logs: Mapping[TopicPartition, Log]) -> None:
         """Add the records that a group has moved past unread, whether they are still in the log or have expired."""
         reads = self.history.reads
         for group in reads.groups.values():
@@ -265,10 +269,10 @@ class Judge:
                     findings.expired.update(expired)
                     skipped += [*expired, *log.between(begin, end)]
             # Only the position identifies a record, because it has lost its content if it has expired since its report.
-            if new := [record for record in skipped if (group.name, record[:3]) not in self._reported]:
+            if new := [record for record in skipped if (group.name, record.position) not in self._reported]:
                 findings.skipped[group.name] = new
 
-    def _add_duplicates(self, findings: Findings, logs: Mapping[PartitionKey, Log]) -> None:
+    def _add_duplicates(self, findings: Findings, logs: Mapping[TopicPartition, Log]) -> None:
         """Count the duplicates beyond those that have been reported. Retention can make the total fall."""
         total = by_retries = 0
         for partition, log in logs.items():
@@ -279,7 +283,7 @@ class Judge:
         findings.stored_twice = max(0, total - self._stored_twice)
         findings.stored_twice_by_retries = max(0, by_retries - self._stored_twice_by_retries)
 
-    def _expired_records(self, partition: PartitionKey, offsets: range) -> list[TopicRecord]:
+    def _expired_records(self, partition: TopicPartition, offsets: range) -> list[TopicRecord]:
         """Return the records that had these offsets before retention deleted them.
 
         Example: a service is down while retention deletes the offsets 3 to 7. It gets OFFSET_OUT_OF_RANGE, resets its
@@ -298,7 +302,7 @@ class Judge:
             return []
         return [TopicRecord(*partition, offset) for offset in offsets]
 
-    def _compare(self, expectation: Expectation, logs: Mapping[PartitionKey, Log], until_ns: int) -> Comparison:
+    def _compare(self, expectation: Expectation, logs: Mapping[TopicPartition, Log], until_ns: int) -> Comparison:
         """Check an expectation. If outputs are missing, first make sure that the identifier is the right one.
 
         Example: the invoices' running number equals the order id until the service restarts, and was chosen by then.
@@ -311,7 +315,7 @@ class Judge:
         return compare(expectation, matchers, self.history, logs, until_ns) if any(reconsidered) else comparison
 
     def _compare_with_clean_runs(
-        self, references: Sequence[Reference], logs: Mapping[PartitionKey, Log], until_ns: int, findings: Findings
+        self, references: Sequence[Reference], logs: Mapping[TopicPartition, Log], until_ns: int, findings: Findings
     ) -> None:
         """Add the outputs, their differences from the clean runs, and the commits that came too early for them."""
         history = self.history
@@ -344,7 +348,7 @@ class Judge:
         """
         # All records of a topic are surplus if the clean runs did not write to it.
         surplus = findings.outputs | {one.topic: one.unexpected for one in findings.differences}
-        with_failed_write = {one.partition[0] for one in self.history.writes.batches if one.lacks_acknowledgement}
+        with_failed_write = {one.partition.topic for one in self.history.writes.batches if one.lacks_acknowledgement}
         for reference, difference in zip(references, findings.differences, strict=True):
             if reference.topic not in with_failed_write:
                 continue
@@ -360,7 +364,7 @@ class Judge:
 
         The strongest evidence that is available decides.
         """
-        reads, topic = self.history.reads, failed.partition[0]
+        reads, topic = self.history.reads, failed.partition.topic
         if self.references is not None:
             return _lacks_records(topic, findings)
         # A transaction that holds the service's offsets takes them with it when it aborts.
@@ -372,13 +376,15 @@ class Judge:
         for comparison in findings.comparisons:
             if topic in comparison.expectation.output_topics and comparison.group and comparison.is_one_to_one:
                 return bool(comparison.gone)
-        return not reads.is_redone(topic, failed.sent_ns[-1])
+        return not reads.is_redone(topic, failed.last_sent_ns)
 
     def mark_reported(self, findings: Findings) -> None:
         """Leave these findings out of later verdicts, so that each loss is blamed on one fault."""
         self._reported.update(map(_identity, [*findings.lost, *findings.given_up, *findings.redone]))
         for group, records in findings.skipped.items():
-            self._reported.update((group, record[:3]) for record in records)  # an expired record has lost its content
+            self._reported.update(
+                (group, record.position) for record in records
+            )  # an expired record has lost its content
         for comparison in findings.comparisons:
             expectation = comparison.expectation
             self._reported.update((expectation, one.record) for one in [*comparison.gone, *comparison.at_risk])
@@ -394,4 +400,4 @@ def _lacks_records(topic: str, findings: Findings) -> bool:
 
 def _identity(batch: SentBatch) -> object:
     """Return what identifies a batch in every verdict. `Writes.given_up` makes a new object each time."""
-    return batch.partition, batch.fields.crc, batch.sent_ns[0]
+    return batch.partition, batch.fields.crc, batch.first_sent_ns

@@ -16,8 +16,8 @@ from brokerdemo.judge.reads import Cursor, Group, Member, Reads
 from brokerdemo.judge.records import SentBatch, Writes
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.kafka.request_log_entry import ConnectionId, LogEntry, PartitionResult, RequestId
+from brokerdemo.topic_partition import TopicPartition
 
 ALIVE_NS = 3 * NS_PER_S
 """If a program wrote or fetched within this time before a fault, it must do so again after the fault.
@@ -40,7 +40,7 @@ class Wait:
     """An interval during which a record was waiting to be written to a partition, or to be read from it."""
 
     verb: Literal["write", "read"]
-    partition: PartitionKey
+    partition: TopicPartition
     begin_ns: int
     end_ns: int
     is_over: bool = True
@@ -116,18 +116,18 @@ class ProgramHistory:
         self.progress_ns = 0
         """When a record was last written or read."""
         self._advanced_ns = 0
-        self._joins_ns: dict[tuple[int, str, int], int] = {}
+        self._joins_ns: dict[RequestId, int] = {}
         """For each JoinGroup request that awaits its response, the time until which the coordinator may delay it.
 
         The coordinator waits for the other members to rejoin, and gives up on a dead one after a session timeout.
         """
-        self.positions: dict[PartitionKey, int] = {}
+        self.positions: dict[TopicPartition, int] = {}
         """The next fetch offset in each partition that the program has fetched from since it was last started."""
-        self.fed_ends: dict[PartitionKey, int] = {}
+        self.fed_ends: dict[TopicPartition, int] = {}
         """The offset after the last record that our own clients have written to each partition."""
-        self._fed_records: dict[tuple[str, PartitionKey], int] = {}
+        self._fed_records: dict[tuple[str, TopicPartition], int] = {}
         """The size of the latest batch that each connection of our own clients has sent to a partition."""
-        self.last_read: PartitionKey | None = None
+        self.last_read: TopicPartition | None = None
         self.requests: deque[LogEntry] = deque(maxlen=100_000)
         self.strike: LogEntry | None = None
         """The first request that triggered a request fault."""
@@ -147,23 +147,23 @@ class ProgramHistory:
         """When the program was last started or killed."""
         self._claims_ns: defaultdict[str, dict[object, int]] = defaultdict(dict)
         """For each `transactional.id=...` or `group.instance.id=...` in use, when each client first used it."""
-        self._withheld: set[tuple[int, str, int]] = set()
+        self._withheld: set[RequestId] = set()
         """The requests that have taken effect while a fault was holding back their response."""
         self.killed_ns = 0
         """When the program was last killed, or 0."""
-        self._dead_connections: set[tuple[int, str]] = set()
-        """The broker and the client address of each connection of the killed program."""
+        self._dead_connections: set[ConnectionId] = set()
+        """The connections of the killed program."""
         self._sets_timestamps: set[str] = set()
         """The clients that set their own record timestamps, which therefore do not show when a record was created."""
-        self._previous: dict[tuple[str, PartitionKey], SentBatch] = {}
+        self._previous: dict[tuple[str, TopicPartition], SentBatch] = {}
         """The latest new batch of each client id for each partition."""
-        self._first_sent_ns: dict[tuple[PartitionKey, int], int] = {}
+        self._first_sent_ns: dict[tuple[TopicPartition, int], int] = {}
         """By partition and record id: when a record that is still unacknowledged was first sent, in whichever batch."""
         self._writing = Recurrence()
-        self._fetching: defaultdict[PartitionKey, Recurrence] = defaultdict(Recurrence)
+        self._fetching: defaultdict[TopicPartition, Recurrence] = defaultdict(Recurrence)
         # What the program was doing when the current fault began, and must therefore resume:
         self._expects_writes = False
-        self._expected_fetches: list[PartitionKey] = []
+        self._expected_fetches: list[TopicPartition] = []
         self._expects_commits = False
 
     # --- requests
@@ -173,11 +173,11 @@ class ProgramHistory:
         # The writes of our own clients count here too: they are the input that the program has to read.
         for response in entry.produced:
             if not response.error:
-                self.reads.written(response.key, response.offset, entry.t_ns)
+                self.reads.written(response.topic_partition, response.offset, entry.t_ns)
         if is_internal_client(entry.client_id):
             self._fed(entry)
             return
-        connection = entry.broker, entry.client
+        connection = entry.connection
         if entry.api == "ApiVersions":  # a new process may have been given the port of a dead one
             self._dead_connections.discard(connection)
         # Only fetches are dropped. A write or a commit of a killed program takes effect all the same.
@@ -215,15 +215,16 @@ class ProgramHistory:
     def _fed(self, entry: LogEntry) -> None:
         """Update `fed_ends` for a write of our own clients. The request has its size, and the response its offset."""
         for batch in entry.batches:
-            # `batch[:2]` is the topic and the partition.
-            self._fed_records[entry.client, batch[:2]] = batch.records
+            self._fed_records[entry.client, batch.topic_partition] = batch.records
         for response in entry.produced:
             # The size is not known if the request arrived before the history began. The response still proves that
             # there is a record at its offset.
-            records = self._fed_records.pop((entry.client, response.key), 1)
+            records = self._fed_records.pop((entry.client, response.topic_partition), 1)
             if not response.error:
                 # The response to an idempotent retry has the batch's original offset, which may be below the end.
-                self.fed_ends[response.key] = max(self.fed_ends.get(response.key, 0), response.offset + records)
+                self.fed_ends[response.topic_partition] = max(
+                    self.fed_ends.get(response.topic_partition, 0), response.offset + records
+                )
 
     def _took_effect(self, entry: LogEntry) -> None:
         """Record what a request changed on the brokers, whether or not its client learned of it."""
@@ -263,7 +264,7 @@ class ProgramHistory:
         Example: a test reads and commits ten orders, deletes the topic, and creates it again for its next step. The
         new log lacks the ten orders, or has other records at their offsets, and yet none is lost.
         """
-        consumed = {key: self.reads.consumed_until(key) for key in self.writes.partitions if key[0] == topic}
+        consumed = {key: self.reads.consumed_until(key) for key in self.writes.partitions if key.topic == topic}
 
         def is_consumed(batch: SentBatch) -> bool:
             if batch.partition not in consumed:
@@ -292,7 +293,7 @@ class ProgramHistory:
         """Record what the first attempt at a batch shows about the time for which its records have waited."""
         if len(batch.sent_ns) > 1:
             return
-        sent_ns = batch.sent_ns[0]
+        sent_ns = batch.first_sent_ns
         if self._has_impossible_timestamp(batch) or self._has_stale_timestamp(batch):
             self._sets_timestamps.add(batch.client_id)
         self._previous[batch.client_id, batch.partition] = batch
@@ -303,7 +304,7 @@ class ProgramHistory:
 
     def _has_impossible_timestamp(self, batch: SentBatch) -> bool:
         """Return whether a batch claims to be from before the history began or from the future, by a second or more."""
-        return not self.start_ns - NS_PER_S < self._created_ns(batch) < batch.sent_ns[0] + NS_PER_S
+        return not self.start_ns - NS_PER_S < self._created_ns(batch) < batch.first_sent_ns + NS_PER_S
 
     def _has_stale_timestamp(self, batch: SentBatch) -> bool:
         """Return whether a batch claims to be as old as one that was acknowledged more than a second ago.
@@ -316,7 +317,7 @@ class ProgramHistory:
         if previous is None or not previous.acked_ns:
             return False
         # The second is a margin. It must be above the time that a producer takes to send a batch from its queue.
-        was_idle = previous.acked_ns < batch.sent_ns[0] - NS_PER_S
+        was_idle = previous.acked_ns < batch.first_sent_ns - NS_PER_S
         return was_idle and self._created_ns(batch) <= self._created_ns(previous)
 
     def _acknowledged(self, batch: SentBatch, t_ns: int) -> None:
@@ -330,7 +331,7 @@ class ProgramHistory:
 
     def _fetched(self, entry: LogEntry, fetched: PartitionResult) -> None:
         """Count the records of a Fetch response as read, and end their wait."""
-        partition, t_ns = fetched.key, entry.t_ns
+        partition, t_ns = fetched.topic_partition, entry.t_ns
         delivery = self.reads.fetched(entry, fetched)
         self._fetching[partition].add(t_ns, is_usual=not self.fault_ns)
         self.positions[partition] = fetched.next_offset or fetched.offset  # an empty response has no next offset
@@ -375,7 +376,7 @@ class ProgramHistory:
         commits_ns = (t_ns for group in self.reads.groups.values() for t_ns in group.commits_ns)
         return sorted(t_ns for t_ns in commits_ns if begin_ns <= t_ns < end_ns)
 
-    def has_committed(self, inputs: Mapping[PartitionKey, int]) -> bool:
+    def has_committed(self, inputs: Mapping[TopicPartition, int]) -> bool:
         """Return whether the running program has committed its input up to these offsets.
 
         If it also consumes a topic that it writes, such as a repartition topic of Kafka Streams, it must have committed
@@ -391,7 +392,7 @@ class ProgramHistory:
             return False
         for group in self.groups:
             # A group that commits an input topic answers for all of its partitions, also those that it has not read.
-            fed = [partition for partition in inputs if partition[0] in group.committed_topics]
+            fed = [partition for partition in inputs if partition.topic in group.committed_topics]
             own = [partition for partition in ends if partition not in inputs and partition in group.cursors]
             if any(group.cursors.get(partition, Cursor()).committed < ends[partition] for partition in [*fed, *own]):
                 return False
@@ -411,7 +412,7 @@ class ProgramHistory:
         """
         if batch.client_id not in self._sets_timestamps:
             return self._created_ns(batch)
-        sent_ns = min(self._first_sent_ns.get((batch.partition, one), batch.sent_ns[0]) for one in batch.fields.ids)
+        sent_ns = min(self._first_sent_ns.get((batch.partition, one), batch.first_sent_ns) for one in batch.fields.ids)
         # A client that cannot reach the leader sends nothing, so its first attempt may come long after the write.
         return min(sent_ns, self._next_write_ns) if self._expects_writes else sent_ns
 
@@ -437,7 +438,7 @@ class ProgramHistory:
         """
         for batch in given_up:
             # If the last attempt got no response, `answered_ns` is 0 or belongs to an earlier attempt.
-            self._note_unfinished_write(batch, max(batch.sent_ns[-1], batch.answered_ns))
+            self._note_unfinished_write(batch, max(batch.last_sent_ns, batch.answered_ns))
         if not runs:
             return
         for batch in self.writes.unsettled(now_ns):
@@ -468,7 +469,7 @@ class ProgramHistory:
     def killed(self, now_ns: int) -> None:
         """Record that the program was killed. The brokers may still respond to its last requests after that."""
         self.killed_ns = self._run_ns = now_ns
-        self._dead_connections = {(entry.broker, entry.client) for entry in self.requests}
+        self._dead_connections = {entry.connection for entry in self.requests}
         self._joins_ns.clear()
         self.writes.forget_unsettled(now_ns)
 
@@ -578,7 +579,7 @@ class ProgramHistory:
         active = [group for group in committing if not _has_ended(group, self.fault_ns)]
         return active or committing
 
-    def _unresumed_fetches(self, partitions: Iterable[PartitionKey], since_ns: int) -> Iterator[str]:
+    def _unresumed_fetches(self, partitions: Iterable[TopicPartition], since_ns: int) -> Iterator[str]:
         """Yield one phrase that names those of the partitions that are not being fetched again, if there are any."""
         if unread := [partition for partition in partitions if not self._fetching[partition].has_resumed(since_ns)]:
             yield f"to read {_names(unread)}"
@@ -586,17 +587,17 @@ class ProgramHistory:
     def _unsettled_writes(self, since_ns: int, now_ns: int) -> Iterator[str]:
         """Yield one phrase that names the partitions with a pending write from before `since_ns`, if there are any."""
         # Later writes do not count, because a busy producer nearly always has one in flight.
-        if pending := {batch.partition for batch in self.writes.unsettled(now_ns) if batch.sent_ns[0] <= since_ns}:
+        if pending := {batch.partition for batch in self.writes.unsettled(now_ns) if batch.first_sent_ns <= since_ns}:
             yield f"to write to {_names(pending)}"
 
-    def _commit_targets(self, group: Group, since_ns: int) -> dict[PartitionKey, int]:
+    def _commit_targets(self, group: Group, since_ns: int) -> dict[TopicPartition, int]:
         """Return the first offset written after `since_ns`, for each partition of the group that has such a record."""
         topics, targets = group.committed_topics, {}
         for partition, cursor in group.cursors.items():
             offset = self.reads.first_written_after(partition, since_ns)
             # No commit is expected for a topic that the group reads without ever committing it, nor for a partition
             # without a start: its offset was looked up, but the group has not been seen to consume it.
-            if partition[0] in topics and cursor.start is not None and offset is not None:
+            if partition.topic in topics and cursor.start is not None and offset is not None:
                 targets[partition] = offset
         return targets
 
@@ -607,7 +608,7 @@ def _has_ended(group: Group, fault_ns: int) -> bool:
     return bool(group.members) and not group.has_member and group.last_ns < fault_ns
 
 
-def _is_behind(group: Group, targets: dict[PartitionKey, int], since_ns: int) -> bool:
+def _is_behind(group: Group, targets: dict[TopicPartition, int], since_ns: int) -> bool:
     """Return whether a group has yet to resume its work, which it shows by committing the offsets in `targets`.
 
     A group with a large backlog may need long to reach them. So it also counts as resumed once it has been committing
@@ -629,6 +630,6 @@ def _is_behind(group: Group, targets: dict[PartitionKey, int], since_ns: int) ->
     return has_caught_up_somewhere and ignores_a_partition
 
 
-def _names(partitions: Iterable[PartitionKey]) -> str:
+def _names(partitions: Iterable[TopicPartition]) -> str:
     """Return a text such as `orders/0, orders/1`."""
-    return ", ".join(f"{topic}/{number}" for topic, number in sorted(partitions))
+    return ", ".join(map(str, sorted(partitions)))

@@ -61,7 +61,7 @@ def _topics_of_other_consumers(strike: LogEntry, history: ProgramHistory) -> set
     """
     earlier = [entry for entry in history.requests if entry.t_ns < strike.t_ns]
     # The entry of an OffsetFetch has no `group` from version 8 on, but the JoinGroup on the same connection has.
-    on_its_connection = (entry for entry in earlier if (entry.broker, entry.client) == (strike.broker, strike.client))
+    on_its_connection = (entry for entry in earlier if entry.connection == strike.connection)
     own_groups = {entry.group for entry in on_its_connection if entry.group}
     # If the consumer's group is not known, as when it has not joined one, any topic may be its own.
     if not own_groups:
@@ -81,7 +81,7 @@ def _sequence_is_reused_after_abort(point: Point, strike: LogEntry, history: Pro
     aborts_ns = [end.asked_ns for end in history.sent("EndTxn", strike.t_ns) if not end.commits]
     if not aborts_ns:
         return None
-    later = (batch for batch in history.writes.batches if batch.sent_ns[0] > aborts_ns[0])
+    later = (batch for batch in history.writes.batches if batch.first_sent_ns > aborts_ns[0])
     return next((batch.client_id for batch in later if history.writes.reuses_sequence(batch)), None)
 
 

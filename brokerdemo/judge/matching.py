@@ -17,6 +17,7 @@ from statistics import mean
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from brokerdemo.kafka.record_batch import Record
+from brokerdemo.topic_partition import TopicPartition
 
 WORDS_MAX = 24
 """In a plain-text record, only this many leading words can identify the record by their position."""
@@ -38,6 +39,11 @@ An id is not split into its runs of digits, because the `7` in `a7f3...` would m
 _T = TypeVar("_T")
 
 
+class RecordPosition(NamedTuple):
+    partition: TopicPartition
+    offset: int
+
+
 class TopicRecord(NamedTuple):
     """A record with its topic, partition and offset. `offset` is -1 for a record that was never stored.
 
@@ -55,6 +61,14 @@ class TopicRecord(NamedTuple):
     def of(cls, topic: str, partition: int, record: Record) -> "TopicRecord":
         return cls(topic, partition, record.offset, record.key, record.value, tuple(record.headers))
 
+    @property
+    def topic_partition(self) -> TopicPartition:
+        return TopicPartition(self.topic, self.partition)
+
+    @property
+    def position(self) -> RecordPosition:
+        return RecordPosition(self.topic_partition, self.offset)
+
     def as_json(self) -> dict[str, Any]:
         key = None if self.key is None else _text(self.key)
         offset = self.offset if self.offset >= 0 else None
@@ -65,7 +79,7 @@ class TopicRecord(NamedTuple):
         key = "" if self.key is None else f" key {_text(self.key)[:KEY_CHARACTERS_SHOWN]!r}"
         if self.partition < 0:
             return f"input {self.offset + 1}{key}"
-        return f"{self.topic}/{self.partition}{offset}{key}"
+        return f"{self.topic_partition}{offset}{key}"
 
 
 class Match(NamedTuple):

@@ -114,19 +114,18 @@ def _write_was_abandoned(outage: ProgramInOutage) -> Advice | None:
     until_ns = outage.ended_ns if outage.exited_ns is None else outage.exited_ns
     # A write that was sent just before the broker died may still have been waiting for its response.
     writes = (
-        one for one in outage.history.writes.batches if outage.began_ns - TIMEOUT_NS_MIN < one.sent_ns[0] < until_ns
+        one for one in outage.history.writes.batches if outage.began_ns - TIMEOUT_NS_MIN < one.first_sent_ns < until_ns
     )
     batch = next((one for one in writes if _missed_acknowledgement(one, outage.exited_ns)), None)
     if batch is None:
         return None
-    waited_ns = until_ns - batch.sent_ns[0]
+    waited_ns = until_ns - batch.first_sent_ns
     if waited_ns < TIMEOUT_NS_MIN:
         return None  # no timeout is that short
-    where = "{}/{}".format(*batch.partition)
     if outage.exited_ns is None:
-        why = f"a write to {where} was given up during the outage"
+        why = f"a write to {batch.partition} was given up during the outage"
     else:
-        why = f"it exited when a write to {where} had waited for {waited_ns / NS_PER_S:.1f} s"
+        why = f"it exited when a write to {batch.partition} had waited for {waited_ns / NS_PER_S:.1f} s"
     return Advice("delivery.timeout.ms", f"{why}; a short timeout of flush() or of a future has the same effect")
 
 

@@ -14,8 +14,8 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, ProducerEpoch
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.kafka.request_log_entry import ConnectionId, LogEntry, PartitionResult, ProducerEpoch
+from brokerdemo.topic_partition import TopicPartition
 
 Range = tuple[int, int]
 
@@ -143,7 +143,7 @@ class Group:
     producer_ids: set[int] = field(default_factory=set)
     """The ids of the transactional producers that commit this group's offsets."""
     members: dict[str, Member] = field(default_factory=dict)
-    cursors: defaultdict[PartitionKey, Cursor] = field(default_factory=lambda: defaultdict(Cursor))
+    cursors: defaultdict[TopicPartition, Cursor] = field(default_factory=lambda: defaultdict(Cursor))
     commits_ns: list[int] = field(default_factory=list)
     """The times of all commit requests outside transactions."""
     rebalances_ns: list[int] = field(default_factory=list)
@@ -179,6 +179,21 @@ class Delivery(NamedTuple):
     """Since when the first new record had been waiting to be read."""
 
 
+class _Written(NamedTuple):
+    base_offset: int
+    acked_ns: int
+
+
+class _ClientPartition(NamedTuple):
+    client_id: str
+    partition: TopicPartition
+
+
+class _ConnectionPartition(NamedTuple):
+    connection: ConnectionId
+    partition: TopicPartition
+
+
 class Reads:
     """Tracks the fetches, offset commits and group memberships of the clients under test."""
 
@@ -190,20 +205,20 @@ class Reads:
         """When a group last committed a higher offset."""
         self.assigned_ns = 0
         """When a member last received its assignment."""
-        self.out_of_range: dict[PartitionKey, int] = {}
+        self.out_of_range: dict[TopicPartition, int] = {}
         """The first fetch offset in each partition that got OFFSET_OUT_OF_RANGE."""
-        self._ungrouped: defaultdict[tuple[str, PartitionKey], Cursor] = defaultdict(Cursor)
-        """By client id and partition: the cursor of the fetches that belong to no known group."""
-        self._by_connection: dict[tuple[int, str, PartitionKey], Cursor] = {}
-        """By broker, client address and partition: the cursor to which that connection's fetches are attributed."""
-        self._about_to_fetch: defaultdict[tuple[str, PartitionKey], dict[str, int]] = defaultdict(dict)
-        """By client id and partition: the groups that have just requested their offset, and the offset returned."""
-        self._received: defaultdict[tuple[str, PartitionKey], OffsetRanges] = defaultdict(OffsetRanges)
-        """By client id and partition: the fetched offsets, whichever group they were attributed to."""
+        self._ungrouped: defaultdict[_ClientPartition, Cursor] = defaultdict(Cursor)
+        """The cursor of the fetches that belong to no known group."""
+        self._by_connection: dict[_ConnectionPartition, Cursor] = {}
+        """The cursor to which a connection's fetches are attributed."""
+        self._about_to_fetch: defaultdict[_ClientPartition, dict[str, int]] = defaultdict(dict)
+        """The groups that have just requested their offset, and the offset returned."""
+        self._received: defaultdict[_ClientPartition, OffsetRanges] = defaultdict(OffsetRanges)
+        """The fetched offsets, whichever group they were attributed to."""
         self._in_transaction: defaultdict[ProducerEpoch, list[LogEntry]] = defaultdict(list)
         """The offset commits in each producer's open transaction."""
-        self._written: defaultdict[PartitionKey, list[tuple[int, int]]] = defaultdict(list)
-        """For each partition, the base offset and acknowledgement time of every batch, including the feed's."""
+        self._written: defaultdict[TopicPartition, list[_Written]] = defaultdict(list)
+        """Every acknowledged batch, including the feed's."""
 
     @property
     def committed_topics(self) -> set[str]:
@@ -211,30 +226,29 @@ class Reads:
 
     # --- what there is to read
 
-    def written(self, partition: PartitionKey, offset: int, t_ns: int) -> None:
+    def written(self, partition: TopicPartition, offset: int, t_ns: int) -> None:
         """Record that the batch with this base offset was acknowledged."""
-        insort(self._written[partition], (offset, t_ns))
+        insort(self._written[partition], _Written(offset, t_ns))
 
-    def written_ns(self, partition: PartitionKey, offset: int) -> int:
+    def written_ns(self, partition: TopicPartition, offset: int) -> int:
         """Return when the batch with this offset was acknowledged; 0 if that was before the history began."""
-        index = bisect_right(self._written[partition], offset, key=lambda batch: batch[0])
-        return self._written[partition][index - 1][1] if index else 0
+        index = bisect_right(self._written[partition], offset, key=lambda batch: batch.base_offset)
+        return self._written[partition][index - 1].acked_ns if index else 0
 
-    def first_written(self, partition: PartitionKey) -> int | None:
+    def first_written(self, partition: TopicPartition) -> int | None:
         """Return the offset of the first batch that was acknowledged since the history began."""
         return self.first_written_after(partition, 0)
 
-    def first_written_after(self, partition: PartitionKey, t_ns: int) -> int | None:
+    def first_written_after(self, partition: TopicPartition, t_ns: int) -> int | None:
         """Return the offset of the first batch that was acknowledged after this time."""
         # The list is sorted by offset. This relies on a leader acknowledging its batches in that order.
-        index = bisect_right(self._written[partition], t_ns, key=lambda batch: batch[1])
-        return self._written[partition][index][0] if index < len(self._written[partition]) else None
+        index = bisect_right(self._written[partition], t_ns, key=lambda batch: batch.acked_ns)
+        return self._written[partition][index].base_offset if index < len(self._written[partition]) else None
 
-    def waiting_since_ns(self, partition: PartitionKey, offset: int) -> int | None:
+    def waiting_since_ns(self, partition: TopicPartition, offset: int) -> int | None:
         """Return when the first batch at or after this offset was acknowledged."""
-        # The -1 sorts before every time, so a batch that begins exactly at `offset` is included.
-        index = bisect_right(self._written[partition], (offset, -1))
-        return self._written[partition][index][1] if index < len(self._written[partition]) else None
+        index = bisect_left(self._written[partition], offset, key=lambda batch: batch.base_offset)
+        return self._written[partition][index].acked_ns if index < len(self._written[partition]) else None
 
     # --- requests
 
@@ -270,8 +284,8 @@ class Reads:
 
     def position(self, entry: LogEntry, position: PartitionResult) -> None:
         """Record the committed offset that an OffsetFetch response returned for one partition."""
-        group, partition = self._group(position.group, entry), position.key
-        self._about_to_fetch[entry.client_id, partition][group.name] = position.offset
+        group, partition = self._group(position.group, entry), position.topic_partition
+        self._about_to_fetch[_ClientPartition(entry.client_id, partition)][group.name] = position.offset
         cursor = group.cursors[partition]
         cursor.had_no_offset |= position.offset < 0
         cursor.had_offset |= position.offset >= 0
@@ -286,7 +300,7 @@ class Reads:
 
     def fetched(self, entry: LogEntry, fetched: PartitionResult) -> Delivery:
         """Record a fetch response for one partition."""
-        partition, offset, t_ns = fetched.key, fetched.offset, entry.t_ns
+        partition, offset, t_ns = fetched.topic_partition, fetched.offset, entry.t_ns
         end = fetched.next_offset or offset  # an empty response has no next offset
         has_records = end > offset
         cursor = self._cursor(entry, partition, offset)
@@ -307,8 +321,8 @@ class Reads:
                 cursor.rewinds_ns.append(t_ns)
                 rewound_by_ns = self.written_ns(partition, cursor.end - 1) - self.written_ns(partition, offset)
                 cursor.rewound_by_ns = max(rewound_by_ns, cursor.rewound_by_ns)
-            self.topics.add(partition[0])
-            self._received[entry.client_id, partition].add(offset, end)
+            self.topics.add(partition.topic)
+            self._received[_ClientPartition(entry.client_id, partition)].add(offset, end)
             cursor.received.add(offset, end)
             cursor.last_response = offset, end
         # An empty response sets the time only if it is the reader's first, or its first since all members left.
@@ -317,7 +331,7 @@ class Reads:
         cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
         return delivery
 
-    def _waited_since_ns(self, cursor: Cursor, partition: PartitionKey, now_ns: int) -> int:
+    def _waited_since_ns(self, cursor: Cursor, partition: TopicPartition, now_ns: int) -> int:
         """Return since when a reader's next record has existed while the reader had nothing else to do."""
         written_ns = self.waiting_since_ns(partition, cursor.end)
         if not written_ns or not cursor.delivered_ns:
@@ -330,8 +344,11 @@ class Reads:
         If this is its first fetch, it is responsible only for the records written since the history began. It may have
         asked for offset 0 in order to read an old topic from its beginning.
         """
-        self.out_of_range.setdefault(fetched.key, fetched.offset)
-        cursor, first = self._cursor(entry, fetched.key, fetched.offset), self.first_written(fetched.key)
+        self.out_of_range.setdefault(fetched.topic_partition, fetched.offset)
+        cursor, first = (
+            self._cursor(entry, fetched.topic_partition, fetched.offset),
+            self.first_written(fetched.topic_partition),
+        )
         # If nothing has been written yet, the fetch after `auto.offset.reset` sets the start. The fetch offset is above
         # `first` if the consumer wanted to begin at a later record, so it is not responsible for those before that.
         if cursor.start is None and first is not None:
@@ -341,48 +358,48 @@ class Reads:
         """Forget the offsets of a deleted topic, because those of a new topic with its name begin at 0 again."""
         by_partition: list[dict[Any, Any]] = [self._written, self.out_of_range]
         for table in [*by_partition, *(group.cursors for group in self.groups.values())]:
-            for partition in [partition for partition in table if partition[0] == topic]:
+            for partition in [partition for partition in table if partition.topic == topic]:
                 del table[partition]
         by_reader: list[dict[Any, Any]] = [self._ungrouped, self._by_connection, self._about_to_fetch, self._received]
         for table in by_reader:
-            for key in [key for key in table if key[-1][0] == topic]:
+            for key in [key for key in table if key.partition.topic == topic]:
                 del table[key]
 
-    def _cursor(self, entry: LogEntry, partition: PartitionKey, offset: int) -> Cursor:
+    def _cursor(self, entry: LogEntry, partition: TopicPartition, offset: int) -> Cursor:
         """Return the cursor of the consumer group, or groupless client, that most likely sent a fetch."""
-        connection = entry.broker, entry.client, partition
+        connection = _ConnectionPartition(entry.connection, partition)
         if connection not in self._by_connection:
             self._by_connection[connection] = self._guess_reader(entry.client_id, partition, offset)
         cursor = self._by_connection[connection]
         # The group has begun to fetch, so it is no longer a candidate for the next new connection.
-        starting = self._about_to_fetch[entry.client_id, partition]
+        starting = self._about_to_fetch[_ClientPartition(entry.client_id, partition)]
         for name in [name for name in starting if self.groups[name].cursors[partition] is cursor]:
             del starting[name]
         return cursor
 
-    def _guess_reader(self, client_id: str, partition: PartitionKey, offset: int) -> Cursor:
+    def _guess_reader(self, client_id: str, partition: TopicPartition, offset: int) -> Cursor:
         """Return the cursor of the reader that a new connection belongs to, given its first fetch offset."""
         # A consumer starts. Example: the groups billing and audit have just got the offsets 0 and 5, and this fetch
         # asks for 5, so it is audit's. If no offset agrees, as after `auto.offset.reset`, the first group is taken.
-        if starting := self._about_to_fetch[client_id, partition]:
+        if starting := self._about_to_fetch[_ClientPartition(client_id, partition)]:
             name = next((name for name, committed in starting.items() if committed == offset), next(iter(starting)))
             return self.groups[name].cursors[partition]
         # A consumer continues at a new leader. Of several at this offset, the longest silent one has lost its leader.
         readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
-        readers.append(self._ungrouped.get((client_id, partition)))
+        readers.append(self._ungrouped.get(_ClientPartition(client_id, partition)))
         # It asks for `end` if its last response arrived, and for `asked` again if not. A cursor that has never fetched
         # has 0 for both, and must not claim a fetch from offset 0.
         continuing = [one for one in readers if one and one.fetched_ns and one.asked <= offset <= one.end]
         if continuing:
             return min(continuing, key=lambda one: one.fetched_ns)
-        return self._ungrouped[client_id, partition]
+        return self._ungrouped[_ClientPartition(client_id, partition)]
 
     def commit_request(self, entry: LogEntry) -> None:
         """Record an offset commit. A transactional commit takes effect later, in `transaction_ended`."""
         group = self._group(entry.group, entry)
         # Of the two commit requests, only TxnOffsetCommit names a producer.
         if entry.producer:
-            group.producer_ids.add(entry.producer[0])
+            group.producer_ids.add(entry.producer.producer_id)
             self._in_transaction[entry.producer].append(entry)
         else:
             group.commits_ns.append(entry.asked_ns)
@@ -400,7 +417,7 @@ class Reads:
         for committed in entry.committed:
             if committed.error:
                 continue
-            partition, offset = committed.key, committed.offset
+            partition, offset = committed.topic_partition, committed.offset
             cursor = group.cursors[partition]
             if cursor.start is None:
                 cursor.start = self._start_before_first_commit(group, entry, committed)
@@ -410,7 +427,7 @@ class Reads:
             if offset > cursor.committed:
                 cursor.commits.append(Commit(offset, t_ns))
                 self.committed_ns = t_ns
-                self.topics.add(partition[0])
+                self.topics.add(partition.topic)
                 if offset < cursor.end:
                     # Example: it has fetched 500 records and commits the first 10, so it is busy and not stalled.
                     _note_backlog(group, t_ns)
@@ -426,14 +443,16 @@ class Reads:
         """
         # A transactional commit comes from the producer, whose client id may differ from the consumer's.
         client_ids = group.client_ids if entry.producer else [entry.client_id]
-        earlier = [self._ungrouped.get((client_id, committed.key)) for client_id in client_ids]
+        earlier = [
+            self._ungrouped.get(_ClientPartition(client_id, committed.topic_partition)) for client_id in client_ids
+        ]
         return min([committed.offset, *(one.start for one in earlier if one and one.start is not None)])
 
     # --- conclusions
 
-    def unread_since_ns(self, partition: PartitionKey) -> int | None:
+    def unread_since_ns(self, partition: TopicPartition) -> int | None:
         """Return since when a record has been waiting for the idle readers of a partition, or None if no record is."""
-        cursors = [cursor for key, cursor in self._by_connection.items() if key[2] == partition]
+        cursors = [cursor for key, cursor in self._by_connection.items() if key.partition == partition]
         # A record waits only if no reader has fetched it. There are no cursors just after the topic was deleted.
         written_ns = self.waiting_since_ns(partition, max((cursor.end for cursor in cursors), default=0))
         if written_ns is None:
@@ -441,14 +460,14 @@ class Reads:
         # The wait begins no earlier than the last time at which a reader had other records to process.
         return max([written_ns, *(cursor.delivered_ns for cursor in cursors)])
 
-    def consumed_until(self, partition: PartitionKey) -> int:
+    def consumed_until(self, partition: TopicPartition) -> int:
         """Return the offset up to which a partition was committed or, if no group commits its topic, fetched."""
         # The reader that is furthest ahead decides. One that has not read this partition counts as being at 0.
-        if partition[0] in self.committed_topics:
+        if partition.topic in self.committed_topics:
             return max(group.cursors.get(partition, Cursor()).committed for group in self.groups.values())
-        return max((cursor.end for key, cursor in self._by_connection.items() if key[2] == partition), default=0)
+        return max((cursor.end for key, cursor in self._by_connection.items() if key.partition == partition), default=0)
 
-    def skipped(self, group: Group, partition: PartitionKey, log_start: int = 0) -> list[Range]:
+    def skipped(self, group: Group, partition: TopicPartition, log_start: int = 0) -> list[Range]:
         """Return the offsets that a group has moved past, or will have to, although no fetch returned them.
 
         A group that still has a member will have to skip the offsets before `log_start`, which retention has deleted.
@@ -464,7 +483,11 @@ class Reads:
             position = max(position, log_start)
         gaps = [(cursor.start, position)]
         for client_id in group.client_ids:
-            gaps = [smaller for gap in gaps for smaller in self._received[client_id, partition].missing(*gap)]
+            gaps = [
+                smaller
+                for gap in gaps
+                for smaller in self._received[_ClientPartition(client_id, partition)].missing(*gap)
+            ]
         return gaps
 
     def is_redone(self, output_topic: str, failed_ns: int) -> bool:

@@ -13,16 +13,14 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import BatchHeader, Buffer
-from brokerdemo.kafka.request_log_entry import Batch, LogEntry, PartitionResult, ProducerEpoch
-from brokerdemo.topic_partition import PartitionKey
-
-Signature = tuple[int, int, int, int, int]
-"""The header fields that a broker never rewrites: producer id, epoch, sequence, number of offsets, base timestamp."""
+from brokerdemo.kafka.request_log_entry import Batch, LogEntry, PartitionResult, ProducerEpoch, RequestId
+from brokerdemo.topic_partition import TopicPartition
 
 OWN_CLIENT_ID = "prober"
 """The client id of brokerdemo's own producers and consumers, whose requests are excluded from verdicts."""
@@ -34,17 +32,27 @@ _COMMIT_MARKER = b"\0\1"
 """The type of a control record that commits a transaction. It follows the two bytes of the version in the key."""
 
 
+class Signature(NamedTuple):
+    """The header fields of a batch that a broker never rewrites."""
+
+    producer_id: int
+    producer_epoch: int
+    sequence: int
+    offsets: int
+    base_timestamp_ms: int
+
+
 def _signature(header: BatchHeader) -> Signature:
     """Return the signature of a stored batch, which equals `SentBatch.signature` of the batch that was sent."""
     producer = header.producer_id, header.producer_epoch
-    return *producer, header.base_sequence, header.last_offset_delta + 1, header.base_timestamp_ms
+    return Signature(*producer, header.base_sequence, header.last_offset_delta + 1, header.base_timestamp_ms)
 
 
 @dataclass(slots=True, eq=False)
 class SentBatch:
     """A record batch that a client sent, together with its retries and the broker's response."""
 
-    partition: PartitionKey
+    partition: TopicPartition
     client_id: str
     acks: int
     fields: Batch
@@ -73,6 +81,14 @@ class SentBatch:
         return len(self.indexes)
 
     @property
+    def first_sent_ns(self) -> int:
+        return self.sent_ns[0]
+
+    @property
+    def last_sent_ns(self) -> int:
+        return self.sent_ns[-1]
+
+    @property
     def ids(self) -> Counter[int]:
         """The ids of all records in the batch. Records with the same timestamp and content have the same id."""
         return Counter(self.fields.ids)
@@ -80,7 +96,8 @@ class SentBatch:
     @property
     def producer(self) -> ProducerEpoch | None:
         """The producer id and epoch, or None if the producer is not idempotent."""
-        return (self.fields.producer_id, self.fields.producer_epoch) if self.fields.producer_id >= 0 else None
+        sent = self.fields
+        return ProducerEpoch(sent.producer_id, sent.producer_epoch) if sent.producer_id >= 0 else None
 
     @property
     def lacks_acknowledgement(self) -> bool:
@@ -95,7 +112,7 @@ class SentBatch:
     @property
     def signature(self) -> Signature:
         sent = self.fields
-        return sent.producer_id, sent.producer_epoch, sent.sequence, sent.records, sent.first_timestamp_ms
+        return Signature(sent.producer_id, sent.producer_epoch, sent.sequence, sent.records, sent.first_timestamp_ms)
 
     def is_stored_as(self, header: BatchHeader) -> bool:
         """Return whether a stored batch is this one. Recompression, LogAppendTime and compaction alter the CRC."""
@@ -104,7 +121,7 @@ class SentBatch:
         is_rewritten = (header.attributes, header.record_count) != (self.fields.attributes, self.fields.records)
         if is_rewritten and header.delete_horizon_ms is not None:
             # Compaction has put the delete horizon in the place of the base timestamp.
-            return _signature(header)[:-1] == self.signature[:-1]
+            return _signature(header) == self.signature._replace(base_timestamp_ms=header.base_timestamp_ms)
         return _signature(header) == self.signature and (is_rewritten or header.crc == self.fields.crc)
 
     def named_records(self) -> Iterator[TopicRecord]:
@@ -119,7 +136,7 @@ class SentBatch:
 class StoredBatch:
     """A batch in the log of a partition. Its records are parsed once, when they are first needed."""
 
-    partition: PartitionKey
+    partition: TopicPartition
     header: BatchHeader
     data: bytes
 
@@ -139,7 +156,7 @@ class Log:
 
     def __init__(
         self,
-        partition: PartitionKey,
+        partition: TopicPartition,
         segments: Iterable[Buffer],
         start: int = 0,
         previous: "Log | None" = None,
@@ -220,25 +237,27 @@ class Writes:
 
     def __init__(self) -> None:
         self.batches: list[SentBatch] = []
-        self.partitions: set[PartitionKey] = set()
-        self._by_signature: defaultdict[tuple[PartitionKey, Signature], list[SentBatch]] = defaultdict(list)
+        self.partitions: set[TopicPartition] = set()
+        self._by_signature: defaultdict[tuple[TopicPartition, Signature], list[SentBatch]] = defaultdict(list)
         self._by_sequence: dict[tuple[object, ...], SentBatch] = {}
         """The first batch with each combination of partition, producer, sequence number and contents."""
-        self._by_request: dict[tuple[tuple[int, str, int], PartitionKey], SentBatch] = {}
+        self._by_request: dict[tuple[RequestId, TopicPartition], SentBatch] = {}
         self._by_content: defaultdict[tuple[str, int], list[SentBatch]] = defaultdict(list)
         """By topic and content hash: the batches with such a record."""
         self._accepted_by_id: defaultdict[int, list[SentBatch]] = defaultdict(list)
         """By record id: the acknowledged batches with that record."""
         self.last_sent_ns = 0
-        self.last_acked_ns: dict[PartitionKey, int] = {}
+        self.last_acked_ns: dict[TopicPartition, int] = {}
         self._open: dict[SentBatch, None] = {}
         """Batches that no broker has acknowledged, in the order in which they were sent."""
         self._in_transaction: defaultdict[ProducerEpoch | None, list[SentBatch]] = defaultdict(list)
 
     def sent(self, entry: LogEntry, fields: Batch) -> SentBatch:
         """Record a batch from a Produce request, and return it, or the original batch if this is a retry."""
-        # `fields[:2]` is the topic and the partition. `acks` is None only in entries without batches.
-        batch = SentBatch(fields[:2], entry.client_id, entry.acks or 0, fields, list(range(len(fields.ids))))
+        # `acks` is None only in entries without batches.
+        batch = SentBatch(
+            fields.topic_partition, entry.client_id, entry.acks or 0, fields, list(range(len(fields.ids)))
+        )
         equal = self._equal_batch(batch)
         # A client retries nothing with acks=0, and nothing that was acknowledged on the same connection. On another
         # connection, it may never have received that acknowledgement.
@@ -273,7 +292,7 @@ class Writes:
         self.partitions.add(batch.partition)
         self._by_signature[batch.partition, batch.signature].append(batch)
         for content in batch.fields.contents:
-            self._by_content[batch.partition[0], content].append(batch)
+            self._by_content[batch.partition.topic, content].append(batch)
         if batch.acks:
             # A batch with acks=0 awaits no acknowledgement, so `lost` checks it instead of `given_up`.
             self._open[batch] = None
@@ -294,7 +313,7 @@ class Writes:
 
     def produced(self, entry: LogEntry, response: PartitionResult) -> SentBatch | None:
         """Record a Produce response for one partition. Return the batch if this is its first acknowledgement."""
-        if (batch := self._by_request.get((entry.request, response.key))) is None:
+        if (batch := self._by_request.get((entry.request, response.topic_partition))) is None:
             return None  # the request came before the history began
         batch.error, batch.answered_ns = response.error, entry.t_ns
         # If the client never got the first acknowledgement, its retry gets a second one, at a new offset unless the
@@ -323,14 +342,14 @@ class Writes:
         """Stop expecting some batches in the logs."""
         self.batches = [batch for batch in self.batches if not is_obsolete(batch)]
 
-    def origin(self, partition: PartitionKey, header: BatchHeader) -> SentBatch | None:
+    def origin(self, partition: TopicPartition, header: BatchHeader) -> SentBatch | None:
         """Return the sent batch that was stored with this header, or None if no client under test sent it.
 
         Of several identical batches, prefer the one that was acknowledged with this offset.
         """
         return max(self._stored_as(partition, header), key=lambda one: one.offset == header.base_offset, default=None)
 
-    def _stored_as(self, partition: PartitionKey, header: BatchHeader) -> list[SentBatch]:
+    def _stored_as(self, partition: TopicPartition, header: BatchHeader) -> list[SentBatch]:
         """Return all sent batches that a stored batch with this header could be."""
         return [one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)]
 
@@ -351,7 +370,7 @@ class Writes:
 
     def _is_left(self, batch: SentBatch, now_ns: int) -> bool:
         """Return whether the client has stopped retrying a batch and has since written later records."""
-        last_attempt_ns = batch.sent_ns[-1]
+        last_attempt_ns = batch.last_sent_ns
         # Silence alone proves nothing: a client holds a batch for as long as its partition has no leader.
         has_written_since = last_attempt_ns < self.last_acked_ns.get(batch.partition, 0)
         return has_written_since and last_attempt_ns < now_ns - RETRY_NS
@@ -366,7 +385,7 @@ class Writes:
         with_same_records = {other for record_id in missing for other in self._accepted_by_id.get(record_id, ())}
         for other in with_same_records:
             # An identical record is no retry if it was acknowledged, or last sent, before this batch was first sent.
-            is_later = min(other.acked_ns, other.sent_ns[-1]) >= batch.sent_ns[0]
+            is_later = min(other.acked_ns, other.last_sent_ns) >= batch.first_sent_ns
             has_same_producer_epoch = batch.producer is not None and other.producer == batch.producer
             # A client library retries in the same partition. An identical record elsewhere is a write of its own.
             if other.partition == batch.partition and is_later and not has_same_producer_epoch:
@@ -375,7 +394,7 @@ class Writes:
 
     # --- comparison with the logs
 
-    def lost(self, logs: Mapping[PartitionKey, Log], until_ns: int) -> Iterator[SentBatch]:
+    def lost(self, logs: Mapping[TopicPartition, Log], until_ns: int) -> Iterator[SentBatch]:
         """Yield the batches that a leader had accepted by `until_ns` and that are missing from the log."""
         for batch in self.batches:
             # There is no log to compare with if the partition has no leader now, or its topic was deleted.
@@ -384,17 +403,17 @@ class Writes:
             if 0 < batch.acked_ns <= until_ns and log.has_lost(batch):
                 yield batch
             # With acks=0, a producer takes a batch for delivered as soon as it has sent it.
-            if not batch.acks and batch.sent_ns[0] <= until_ns and not log.has(batch):
+            if not batch.acks and batch.first_sent_ns <= until_ns and not log.has(batch):
                 yield batch
 
-    def given_up(self, logs: Mapping[PartitionKey, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:
+    def given_up(self, logs: Mapping[TopicPartition, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:
         """Yield the batches that were never stored, reduced to the records that were not written again.
 
         Each record is yielded once, even if it was sent in several batches. The batches in `pending` are skipped
         because they may still succeed.
         """
         skipped = set(pending)
-        yielded: defaultdict[PartitionKey, Counter[int]] = defaultdict(Counter)
+        yielded: defaultdict[TopicPartition, Counter[int]] = defaultdict(Counter)
         for batch in self._open:
             # A partition has no log in `logs` if it has no leader now, or its topic was deleted.
             if batch.partition not in logs or batch in skipped:
@@ -417,16 +436,16 @@ class Writes:
         before, after = set[int](), set[int]()
         for content in set(failed.fields.contents):
             # The whole topic is searched, because a record that is produced again may get another partition.
-            for batch in self._by_content[failed.partition[0], content]:
+            for batch in self._by_content[failed.partition.topic, content]:
                 if not batch.is_delivered:
                     continue
-                if batch.sent_ns[0] > failed.sent_ns[0]:
+                if batch.first_sent_ns > failed.first_sent_ns:
                     after.add(content)
                 else:
                     before.add(content)
         return after - before
 
-    def stored_twice(self, partition: PartitionKey, log: Log) -> Iterator[tuple[SentBatch, int]]:
+    def stored_twice(self, partition: TopicPartition, log: Log) -> Iterator[tuple[SentBatch, int]]:
         """Yield each batch that stored duplicates of earlier records, with the number of duplicates."""
         if partition not in self.partitions:
             return

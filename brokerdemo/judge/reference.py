@@ -31,6 +31,16 @@ BY_CONTENT, BY_COUNTING, BY_CHECK = "by key and value", "only by counting", "onl
 BY_LAST_VALUE = "by the last value of each key"
 
 
+class WrongContent(NamedTuple):
+    written: TopicRecord
+    in_clean_runs: TopicRecord
+
+
+class Reordering(NamedTuple):
+    too_soon: TopicRecord
+    overtaken: TopicRecord
+
+
 @dataclass(slots=True)
 class Difference:
     """How one topic differs from the clean runs. A record is named by its input where that is known."""
@@ -44,8 +54,7 @@ class Difference:
     twice: list[TopicRecord] = field(default_factory=list)
     unexpected: list[TopicRecord] = field(default_factory=list)
     """Additional records that no clean run wrote."""
-    changed: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
-    """Records with the wrong content, each with the record that the clean runs wrote instead."""
+    changed: list[WrongContent] = field(default_factory=list)
     compared: set[Field] = field(default_factory=set)
     """The fields by which the `changed` records were found to be wrong. They may differ in others too, such as ids."""
     has_wrong_results: bool = False
@@ -335,7 +344,7 @@ class Reference:
             wrong = list(compress(found, broken))
             has_enough_right_ones = len(found) - len(wrong) >= len(required)
             if not has_enough_right_ones:
-                difference.changed += [(record, self._clean_groups[key][0]) for record in wrong]
+                difference.changed += [WrongContent(record, self._clean_groups[key][0]) for record in wrong]
                 difference.compared.update(*broken)
 
     def _check_comparison_is_conclusive(self, difference: Difference) -> None:
@@ -365,7 +374,7 @@ class Reference:
         common = set.intersection(*(set(map(content, groups.get(group, ()))) for groups in self._sample_groups))
         return {content(one): one for one in self._clean_groups[group] if content(one) in common}
 
-    def _wrong_contents(self, group: Hashable, found: Records) -> list[tuple[TopicRecord, TopicRecord]]:
+    def _wrong_contents(self, group: Hashable, found: Records) -> list[WrongContent]:
         """Return the records of a group whose content is wrong, each with the record that the clean runs have."""
         content = exact if self._compares_exactly else self._results
         written, needed = set(map(content, found)), self._needed(group, content)
@@ -377,11 +386,15 @@ class Reference:
             wrong = [one for one in found if content(one) not in needed]
             if not wrong:  # a copy has taken the place of the lacking record: `reserved` twice, and no `billed`
                 wrong = [found[-1]]
-            return list(zip(cycle(wrong), lacking, strict=False))
+            return list(map(WrongContent, cycle(wrong), lacking))
         # All needed records are there, so only duplicates are left to check. A duplicate may carry a result that the
         # clean runs have for another input, such as a later running total. A result that no clean run has at all shows
         # that an input was applied twice.
-        return [(one, self._clean_groups[group][0]) for one in found if not self._results(one) <= self._clean_results]
+        return [
+            WrongContent(one, self._clean_groups[group][0])
+            for one in found
+            if not self._results(one) <= self._clean_results
+        ]
 
     def _last_content(self, record: TopicRecord) -> Hashable:
         """Return what is compared in the last record of a key: whether it is a tombstone, and the stable fields."""
@@ -411,7 +424,7 @@ class Reference:
             wrong = [last for last in wrong if last not in difference.unexpected]  # these are already reported
         else:
             _drop_intermediate_values(difference, {last.key for last in wrong}, expected.keys())
-        difference.changed = [(last, expected[last.key]) for last in wrong]
+        difference.changed = [WrongContent(last, expected[last.key]) for last in wrong]
         difference.compared = self._last_fields
 
     @property
@@ -444,17 +457,16 @@ class Reference:
         # the final value may be among them.
         return {self._last_content(one) for one in self._clean if one.key in complete_keys}
 
-    def reordered(self, records: Records) -> list[tuple[TopicRecord, TopicRecord]]:
+    def reordered(self, records: Records) -> list[Reordering]:
         """Return the pairs of records with the same key whose outputs were written in the wrong order.
 
-        In each pair, the first record was written first but should have come second. Duplicates are ignored: only the
-        first copy of an output counts.
+        Duplicates are ignored: only the first copy of an output counts.
         """
         return [
-            pair
+            Reordering(first, second)
             for sequence in self._sequences(records)
-            for pair in pairwise(sequence)
-            if pair[0].offset > pair[1].offset
+            for first, second in pairwise(sequence)
+            if first.offset > second.offset
         ]
 
     @property

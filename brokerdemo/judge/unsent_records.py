@@ -42,7 +42,7 @@ def explain_expiry(comparison: Comparison, history: ProgramHistory, downtime: Do
             return None  # this input was lost before the outage
         fetches_ns.append(fetched_ns)
     topics = comparison.expectation.output_topics
-    outputs = [batch for batch in history.writes.batches if batch.partition[0] in topics]
+    outputs = [batch for batch in history.writes.batches if batch.partition.topic in topics]
     if _has_written_everywhere(outputs, downtime) or _has_kept_older_record(
         outputs, history, min(fetches_ns), downtime
     ):
@@ -59,7 +59,10 @@ def _first_fetched_ns(record: TopicRecord, history: ProgramHistory) -> int | Non
     """Return when a Fetch response first contained a record, or None if none has."""
     for entry in history.requests:
         # The `key` of a fetched range is its topic and partition, which are also the first two fields of a record.
-        if any(one.key == record[:2] and one.offset <= record.offset < one.next_offset for one in entry.fetched):
+        if any(
+            one.topic_partition == record.topic_partition and one.offset <= record.offset < one.next_offset
+            for one in entry.fetched
+        ):
             return entry.t_ns
     return None
 
@@ -78,7 +81,7 @@ def _has_lost_its_memory(comparison: Comparison, history: ProgramHistory, downti
 def _has_written_everywhere(outputs: list[SentBatch], downtime: Downtime) -> bool:
     """Return whether every output partition in use has accepted a write during the outage, so none had to wait."""
     accepting = {
-        one.partition for one in outputs if downtime.includes(one.sent_ns[0]) and downtime.includes(one.acked_ns)
+        one.partition for one in outputs if downtime.includes(one.first_sent_ns) and downtime.includes(one.acked_ns)
     }
     # If no output was sent at all, the two empty sets are equal, but no partition has accepted anything.
     return bool(outputs) and accepting == {one.partition for one in outputs}
@@ -93,4 +96,4 @@ def _has_kept_older_record(
     the oldest ones first.
     """
     # The last attempt counts: a batch that is retried after the outage has not expired, whenever it was first sent.
-    return any(history.wanted_ns(one) < fetched_ns and one.sent_ns[-1] > downtime.ended_ns for one in outputs)
+    return any(history.wanted_ns(one) < fetched_ns and one.last_sent_ns > downtime.ended_ns for one in outputs)

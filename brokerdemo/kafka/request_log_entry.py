@@ -10,9 +10,29 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
-ProducerEpoch = tuple[int, int]
+
+class ProducerEpoch(NamedTuple):
+    producer_id: int
+    epoch: int
+
+
+class ConnectionId(NamedTuple):
+    broker: int
+    client_address: str
+
+
+class RequestId(NamedTuple):
+    broker: int
+    client_address: str
+    correlation_id: int
+
+
+class Misspelling(NamedTuple):
+    setting: str
+    value: str
+    kafka_spelling: str
 
 
 class Batch(NamedTuple):
@@ -36,6 +56,10 @@ class Batch(NamedTuple):
     keys: list[str | None]
     """The first bytes of each key, decoded as Latin-1."""
 
+    @property
+    def topic_partition(self) -> TopicPartition:
+        return TopicPartition(self.topic, self.partition)
+
 
 class PartitionResult(NamedTuple):
     """The offset at which one partition was written, fetched or committed, or the error that it got."""
@@ -53,8 +77,8 @@ class PartitionResult(NamedTuple):
     """The group whose offset an OffsetFetch returned."""
 
     @property
-    def key(self) -> PartitionKey:
-        return self.topic, self.partition
+    def topic_partition(self) -> TopicPartition:
+        return TopicPartition(self.topic, self.partition)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,7 +110,7 @@ class LogEntry:
     committed: tuple[PartitionResult, ...] = ()
     positions: tuple[PartitionResult, ...] = ()
     """The committed offsets that an OffsetFetch returned; -1 for none."""
-    latest: tuple[PartitionKey, ...] = ()
+    latest: tuple[TopicPartition, ...] = ()
     """The partitions whose end offset a ListOffsets request asked for."""
 
     group: str = ""
@@ -104,8 +128,8 @@ class LogEntry:
     commits: bool | None = None
     """Whether an EndTxn request commits or aborts."""
 
-    misspelled: tuple[tuple[str, str, str], ...] = ()
-    """The name, the value and Kafka's spelling of each setting in an admin request that only Kafka would reject."""
+    misspelled: tuple[Misspelling, ...] = ()
+    """The values in an admin request that only Kafka would reject."""
     repeats_nonce: bool = False
     """True if the final SCRAM message of a SaslAuthenticate request had the client's nonce twice."""
 
@@ -115,9 +139,13 @@ class LogEntry:
         return cls(**{name: _parse(name, one) for name, one in fields.items() if name in _NAMES and one is not None})
 
     @property
-    def request(self) -> tuple[int, str, int]:
+    def connection(self) -> ConnectionId:
+        return ConnectionId(self.broker, self.client)
+
+    @property
+    def request(self) -> RequestId:
         """The identity of the request, which all of its entries share."""
-        return self.broker, self.client, self.correlation_id
+        return RequestId(self.broker, self.client, self.correlation_id)
 
     @property
     def arrived_ns(self) -> int:
@@ -140,6 +168,12 @@ def _parse(name: str, value: Any) -> Any:
         return tuple(Batch(**one) for one in value)
     if name in ("produced", "fetched", "committed", "positions"):
         return tuple(PartitionResult(**{key: _parse(key, field) for key, field in one.items()}) for one in value)
+    if name == "producer":
+        return ProducerEpoch(*value)
+    if name == "latest":
+        return tuple(TopicPartition(*one) for one in value)
+    if name == "misspelled":
+        return tuple(Misspelling(*one) for one in value)
     if isinstance(value, list | tuple):
         return tuple(_parse("", one) for one in value)
     return sys.intern(value) if isinstance(value, str) else value  # the same names recur in every entry

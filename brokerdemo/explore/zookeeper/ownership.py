@@ -14,12 +14,26 @@ from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern, shortened
 from brokerdemo.harness.zookeeper.history import Call, Operation
 
 
+class Claim(NamedTuple):
+    """An attempt to create an ephemeral znode that is not sequential."""
+
+    path: str
+    instance: str
+
+
+class _Eviction(NamedTuple):
+    """The deletion of a znode that belongs to another live session."""
+
+    deleted_by: str
+    path: str
+    owner: str
+
+
 @dataclass(frozen=True, slots=True)
 class UsualOwnership:
     """How the clean runs use ephemeral znodes."""
 
-    claims: frozenset[tuple[str, str]] = frozenset()
-    """The path and the instance of each attempt to create an ephemeral znode that is not sequential."""
+    claims: frozenset[Claim] = frozenset()
     released: frozenset[str] = frozenset()
     """The paths that an instance has deleted while it was working."""
     evictions: frozenset[str] = frozenset()
@@ -29,7 +43,7 @@ class UsualOwnership:
 
     def claimants(self, path: str) -> set[str]:
         """Return the instances that try to create this ephemeral znode in the clean runs."""
-        return {instance for claimed, instance in self.claims if claimed == path}
+        return {claim.instance for claim in self.claims if claim.path == path}
 
 
 class _Owner(NamedTuple):
@@ -51,10 +65,9 @@ class Ownership:
         """The instances that have read each path since it was last created."""
         self._written: set[str] = set()
         """The paths whose data has been set. The program knows of such a znode, so it is no orphan."""
-        self._claims: set[tuple[str, str]] = set()
+        self._claims: set[Claim] = set()
         self._released: set[str] = set()
-        self._evictions: list[tuple[str, str, str]] = []
-        """The instance that deleted a znode of another live session, the path, and its owner."""
+        self._evictions: list[_Eviction] = []
         self._peaks = Counter[str]()
 
     def replied(self, call: Call, live: Collection[int], connected: Collection[int]) -> None:
@@ -77,7 +90,7 @@ class Ownership:
         path, owner = create.path, _Owner(call.program, call.session)
         # Each sequential create gets a path of its own, so nobody contends for it.
         if not create.sequence:
-            self._claims.add((path, call.program))
+            self._claims.add(Claim(path, call.program))
         if call.error == "NodeExists":
             self._refused[path].add(call.program)
         if call.error:
@@ -104,11 +117,11 @@ class Ownership:
         # An instance that has abandoned its session may delete the `/master` of that session, and create it again.
         is_own_leftover = owner.instance == call.program and owner.session not in connected
         if not is_own_leftover:
-            self._evictions.append((call.program, path, owner.instance))
+            self._evictions.append(_Eviction(call.program, path, owner.instance))
 
     def learned(self, known: UsualOwnership) -> UsualOwnership:
         """Return the known use of ephemeral znodes, extended by that of this clean run."""
-        evictions = {parent_pattern(path) for _, path, _ in self._evictions}
+        evictions = {parent_pattern(eviction.path) for eviction in self._evictions}
         peaks = Counter(known.peaks) | self._peaks
         return UsualOwnership(
             known.claims | self._claims, known.released | self._released, known.evictions | evictions, dict(peaks)

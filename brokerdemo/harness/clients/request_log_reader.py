@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 
@@ -14,18 +15,22 @@ from brokerdemo.judge.expectations import Expectation, WrongExpectationError
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.records import Log, SentBatch
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.topic_partition import TopicPartition
 
 POLL_S = 0.05
 OUTPUT_WITHIN_S = 1.5
 """How long to wait for the output of a committed input, or for the append of a batch with `acks=0`."""
 
 
+class TopicDeletion(NamedTuple):
+    t_ns: int
+    topic: str
+
+
 class RequestLogs:
     """Follows the request logs of all brokers and judges them. `positions` and `copy` go to `RequestLogTail`.
 
-    `deletions` are the time and the name of each topic that was deleted since `start_ns`. An external cluster has no
-    request logs, so its history stays empty.
+    `deletions` are those since `start_ns`. An external cluster has no request logs, so its history stays empty.
     """
 
     def __init__(
@@ -36,13 +41,13 @@ class RequestLogs:
         start_ns: int,
         positions: Mapping[str, int] | None = None,
         copy: Path | None = None,
-        deletions: Iterable[tuple[int, str]] = (),
+        deletions: Iterable[TopicDeletion] = (),
     ) -> None:
         self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
         self.judge = Judge(self.history, expectations)
         self._cluster = cluster
         self._deletions = sorted(deletions)
-        self._logs: dict[PartitionKey, Log] = {}
+        self._logs: dict[TopicPartition, Log] = {}
         self._tail = None if cluster.external else RequestLogTail(cluster.place, positions, copy)
 
     def read(self) -> None:
@@ -53,7 +58,7 @@ class RequestLogs:
         self._apply_deletions(time.monotonic_ns())
 
     def _apply_deletions(self, until_ns: int) -> None:
-        while self._deletions and self._deletions[0][0] < until_ns:
+        while self._deletions and self._deletions[0].t_ns < until_ns:
             t_ns, topic = self._deletions.pop(0)
             self.history.topic_deleted(topic, t_ns)
 
@@ -83,7 +88,7 @@ class RequestLogs:
         self.history.note_open_waits(findings.given_up, until_ns, runs=runs)
         return findings
 
-    async def partition_logs(self) -> dict[PartitionKey, Log]:
+    async def partition_logs(self) -> dict[TopicPartition, Log]:
         """Read the logs of the partitions that the clients have used, and bring the history up to date with them."""
         await self._cluster.refresh()
         self.read()
@@ -101,20 +106,20 @@ class RequestLogs:
             do = "name the topic that the service writes, then the one that it reads: invoices=orders"
             raise ClusterError(Code.USAGE, str(error), "", do) from None
 
-    def _partition_logs(self, topics: Collection[str]) -> dict[PartitionKey, Log]:
+    def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
         """Read every partition of the given topics from its leader's data directory."""
         view = self._cluster.view
         return {
             key: _log(key, Path(view.broker(row["leader"])["data_dir"]), self._logs.get(key))
             for topic in view.status["topics"]
             for row in topic["partitions"]
-            if (key := (topic["name"], row["partition"]))[0] in topics and row["leader"] >= 0
+            if (key := TopicPartition(topic["name"], row["partition"])).topic in topics and row["leader"] >= 0
         }
 
 
-def _log(partition: PartitionKey, data_dir: Path, previous: Log | None) -> Log:
+def _log(partition: TopicPartition, data_dir: Path, previous: Log | None) -> Log:
     while True:
-        paths = sorted((data_dir / "{}-{}".format(*partition)).glob("*.log"))
+        paths = sorted((data_dir / f"{partition.topic}-{partition.partition}").glob("*.log"))
         with suppress(FileNotFoundError):  # retention or compaction has just replaced a segment
             starts = [int(path.stem) for path in paths] or [0]
             return Log(partition, [path.read_bytes() for path in paths], starts[0], previous, active_start=starts[-1])

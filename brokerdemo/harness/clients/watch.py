@@ -17,7 +17,7 @@ from brokerdemo.client import real_time as time
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import only_here
-from brokerdemo.harness.clients.request_log_reader import RequestLogs
+from brokerdemo.harness.clients.request_log_reader import RequestLogs, TopicDeletion
 from brokerdemo.harness.clients.request_log_tail import request_log_sizes
 from brokerdemo.harness.observation.observer import ClusterObserver, DefaultTimeout
 from brokerdemo.judge.advice import Advice, Event, advise, portability_warnings
@@ -246,7 +246,7 @@ def follow(
     cluster: ClusterObserver, start: WatchStart, expected: list[Expectation], events: Iterable[Event] = ()
 ) -> RequestLogs:
     """Return a reader of the request logs that has read all requests since `start`. `events` are those since then."""
-    deletions = [(event["t_ns"], event["topic"]) for event in events if event["event"] == "topic_deleted"]
+    deletions = [TopicDeletion(event["t_ns"], event["topic"]) for event in events if event["event"] == "topic_deleted"]
     logs = RequestLogs(cluster, expected, start_ns=start.t_ns, positions=start.request_logs, deletions=deletions)
     logs.history.begin(start.t_ns)
     logs.read()
@@ -278,13 +278,13 @@ async def judge(
     if not (status := cluster.view.status)["certificates"]:
         settled_within_s += status["session_timeout_ms"] / 1000  # a write may be waiting for a failover
     with trio.move_on_after(settled_within_s):
-        while any(batch.sent_ns[0] <= end_ns for batch in history.writes.unsettled(time.monotonic_ns())):
+        while any(batch.first_sent_ns <= end_ns for batch in history.writes.unsettled(time.monotonic_ns())):
             await logs.look()
     inputs_until_ns = time.monotonic_ns()
     if drain_s is not None:
         await _await_outputs(logs, inputs_until_ns, drain_s)
     seen = seen or Seen()
-    seen._findings = await logs.findings(may_retry=lambda batch: batch.sent_ns[0] > end_ns)
+    seen._findings = await logs.findings(may_retry=lambda batch: batch.first_sent_ns > end_ns)
     seen._unprocessed, seen._is_drained = _unprocessed(seen._findings, history, inputs_until_ns), drain_s is not None
     seen._is_observed = bool(history.writes.batches or history.reads.topics)
     seen.advice = advise(seen._findings, history, await cluster.events(since=start.seq))
@@ -320,7 +320,7 @@ async def _await_outputs(logs: RequestLogs, until_ns: int, within_s: float) -> N
 def _unprocessed(findings: Findings, history: ProgramHistory, until_ns: int) -> list[TopicRecord]:
     """Return the unprocessed inputs from before `until_ns`. A producer may go on writing after the block."""
     written_ns = history.reads.written_ns
-    return [one for one in findings.unprocessed if written_ns((one.topic, one.partition), one.offset) <= until_ns]
+    return [one for one in findings.unprocessed if written_ns(one.topic_partition, one.offset) <= until_ns]
 
 
 class Watch(AbstractAsyncContextManager[Seen]):

@@ -6,17 +6,18 @@ from brokerdemo.certify.faults import Used
 from brokerdemo.certify.placement import kept_off, separate_output_leader
 from brokerdemo.client.admin import connected
 from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.topic_partition import TopicPartition
 
 pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
 @pytest.mark.long
 async def test_the_output_leader_is_moved_off_the_input_leader_and_the_coordinator(brokers):
-    cluster, output = brokers.aio, ("invoices", 0)
+    cluster, output = brokers.aio, TopicPartition("invoices", 0)
     for topic in ("orders", "invoices"):
         await cluster.create_topic(topic, partitions=1)
     coordinator = cluster.leader(*output)
-    used = Used(output, coordinator, None, (("orders", 0),), is_output=True)
+    used = Used(output, coordinator, None, (TopicPartition("orders", 0),), is_output=True)
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
         assert await separate_output_leader(cluster, admin, used)
         assert cluster.leader(*output) not in (coordinator, cluster.leader("orders", 0))

@@ -12,6 +12,7 @@ from brokerdemo.judge.records import OWN_CLIENT_ID, Log
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.request_log_entry import LogEntry
+from brokerdemo.topic_partition import TopicPartition
 
 NOT_LEADER, MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, OUT_OF_ORDER = 6, 10, 19, 45
 TRANSACTION = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0, "is_transactional": True}
@@ -109,10 +110,10 @@ class Clients:
         self.judge.expectations = [Expectation(outputs, inputs, **options)]
 
     def read_logs(self):
-        self.logs = {
-            (name, 0): Log((name, 0), [b"".join(batches)], self.log_starts[name], previous=self.logs.get((name, 0)))
-            for name, batches in self.segments.items()
-        }
+        previous, self.logs = self.logs, {}
+        for name, batches in self.segments.items():
+            partition = TopicPartition(name, 0)
+            self.logs[partition] = Log(partition, [b"".join(batches)], self.log_starts[name], previous.get(partition))
         return self.logs
 
     def findings(self):
