@@ -200,8 +200,10 @@ class Run:
         if not self._program.runs():
             history.started(since_ns)
             await self._program.start()
-            await self._until(lambda: history.positions, self._within_takeover_s)  # until its first fetch
-        await self._until(lambda: time.monotonic_ns() - max(since_ns, history.advanced_ns) > DRAINED_NS, self._within_s)
+            await self._until(lambda: history.progress.positions, self._within_takeover_s)  # until its first fetch
+        await self._until(
+            lambda: time.monotonic_ns() - max(since_ns, history.progress.advanced_ns) > DRAINED_NS, self._within_s
+        )
 
     async def _until(self, holds: Callable[[], object], within_s: float) -> bool:
         """Read the request logs until a condition holds. Return False on a timeout or if the program exits first."""
@@ -246,15 +248,17 @@ class Run:
 
     async def _await_start(self) -> bool:
         """Wait until the program has written or read a record, and return whether it has."""
-        await self._until(lambda: self._history.progress_ns > self._started_ns, self._within_takeover_s)
-        return self._history.progress_ns > self._started_ns
+        await self._until(lambda: self._history.progress.last_record_ns > self._started_ns, self._within_takeover_s)
+        return self._history.progress.last_record_ns > self._started_ns
 
     async def _warm_up(self) -> None:
         """Wait until the program has shown what it does regularly, which is what it must resume after a fault."""
         earliest = trio.current_time() + WARM_UP_S_MIN
 
         def is_warm() -> bool:
-            return trio.current_time() > earliest and self._history.is_warm(must_write=bool(self._options.expect))
+            return trio.current_time() > earliest and self._history.routine.is_warm(
+                must_write=bool(self._options.expect)
+            )
 
         await self._until(is_warm, WARM_UP_S_MAX)
 
@@ -444,15 +448,17 @@ class Run:
     async def _await_failover_of_clients(self, within_s: float) -> None:
         """Wait until the program writes or fetches again, or exits. Its next commit may take much longer."""
         history, since_ns = self._history, time.monotonic_ns()
-        await self._until(lambda: not history.unfinished_without_commits(since_ns, time.monotonic_ns()), within_s)
+        await self._until(
+            lambda: not history.routine.unfinished_without_commits(since_ns, time.monotonic_ns()), within_s
+        )
 
     async def _await_resumption(self, within_s: float) -> list[str]:
         """Wait until the program resumes its work or exits. If it does neither, return what it has not resumed."""
         history, since_ns = self._history, time.monotonic_ns()
-        has_resumed = await self._until(lambda: not history.unfinished(since_ns, time.monotonic_ns()), within_s)
+        has_resumed = await self._until(lambda: not history.routine.unfinished(since_ns, time.monotonic_ns()), within_s)
         if has_resumed or not self._program.runs():
             return []
-        return history.unfinished(since_ns, time.monotonic_ns())
+        return history.routine.unfinished(since_ns, time.monotonic_ns())
 
     async def _stop(self, program: Program, outcome: Outcome, who: str) -> None:
         """Send SIGTERM to a program, and record a failure if it does not exit cleanly in time."""
@@ -469,11 +475,11 @@ class Run:
 
     async def _scale_out_and_in(self, second: Program, outcome: Outcome) -> None:
         """Start a second instance, check that the group goes on working, and stop that instance again."""
-        groups, started_ns = self._history.groups, time.monotonic_ns()
+        groups, started_ns = self._history.routine.groups, time.monotonic_ns()
         await second.start()
         await self._await_second_at_work(second, started_ns)
 
-        if setting := self._history.reused_id(started_ns):
+        if setting := self._history.exclusive_ids.reused(started_ns):
             outcome.skipped = f"it cannot run twice: every instance uses {setting}"
             await second.stop(self._stop_within_s)
             await self._stop_for_restart()  # the second instance has fenced it
@@ -498,10 +504,12 @@ class Run:
         history = self._history
 
         def new_members() -> list[Member]:
-            return list(history.members_since(started_ns).values())
+            return list(history.reads.members_since(started_ns).values())
 
         async def until(holds: Callable[[], object], within_s: float) -> None:
-            await self._until(lambda: holds() or not second.runs() or history.reused_id(started_ns), within_s)
+            await self._until(
+                lambda: holds() or not second.runs() or history.exclusive_ids.reused(started_ns), within_s
+            )
 
         await until(new_members, self._within_s)
         if new_members():
@@ -511,7 +519,7 @@ class Run:
     def _reason_to_skip_second(self, second: Program, groups: Sequence[Group], started_ns: int) -> str:
         """Return why the second instance does not share the work of the first, whose groups are `groups`, or ""."""
         # Example: the program has a fixed HTTP port. It may join its group before it fails to open that port.
-        has_joined_a_group = bool(self._history.members_since(started_ns))
+        has_joined_a_group = bool(self._history.reads.members_since(started_ns))
         if not second.runs() and (not has_joined_a_group or PORT_IN_USE.search(second.last_output(50))):
             last_line = second.last_output(1) or "it printed nothing"
             return f"it cannot run twice: the second instance ended with code {second.exit_code}: {last_line}"
@@ -590,10 +598,12 @@ class Run:
     def _lack_of_evidence(self, fault: str, used: Used, events: Sequence[Event], *, runs: bool) -> str:
         """Return why a fault without a failure is still no pass, or an empty string."""
         history = self._history
-        injected_ns = next((event["t_ns"] for event in events if event["event"] == "fault_injected"), history.fault_ns)
+        injected_ns = next(
+            (event["t_ns"] for event in events if event["event"] == "fault_injected"), history.routine.fault_ns
+        )
         # Either the program has handled a record since the fault and its restart, or it had a routine to resume.
-        has_worked = history.has_worked_since(max(injected_ns, self._started_ns))
-        had_to_resume = runs and history.was_active
+        has_worked = history.progress.has_worked_since(max(injected_ns, self._started_ns))
+        had_to_resume = runs and history.routine.was_active
         if not has_worked and not had_to_resume:
             return "it did nothing regularly before the fault, and nothing after it"
         return self._missed_weak_write(fault, used)

@@ -9,16 +9,16 @@ from brokerdemo.kafka.api.produce import ACKS_ALL
 def used_in(history: ProgramHistory) -> Used:
     """Return the partitions and coordinators that the program has used so far."""
     newest_first = history.writes.batches[::-1]
-    partition = newest_first[0].partition if newest_first else history.last_read
+    partition = newest_first[0].partition if newest_first else history.progress.last_read
     assert partition is not None, "the program counts as started only when it has written or read"
     weak_writes = [batch for batch in newest_first if batch.acks != ACKS_ALL]
     ends = (entry for entry in reversed(history.requests) if entry.api == "EndTxn" and not entry.error)
     return Used(
         partition=partition,
-        coordinator=max((group.coordinator for group in history.groups), default=-1),
+        coordinator=max((group.coordinator for group in history.routine.groups), default=-1),
         weakest_write=next(iter(weak_writes or newest_first), None),
-        inputs=tuple(one for one in history.positions if one.topic != partition.topic),
-        last_read=history.last_read,
+        inputs=tuple(one for one in history.progress.positions if one.topic != partition.topic),
+        last_read=history.progress.last_read,
         transaction_coordinator=next((entry.broker for entry in ends), -1),
         is_output=bool(newest_first),
     )
@@ -35,9 +35,9 @@ def reason_to_skip(fault: str, used: Used, options: CertifyOptions, history: Pro
             return "no consumer group was found; a transaction coordinator needs the brokers of brokerdemo"
     if (need := FAULTS[fault].need) is not None and not need.is_met(used):
         return need.reason_to_skip
-    if fault == SECOND_INSTANCE and not any(group.members for group in history.groups):
+    if fault == SECOND_INSTANCE and not any(group.members for group in history.routine.groups):
         return "it is not a member of a consumer group"
-    if fault == SECOND_INSTANCE and (setting := history.reused_id(started_ns)):
+    if fault == SECOND_INSTANCE and (setting := history.exclusive_ids.reused(started_ns)):
         return f"it cannot run twice: every start uses {setting}"
     return ""
 

@@ -43,7 +43,7 @@ class Activity:
 
     def idle_ns(self, now_ns: int) -> int:
         """Return the time since the last progress. It is negative during the fault, and while a rebalance may last."""
-        return now_ns - max(self.active_ns, self.fault_end_ns, self._context.history.joining_until_ns)
+        return now_ns - max(self.active_ns, self.fault_end_ns, self._context.history.progress.joining_until_ns)
 
     @property
     def fault_end_ns(self) -> int:
@@ -56,7 +56,7 @@ class Activity:
     def is_starting(self, now_ns: int) -> bool:
         """Return whether the process has yet to begin its work. It gets twice its usual start-up time for that."""
         history = self._context.history
-        has_fetched = bool(history.positions)  # they are cleared at each start
+        has_fetched = bool(history.progress.positions)  # they are cleared at each start
         has_written = history.writes.last_sent_ns > self.started_ns
         # A fault at an early request, such as JoinGroup, shows that the process is up before it has fetched or written.
         has_triggered_fault = history.struck_ns > self.started_ns
@@ -74,4 +74,4 @@ class Activity:
     @property
     def is_restarting(self) -> bool:
         """True if the program has neither read nor written a record since its last start. It may have none left."""
-        return self._context.history.progress_ns < self.started_ns
+        return self._context.history.progress.last_record_ns < self.started_ns

@@ -216,7 +216,7 @@ def committed_in_outage(run: Run) -> list[TopicRecord]:
         return []  # a lost reply keeps no data from the destination
     first = destination.struck.instalment
     written_ns = destination.replied_before_fault_ns  # a confirmation until then may belong to an earlier write
-    if len(commits_ns := kafka.history.commits_between(written_ns, destination.struck_ns)) > 1:
+    if len(commits_ns := kafka.history.reads.commits_between(written_ns, destination.struck_ns)) > 1:
         # In the sequence reply, commit, commit, fault, the first commit belongs to the write that the destination had
         # just confirmed. Only the later ones can be early.
         written_ns = commits_ns[0]

@@ -130,8 +130,8 @@ def reaction_wait_ns(kafka: KafkaObservations, usual_ns: int) -> float:
     In these cases there is no limit while the program has shown no sign of having started.
     """
     history = kafka.history
-    has_reacted = history.progress_ns > kafka.input.last_feed_ns
-    may_read_topic = kafka.point is None and kafka.plan.has_feed_command and bool(history.fed_ends)
+    has_reacted = history.progress.last_record_ns > kafka.input.last_feed_ns
+    may_read_topic = kafka.point is None and kafka.plan.has_feed_command and bool(history.fed.ends)
     if has_reacted and not may_read_topic:
         return usual_ns
     # `startup_ns` is set without any Kafka request if the program has accepted a record from the feed command.

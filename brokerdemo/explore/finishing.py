@@ -142,7 +142,7 @@ def _has_written_results(kafka: KafkaObservations) -> bool:
     Example: with `--topic invoices`, a record in `audit` is no result.
     """
     # A declared topic that the program fetches from is taken for an input, such as the one of a feed command.
-    declared_outputs = set(kafka.plan.topics) - {topic for topic, _ in kafka.history.positions}
+    declared_outputs = set(kafka.plan.topics) - {topic for topic, _ in kafka.history.progress.positions}
     # If the rest are only topics that may stay empty, such as `orders-dlq`, the results go to an undeclared topic.
     if declared_outputs & kafka.plan.expected_outputs:
         return bool(kafka.written_topics & declared_outputs)
@@ -187,7 +187,7 @@ def _works_without_input(kafka: KafkaObservations) -> bool:
     Example: a consumer that was given no `--feed` writes "started", and polls an empty topic. It is no source.
     """
     history = kafka.history
-    if not history.progress_ns:
+    if not history.progress.last_record_ns:
         return False
     has_read_a_record = bool(history.reads.topics)
     polls_foreign_topic = bool(kafka.fetched_topics - kafka.written_topics)

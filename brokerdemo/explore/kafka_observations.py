@@ -68,7 +68,7 @@ class KafkaObservations(RunContext):
         """Record that the feed command has delivered the next record."""
         # `_got_input` restarts the idle time, after which earlier progress would no longer be recorded.
         self.note_progress()
-        self.input.offers.accept(now_ns, self.history.fed_ends)
+        self.input.offers.accept(now_ns, self.history.fed.ends)
         if self.input.feed_needs_program and not self.activity.startup_ns:
             # The program has accepted a record, so it has started, even if it has yet to use Kafka.
             self.activity.startup_ns = now_ns - self.activity.started_ns
@@ -80,8 +80,8 @@ class KafkaObservations(RunContext):
 
     def note_progress(self) -> None:
         """Restart the idle time if the history shows new progress. The latest comparison is then out of date."""
-        if self.history.advanced_ns > self.activity.active_ns:
-            self.activity.progressed(self.history.advanced_ns)
+        if self.history.progress.advanced_ns > self.activity.active_ns:
+            self.activity.progressed(self.history.progress.advanced_ns)
             self.output.is_all_found = False
 
     def finished(self, now_ns: int) -> Baseline:

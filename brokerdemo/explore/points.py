@@ -175,7 +175,7 @@ def early_commit_points_at_destination(
         return []
     numbers = []
     for previous, request in pairwise(destination.requests):
-        if request.number and len(history.commits_between(previous.sent_ns, request.sent_ns)) > 1:
+        if request.number and len(history.reads.commits_between(previous.sent_ns, request.sent_ns)) > 1:
             numbers.append(request.number)
     crash = DestinationPoint(DESTINATION, Action.KILL_CLIENT, ms=_ms_until_idle(pause_ns))
     return [replace(crash, nth=nth) for nth in numbers[:EARLY_COMMITS_MAX]]

@@ -93,7 +93,7 @@ class ProcessFault:
         """The group members of the second instance, by member id."""
         if not self.second_started_ns:
             return {}
-        return self._kafka.history.members_since(self.second_started_ns)
+        return self._kafka.history.reads.members_since(self.second_started_ns)
 
     def awaits_rebalance(self, now_ns: int) -> bool:
         """Return whether input is left, and the first instance has yet to learn that the second has left the group.
@@ -107,7 +107,7 @@ class ProcessFault:
             return False
         if now_ns > stopped_ns + kafka.pause_ns_max:
             return False  # it has had its time
-        members = kafka.history.members_since(0).values()
+        members = kafka.history.reads.members_since(0).values()
         # `has_left` excludes the second instance, whose own LeaveGroup may be later than `stopped_ns`.
         has_heard_from_coordinator = any(member.last_ns > stopped_ns and not member.has_left for member in members)
         return not has_heard_from_coordinator
@@ -255,7 +255,7 @@ class ProcessFault:
         # An exit ends the wait too, and `second_ended` has decided what it means.
         if self.second_exit_code is not None or self.second_members:
             return True
-        if not history.joining_until_ns:
+        if not history.progress.joining_until_ns:
             return False  # no JoinGroup is awaiting its response
         # A classic member's first JoinGroup only obtains a member id, and its second one waits for the rebalance.
         # The first gets its response at once, so a JoinGroup that has been pending for 50 ms is the second.

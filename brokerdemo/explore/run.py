@@ -167,8 +167,8 @@ class Run:
             is_held_up = self.state in (State.AWAITING_TAKEOVER, State.RECOVERING) or zookeeper.is_injecting
             if is_held_up or zookeeper.is_starting(now_ns):
                 kafka.activity.disturbed(now_ns)
-            if kafka.history.advanced_ns > zookeeper.progress_ns.get("record", 0):
-                zookeeper.progressed("record", kafka.history.advanced_ns)
+            if kafka.history.progress.advanced_ns > zookeeper.progress_ns.get("record", 0):
+                zookeeper.progressed("record", kafka.history.progress.advanced_ns)
         kafka.note_progress()
         was_awaiting_destination = kafka.awaits_destination
         kafka.awaits_destination = self.destination.awaits_recovery

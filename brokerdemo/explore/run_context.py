@@ -46,7 +46,7 @@ class RunContext:
     @property
     def fetched_topics(self) -> set[str]:
         """The topics that the program has fetched from, whether or not it got a record."""
-        return self.history.reads.topics | {topic for topic, _ in self.history.positions}
+        return self.history.reads.topics | {topic for topic, _ in self.history.progress.positions}
 
     @property
     def written_topics(self) -> set[str]:
@@ -60,7 +60,7 @@ class RunContext:
         for batch in self.history.writes.batches:
             # Without a position, the current process has not fetched from the partition. A batch that is not delivered
             # may never become readable, for example if its transaction was aborted.
-            position = self.history.positions.get(batch.partition, 0)
+            position = self.history.progress.positions.get(batch.partition, 0)
             if batch.is_delivered and position < batch.offset + batch.records:
                 topics.add(batch.partition.topic)
         return topics

@@ -46,7 +46,7 @@ class RunInput:
             return frozenset(record.topic for record in context.plan.inputs[:1])  # all records have the same topic
         # The clean runs supply the topics that the program has yet to fetch from in this run. A fed topic that it never
         # fetches from holds no input.
-        fed_topics = {topic for topic, _ in context.history.fed_ends}
+        fed_topics = {topic for topic, _ in context.history.fed.ends}
         return context.baseline.input_topics | (fed_topics & context.fetched_topics)
 
     @property
@@ -105,14 +105,14 @@ class RunInput:
         plan, history = self._context.plan, self._context.history
         if plan.has_feed_command:
             topics = self.topics
-            return {partition: end for partition, end in history.fed_ends.items() if partition.topic in topics}
+            return {partition: end for partition, end in history.fed.ends.items() if partition.topic in topics}
         return {record.topic_partition: record.offset + 1 for record in plan.inputs[: self.records_fed]}
 
     @property
     def positions(self) -> list[int]:
         """The next fetch offset in each partition of the input that the current process has fetched from."""
         topics = self.topics
-        return [offset for (topic, _), offset in self._context.history.positions.items() if topic in topics]
+        return [offset for (topic, _), offset in self._context.history.progress.positions.items() if topic in topics]
 
     @property
     def is_read(self) -> bool:
@@ -120,7 +120,7 @@ class RunInput:
         # The end offsets may not include the record that the feed command is still delivering.
         if self.is_offering:
             return False
-        positions = self._context.history.positions
+        positions = self._context.history.progress.positions
         return all(positions.get(partition, 0) >= end for partition, end in self._end_offsets.items())
 
     @property

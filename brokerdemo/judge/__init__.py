@@ -2,9 +2,13 @@
 
 It does no I/O. `explore`, its marker, `certify`, `watch()` and the report of a failed test all use it.
 
-    history.py         all requests; how long records waited, and whether a program has resumed its work
+    history.py         all requests, which it passes to the next six
     records.py         the batches that clients sent, and the logs in which they should be
     reads.py           what each consumer group fetched and committed
+    progress.py        when the program has last worked, and how much input it was given
+    routine.py         what it does regularly, and whether it has resumed that after a fault
+    waits.py           how long its records waited
+    exclusive_ids.py   the ids that keep it from running twice
     matching.py        which output belongs to which input
     expectations.py    whether each input had an acknowledged output before its offset was committed
     reference.py       how the outputs differ from those of the clean runs

@@ -220,7 +220,7 @@ def on_repeated_input(records: int, history: ProgramHistory) -> Iterator[Advice]
     again = f"{records_were(records)} read again"
     for group in history.reads.groups.values():
         rewinds_ns = (t_ns for cursor in group.cursors.values() for t_ns in cursor.rewinds_ns)
-        if not any(t_ns > history.fault_ns for t_ns in rewinds_ns):
+        if not any(t_ns > history.routine.fault_ns for t_ns in rewinds_ns):
             continue
         if _never_commits(group):
             yield Advice("enable.auto.commit", f"{again}: {group.name} committed nothing in {group.lifetime_s:.0f} s")

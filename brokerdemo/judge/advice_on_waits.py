@@ -6,10 +6,11 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.judge.history import ProgramHistory, Wait
+from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.reads import Member
 from brokerdemo.judge.records import AT_ONCE_NS
 from brokerdemo.judge.suggestion import Advice
+from brokerdemo.judge.waits import Wait
 from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.plurals import plural
 

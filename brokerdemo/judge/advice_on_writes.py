@@ -83,11 +83,11 @@ class _Abandoned:
         """
         batch = self.most_sent
         if batch.answered_ns:
-            return batch.answered_ns - self.history.wanted_ns(batch)
+            return batch.answered_ns - self.history.waits.wanted_ns(batch)
         # Without a response, the producer had moved on by the time of the partition's next acknowledgement.
         acks_ns = [one.acked_ns for one in self.history.writes.batches if one.partition == batch.partition]
         moved_on_ns = min((t_ns for t_ns in acks_ns if t_ns > batch.last_sent_ns), default=inf)
-        return moved_on_ns - self.history.wanted_ns(batch)
+        return moved_on_ns - self.history.waits.wanted_ns(batch)
 
     @property
     def last_response(self) -> str:
@@ -198,7 +198,7 @@ def _have_similar_ages(abandoned: _Abandoned) -> bool:
     at each, and the last ones fail after 1.4 to 1.7 s.
     """
     answered = (batch for batch in abandoned.batches if batch.answered_ns)
-    ages_ns = [batch.answered_ns - abandoned.history.wanted_ns(batch) for batch in answered]
+    ages_ns = [batch.answered_ns - abandoned.history.waits.wanted_ns(batch) for batch in answered]
     return max(ages_ns) < AGE_RATIO_MAX * min(ages_ns)
 
 

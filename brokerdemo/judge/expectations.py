@@ -206,7 +206,7 @@ def _is_new_and_before_start(record: TopicRecord, group: Group, history: Program
         return False
     return (
         record.offset < cursor.start
-        and history.reads.written_ns(record.topic_partition, record.offset) > history.fault_ns
+        and history.reads.written_ns(record.topic_partition, record.offset) > history.routine.fault_ns
     )
 
 

@@ -12,10 +12,11 @@ from functools import partial
 from typing import Any
 
 from brokerdemo.judge.expectations import Comparison, Expectation, Violation, compare, compare_commits, outputs_in
-from brokerdemo.judge.history import Activity, ProgramHistory
+from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.matching import Matcher, Matching, TopicRecord
 from brokerdemo.judge.records import Log, SentBatch
 from brokerdemo.judge.reference import Difference, Reference
+from brokerdemo.judge.waits import Activity
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import TopicPartition
 
@@ -205,7 +206,7 @@ class Judge:
         `logs` must have been read after `until_ns`. The batches in `pending` may still be retried, so they do not count
         as given up. Raises `WrongExpectationError`.
         """
-        findings = Findings(self.history.activity)
+        findings = Findings(self.history.waits.activity)
         # Before the program has read or written, every expectation would look like a mistake.
         if self.history.reads.topics or self.history.writes.batches:
             findings.comparisons = [self._new_violations(one, logs, until_ns) for one in self.expectations]

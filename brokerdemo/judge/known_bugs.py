@@ -183,7 +183,7 @@ def hangs_by_chance(history: ProgramHistory) -> bool:
 
 def stalled_transaction(history: ProgramHistory) -> str:
     """Return a note if a program that has not resumed after a fault of `certify` shows librdkafka's stall, or ""."""
-    client_id = _client_with_unsent_offsets(history, history.fault_ns)
+    client_id = _client_with_unsent_offsets(history, history.routine.fault_ns)
     if client_id is None or history.library(client_id).name != "librdkafka":
         return ""
     return f"it sent no TxnOffsetCommit after its last AddOffsetsToTxn, which matches a known bug: {_STALL}"

@@ -450,6 +450,16 @@ class Reads:
 
     # --- conclusions
 
+    def members_since(self, t_ns: int) -> dict[str, Member]:
+        """Return the group members that first joined after this time, by member id."""
+        members = (pair for group in self.groups.values() for pair in group.members.items())
+        return {member_id: member for member_id, member in members if member.first_ns > t_ns}
+
+    def commits_between(self, begin_ns: int, end_ns: int) -> list[int]:
+        """Return the times of the offset commits outside transactions from `begin_ns` until before `end_ns`."""
+        commits_ns = (t_ns for group in self.groups.values() for t_ns in group.commits_ns)
+        return sorted(t_ns for t_ns in commits_ns if begin_ns <= t_ns < end_ns)
+
     def unread_since_ns(self, partition: TopicPartition) -> int | None:
         """Return since when a record has been waiting for the idle readers of a partition, or None if no record is."""
         cursors = [cursor for key, cursor in self._by_connection.items() if key.partition == partition]

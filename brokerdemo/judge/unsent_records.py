@@ -96,4 +96,4 @@ def _has_kept_older_record(
     the oldest ones first.
     """
     # The last attempt counts: a batch that is retried after the outage has not expired, whenever it was first sent.
-    return any(history.wanted_ns(one) < fetched_ns and one.last_sent_ns > downtime.ended_ns for one in outputs)
+    return any(history.waits.wanted_ns(one) < fetched_ns and one.last_sent_ns > downtime.ended_ns for one in outputs)

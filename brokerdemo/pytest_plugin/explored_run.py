@@ -46,7 +46,7 @@ def default_points(
     at_kafka = [point for point in dict.fromkeys(at_kafka) if not point.is_lasting and not point.outage_ms]
     if not destination or not has_service:
         return at_kafka
-    until_commit_ns = max(0, history.reads.committed_ns - history.progress_ns)
+    until_commit_ns = max(0, history.reads.committed_ns - history.progress.last_record_ns)
     return destination_points(destination.observations.probe_requests, until_commit_ns) + at_kafka
 
 
@@ -187,7 +187,7 @@ class _Run:
         history = self._history
         while (open_ids := left_open(history, killed_ns)) and not self.has_ended.wait(POLL_S):
             now_ns = time.monotonic_ns()
-            idle_ns = now_ns - max(killed_ns, history.advanced_ns)
+            idle_ns = now_ns - max(killed_ns, history.progress.advanced_ns)
             if is_time_to_abort(history, killed_ns, now_ns, idle_ns, WITHIN_NS):
                 break
             self.record_requests()

@@ -85,7 +85,7 @@ class RequestLogs:
                 break
             await trio.sleep(OUTPUT_WITHIN_S / 5)
         self.judge.mark_reported(findings)
-        self.history.note_open_waits(findings.given_up, until_ns, runs=runs)
+        self.history.waits.note_open(findings.given_up, until_ns, runs=runs)
         return findings
 
     async def partition_logs(self) -> dict[TopicPartition, Log]:

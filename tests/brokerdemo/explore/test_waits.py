@@ -226,7 +226,7 @@ def test_the_logs_are_read_only_while_a_run_that_may_be_over_lacks_outputs(point
 
 def test_the_first_part_of_the_input_is_done_with_the_last_progress_before_the_second():
     service = after("write commit poll", DROPPED)
-    committed_ns = service.history.advanced_ns
+    committed_ns = service.history.progress.advanced_ns
     assert service.run.kafka.input.first_part_done_ns is None
     for event in ("1s", "feed", "strike"):
         EVENTS[event](service)

@@ -127,4 +127,4 @@ class Clients:
         return findings
 
     def unfinished(self, since_ms):
-        return self.history.unfinished(since_ms * NS_PER_MS, self.now_ns)
+        return self.history.routine.unfinished(since_ms * NS_PER_MS, self.now_ns)

@@ -5,9 +5,10 @@ import pytest
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge.advice import Advice, advise, advise_on_symptoms, portability_warnings
 from brokerdemo.judge.findings import Findings
-from brokerdemo.judge.history import Activity, Wait
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Difference
+from brokerdemo.judge.waits import Activity, Wait
+from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.judge.clients import (
     MESSAGE_TOO_LARGE,
     NOT_ENOUGH_REPLICAS,
@@ -564,7 +565,7 @@ def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, wa
     begin_ns = failover(clients, "kill", {"broker": 2, "kind": "kill"}) * NS_PER_MS
     if connects:
         clients.ask("ApiVersions", broker=3, took_ms=500)
-    wait = Wait("write", ("invoices", 0), begin_ns, begin_ns + waited_ms * NS_PER_MS, False, "app")
+    wait = Wait("write", TopicPartition("invoices", 0), begin_ns, begin_ns + waited_ms * NS_PER_MS, False, "app")
     found = advise(Findings(Activity(longest_wait=wait)), clients.history, clients.events)
     assert [one.setting for one in found] == settings
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.judge.clients import TRANSACTION, Clients
 
 OFFSET_OUT_OF_RANGE = 1
@@ -154,13 +155,13 @@ def test_inputs_whose_outputs_were_deleted_with_their_topic_are_not_lost(clients
 
 
 def test_the_readers_of_a_topic_that_is_created_again_begin_anew(clients):
-    assert clients.history.reads.consumed_until(("orders", 0)) == 3
+    assert clients.history.reads.consumed_until(TopicPartition("orders", 0)) == 3
     create_again(clients, "orders")
-    assert clients.history.reads.consumed_until(("orders", 0)) == 0
+    assert clients.history.reads.consumed_until(TopicPartition("orders", 0)) == 0
     clients.feed(200, 201)
     clients.join()
     clients.read(0, 1)
-    assert clients.history.reads.consumed_until(("orders", 0)) == 1
+    assert clients.history.reads.consumed_until(TopicPartition("orders", 0)) == 1
     clients.commit(2)
-    assert clients.history.reads.consumed_until(("orders", 0)) == 2
+    assert clients.history.reads.consumed_until(TopicPartition("orders", 0)) == 2
     assert offsets(clients.findings().gone) == [1]

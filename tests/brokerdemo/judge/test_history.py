@@ -3,11 +3,13 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.judge.history import ProgramHistory, Wait
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.waits import Wait
+from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.judge.clients import NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
 
 WRITE, READ, COMMIT = "to write a record", "to read orders/0", "to commit what it reads"
-ORDERS, INVOICES = ("orders", 0), ("invoices", 0)
+ORDERS, INVOICES = TopicPartition("orders", 0), TopicPartition("invoices", 0)
 
 
 class Program(Clients):
@@ -63,7 +65,7 @@ WRITES, FETCHES, COMMITS = "write 100 write 100 write", "fetch 100 fetch 100 fet
     ],
 )
 def test_a_baseline_needs_three_writes_or_fetches_or_a_commit(script, must_write, is_warm):
-    assert Program(script).history.is_warm(must_write=must_write) is is_warm
+    assert Program(script).history.routine.is_warm(must_write=must_write) is is_warm
 
 
 @pytest.mark.parametrize(
@@ -88,13 +90,13 @@ def test_a_program_must_resume_only_what_it_did_regularly_before_the_fault(befor
     since_ms = program.now_ms
     program.play("feed")
     assert program.unfinished(since_ms) == unfinished
-    assert program.history.was_active == bool(unfinished)
+    assert program.history.routine.was_active == bool(unfinished)
 
 
 @pytest.mark.parametrize("script", ["", f"{COMMITS} {WRITES} fault start"])
 def test_a_program_that_has_just_started_has_nothing_to_resume(script):
     program = Program(script)
-    assert program.history.was_active is False
+    assert program.history.routine.was_active is False
     assert program.unfinished(program.now_ms) == []
 
 
@@ -124,7 +126,9 @@ def test_what_a_program_has_yet_to_resume(before, after, commits, unfinished):
     program = Program(f"{before} fault")
     since_ns = program.now_ns
     program.play(f"1 {after}")
-    list_unfinished = program.history.unfinished if commits else program.history.unfinished_without_commits
+    list_unfinished = (
+        program.history.routine.unfinished if commits else program.history.routine.unfinished_without_commits
+    )
     assert list_unfinished(since_ns, program.now_ns) == unfinished
 
 
@@ -172,8 +176,8 @@ def test_a_slow_consumer_has_resumed_unless_it_ignores_a_partition(first, second
 )
 def test_a_record_that_still_waits_counts_while_the_program_runs(script, runs, wait):
     program = Program(script)
-    program.history.note_open_waits([], program.now_ns, runs=runs)
-    found = program.history.activity.longest_wait
+    program.history.waits.note_open([], program.now_ns, runs=runs)
+    found = program.history.waits.activity.longest_wait
     assert (found and (found.verb, found.partition, found.ms, found.client_id)) == wait
     assert not (found and found.is_over)
 
@@ -184,15 +188,15 @@ def test_an_abandoned_record_has_waited_until_its_last_attempt_failed(error, wai
     for _ in range(3):
         program.write("invoices", "a", made_ms=100_000, error=error)
         program.now_ms += 1000
-    program.history.note_open_waits(program.history.writes.batches, program.now_ns, runs=False)
-    assert program.history.activity.longest_wait.ms == waited_ms
+    program.history.waits.note_open(program.history.writes.batches, program.now_ns, runs=False)
+    assert program.history.waits.activity.longest_wait.ms == waited_ms
 
 
 def test_a_pause_that_a_fault_caused_is_not_the_usual_one():
     program = Program(f"{WRITES} {FETCHES} fault 9000 write fetch fault")
     since_ms = program.now_ms
     program.play("1 write fetch 500 write fetch")
-    assert program.history.was_active is True
+    assert program.history.routine.was_active is True
     assert program.unfinished(since_ms) == []
 
 
@@ -200,15 +204,15 @@ def test_a_missing_write_is_expected_in_the_partition_of_the_last_one():
     program = Program(WRITES)
     program.write("audit", "a")
     program.play("fault 2000")
-    program.history.note_open_waits([], program.now_ns, runs=True)
-    assert program.history.activity.longest_wait.partition == ("audit", 0)
+    program.history.waits.note_open([], program.now_ns, runs=True)
+    assert program.history.waits.activity.longest_wait.partition == ("audit", 0)
 
 
 def test_a_program_without_requests_has_not_worked():
     history = Program("fault").history
-    assert history.has_worked_since(0) is False
-    assert history.last_read is None
-    assert history.advanced_ns == 0
+    assert history.progress.has_worked_since(0) is False
+    assert history.progress.last_read is None
+    assert history.progress.advanced_ns == 0
     assert history.struck_ns == 0
     assert history.stopped_ns == 0
     assert history.writes.last_sent_ns == 0
@@ -230,7 +234,7 @@ def test_all_partitions_that_are_no_longer_read_are_named():
 
 def test_a_fetch_ends_the_wait_of_its_records():
     program = Program("fetch fault feed 700 fetch")
-    wait = program.history.activity.longest_wait
+    wait = program.history.waits.activity.longest_wait
     assert wait.verb == "read"
     assert wait.partition == ORDERS
     assert wait.ms == 701
@@ -253,13 +257,13 @@ def test_a_write_waits_from_its_timestamp_unless_the_program_sets_that_itself(be
     program.write("invoices", "a", made_ms=made_ms, error=NOT_ENOUGH_REPLICAS)
     program.now_ms += 1000
     program.write("invoices", "a", "b", made_ms=made_ms)
-    assert program.history.activity.longest_wait.ms == pytest.approx(waited_ms, abs=10)
+    assert program.history.waits.activity.longest_wait.ms == pytest.approx(waited_ms, abs=10)
 
 
 def test_a_batch_with_the_timestamp_of_the_one_just_before_it_may_have_waited_since_then():
     program = Program("write 500")
     program.write("invoices", "a", made_ms=100_000)
-    assert program.history.activity.longest_wait.ms == 504
+    assert program.history.waits.activity.longest_wait.ms == 504
 
 
 def test_a_retry_does_not_hide_that_the_program_repeats_its_latest_timestamp():
@@ -268,21 +272,21 @@ def test_a_retry_does_not_hide_that_the_program_repeats_its_latest_timestamp():
         program.write("invoices", value, made_ms=made_ms, error=error)
     program.play("1500")
     program.write("invoices", "c", made_ms=100_001)
-    assert program.history.activity.longest_wait.ms < 10
+    assert program.history.waits.activity.longest_wait.ms < 10
 
 
 def test_a_batch_with_the_programs_own_timestamps_waits_from_its_first_attempt_although_a_part_was_delivered():
     program = Program("")
     program.write("invoices", "a", "b", made_ms=900_000, error=NOT_ENOUGH_REPLICAS)
     program.write("invoices", "a", made_ms=900_000)
-    assert program.history.wanted_ns(program.history.writes.batches[0]) == 100_001 * NS_PER_MS
+    assert program.history.waits.wanted_ns(program.history.writes.batches[0]) == 100_001 * NS_PER_MS
 
 
 def test_timestamps_are_on_the_wall_clock():
     program = Program("")
     program.history = ProgramHistory(wall_clock_ns=1000 * NS_PER_S)
     program.write("invoices", "a", made_ms=1_000_000 + program.now_ms - 300)
-    assert program.history.activity.longest_wait.ms == 302
+    assert program.history.waits.activity.longest_wait.ms == 302
 
 
 @pytest.mark.parametrize(("end_ns", "ms"), [(1_260_000, 1.3), (-5_000_000, 0)])
@@ -305,7 +309,7 @@ def test_an_id_is_reused_if_clients_claim_it_before_and_after_a_start(api, field
     for name in ("first", "second"):
         times_ns.append(program.now_ns + 1)
         program.ask(api, connection=name, member=name, **fields)
-    assert list(map(program.history.reused_id, [*times_ns, program.now_ns + 1])) == [None, reused, None]
+    assert list(map(program.history.exclusive_ids.reused, [*times_ns, program.now_ns + 1])) == [None, reused, None]
 
 
 @pytest.mark.parametrize(
@@ -322,15 +326,15 @@ def test_only_new_records_and_the_steps_of_a_rebalance_are_progress(act, advance
     program = Program("feed fetch fetch")
     program.ask("JoinGroup", asked_ns=0, session_timeout_ms=6000, correlation_id=99)
     act(program)
-    assert (program.history.advanced_ns == program.now_ns) is advances
+    assert (program.history.progress.advanced_ns == program.now_ns) is advances
 
 
 def test_the_groups_of_a_program_are_those_since_its_last_start():
     program = Program(f"{COMMITS} start 1 audit")
     program.ask("FindCoordinator", group="mail")
-    assert [group.name for group in program.history.groups] == ["audit"]
+    assert [group.name for group in program.history.routine.groups] == ["audit"]
     assert program.history.group_ids == {"billing", "audit", "mail"}
-    assert program.history.has_worked_since(program.now_ns) is False
+    assert program.history.progress.has_worked_since(program.now_ns) is False
     assert program.history.takeover_ns == 6000 * NS_PER_MS
 
 
@@ -355,7 +359,7 @@ def test_the_input_is_committed_only_in_all_partitions_and_an_aborted_write_need
     program.write("orders", "aborted", header=TRANSACTION)
     assert not program.history.has_committed({ORDERS: 2})
     assert program.history.has_committed({ORDERS: 1})
-    assert not program.history.has_committed({ORDERS: 1, ("orders", 1): 1})
+    assert not program.history.has_committed({ORDERS: 1, TopicPartition("orders", 1): 1})
 
 
 @pytest.mark.parametrize(("broker", "connects", "is_read"), [(1, False, False), (2, False, True), (1, True, True)])
@@ -367,4 +371,4 @@ def test_a_new_process_may_get_the_port_of_the_killed_one(broker, connects, is_r
         clients.ask("ApiVersions", connection="billing")
     fetched = {"topic": "orders", "partition": 0, "error": 0, "offset": 4, "next_offset": 8}
     clients.ask("Fetch", broker=broker, connection="billing", fetched=[fetched])
-    assert clients.history.activity.read == (8 if is_read else 4)
+    assert clients.history.waits.activity.read == (8 if is_read else 4)

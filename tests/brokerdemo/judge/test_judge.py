@@ -269,8 +269,8 @@ def test_a_commit_that_no_broker_logged_counts_when_the_group_resumes_from_it(bi
 def test_a_withheld_response_acknowledges_nothing(billing):
     billing.write("invoices", *invoices([0]), withheld=True)
     billing.ask("Fetch", withheld=True, fetched=[{"topic": "orders", "partition": 0, "offset": 10, "next_offset": 11}])
-    assert billing.history.activity.acked == 0
-    assert billing.history.activity.read == 10
+    assert billing.history.waits.activity.acked == 0
+    assert billing.history.waits.activity.read == 10
 
 
 def test_a_delayed_end_of_a_transaction_does_not_end_the_next_one(billing):
@@ -418,11 +418,11 @@ def test_each_group_has_its_own_start(clients):
 def test_markers_are_not_records_and_a_lost_response_is_not_read_twice(clients):
     clients.read(0, 3, markers=[2])
     clients.read(0, 3, markers=[2])
-    assert clients.history.activity.read_twice == 0
+    assert clients.history.waits.activity.read_twice == 0
     clients.read(3, 3)
     clients.read(0, 3, markers=[2])
-    assert clients.history.activity.read == 6
-    assert clients.history.activity.read_twice == 2
+    assert clients.history.waits.activity.read == 6
+    assert clients.history.waits.activity.read_twice == 2
 
 
 def test_offset_ranges():
@@ -453,8 +453,8 @@ def test_one_more_record_is_not_a_resumed_producer(producer):
     producer.write("invoices", "e")
     producer.now_ms += 8000
     assert producer.unfinished(since_ms) == ["to write a record"]
-    producer.history.note_open_waits([], producer.now_ns, runs=True)
-    wait = producer.history.activity.longest_wait
+    producer.history.waits.note_open([], producer.now_ns, runs=True)
+    wait = producer.history.waits.activity.longest_wait
     assert wait.is_over is False
     assert wait.ms == 7900
     producer.write("invoices", "f")
@@ -495,7 +495,7 @@ def test_one_write_is_enough_once_new_input_is_committed(billing):
 def test_a_response_to_a_killed_program_is_no_progress(billing):
     billing.history.killed(killed_ns := billing.now_ns)
     billing.read(10, 11)
-    assert not billing.history.has_worked_since(killed_ns)
+    assert not billing.history.progress.has_worked_since(killed_ns)
 
 
 # --- waits
@@ -520,9 +520,9 @@ def test_a_consumer_with_a_backlog_is_not_waiting_to_fetch(billing):
     for offset in range(1, 9):
         billing.now_ms += 400
         billing.commit(offset)
-    billing.history.note_open_waits([], billing.now_ns, runs=True)
+    billing.history.waits.note_open([], billing.now_ns, runs=True)
     billing.read(10, 11)
-    assert billing.history.activity.longest_wait.ms < 10
+    assert billing.history.waits.activity.longest_wait.ms < 10
 
 
 @pytest.mark.parametrize(("lag_ms", "settings"), [(4000, ["auto.commit.interval.ms"]), (30_000, [])])

@@ -69,7 +69,9 @@ def test_a_returned_offset_is_an_unlogged_commit_only_if_it_is_new_and_was_fetch
 def test_a_rejected_commit_counts_only_for_its_other_partitions(clients):
     results = [{"topic": "orders", "partition": number, "offset": 5, "error": 3 * (number == 0)} for number in (0, 1)]
     clients.ask("OffsetCommit", group="billing", committed=results)
-    assert [partition for partition, one in clients.history.groups[0].cursors.items() if one.commits] == [("orders", 1)]
+    assert [partition for partition, one in clients.history.routine.groups[0].cursors.items() if one.commits] == [
+        ("orders", 1)
+    ]
 
 
 @pytest.mark.parametrize(("commits", "committed"), [(True, 5), (False, 0)])
@@ -96,7 +98,7 @@ def test_a_fetch_from_within_the_last_response_shows_that_it_has_arrived(clients
     clients.join()
     for begin, end in responses:
         clients.read(begin, end)
-    assert clients.history.activity.read_twice == read_twice
+    assert clients.history.waits.activity.read_twice == read_twice
 
 
 def test_only_records_that_are_fetched_again_are_a_rewind_or_read_twice(clients):
@@ -106,7 +108,7 @@ def test_only_records_that_are_fetched_again_are_a_rewind_or_read_twice(clients)
     assert cursor(clients).rewinds_ns == []
     clients.read(0, 5, markers=[1])
     clients.read(5, 10)
-    assert clients.history.activity.read_twice == 9
+    assert clients.history.waits.activity.read_twice == 9
 
 
 def test_groups_with_one_client_id_are_told_apart_by_their_offsets_also_after_a_failover(clients):
@@ -148,7 +150,7 @@ def test_a_member_that_joined_before_the_history_has_no_known_session_timeout(cl
 def test_the_membership_of_a_group(clients):
     clients.step("join", member="rejected", error=79)
     clients.step("join", broker=2)
-    (group,) = clients.history.groups
+    (group,) = clients.history.routine.groups
     member = group.members["m1"]
     assert list(group.members) == ["m1"]
     assert group.coordinator == 2
@@ -192,7 +194,7 @@ def test_a_record_waits_only_while_its_consumer_has_nothing_else_to_do(clients, 
     for event in events.split():
         actions[event]()
     clients.read(10, 11)
-    assert clients.history.activity.longest_wait.ms == pytest.approx(waited_ms, abs=10)
+    assert clients.history.waits.activity.longest_wait.ms == pytest.approx(waited_ms, abs=10)
 
 
 @pytest.mark.parametrize(("own", "other", "is_busy"), [(5, 5, True), (10, 5, False), (5, 10, False)])
