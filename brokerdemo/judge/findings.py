@@ -383,9 +383,8 @@ class Judge:
         """Leave these findings out of later verdicts, so that each loss is blamed on one fault."""
         self._reported.update(map(_identity, [*findings.lost, *findings.given_up, *findings.redone]))
         for group, records in findings.skipped.items():
-            self._reported.update(
-                (group, record.position) for record in records
-            )  # an expired record has lost its content
+            # An expired record has lost its content.
+            self._reported.update((group, record.position) for record in records)
         for comparison in findings.comparisons:
             expectation = comparison.expectation
             self._reported.update((expectation, one.record) for one in [*comparison.gone, *comparison.at_risk])

@@ -82,11 +82,10 @@ class FedInput:
         for batch in entry.batches:
             self._batch_sizes[entry.client, batch.topic_partition] = batch.records
         for response in entry.produced:
+            partition = response.topic_partition
             # The size is not known if the request arrived before the history began. The response still proves that
             # there is a record at its offset.
-            records = self._batch_sizes.pop((entry.client, response.topic_partition), 1)
+            records = self._batch_sizes.pop((entry.client, partition), 1)
             if not response.error:
                 # The response to an idempotent retry has the batch's original offset, which may be below the end.
-                self.ends[response.topic_partition] = max(
-                    self.ends.get(response.topic_partition, 0), response.offset + records
-                )
+                self.ends[partition] = max(self.ends.get(partition, 0), response.offset + records)

@@ -345,10 +345,8 @@ class Reads:
         asked for offset 0 in order to read an old topic from its beginning.
         """
         self.out_of_range.setdefault(fetched.topic_partition, fetched.offset)
-        cursor, first = (
-            self._cursor(entry, fetched.topic_partition, fetched.offset),
-            self.first_written(fetched.topic_partition),
-        )
+        cursor = self._cursor(entry, fetched.topic_partition, fetched.offset)
+        first = self.first_written(fetched.topic_partition)
         # If nothing has been written yet, the fetch after `auto.offset.reset` sets the start. The fetch offset is above
         # `first` if the consumer wanted to begin at a later record, so it is not responsible for those before that.
         if cursor.start is None and first is not None:
@@ -443,9 +441,7 @@ class Reads:
         """
         # A transactional commit comes from the producer, whose client id may differ from the consumer's.
         client_ids = group.client_ids if entry.producer else [entry.client_id]
-        earlier = [
-            self._ungrouped.get(_ClientPartition(client_id, committed.topic_partition)) for client_id in client_ids
-        ]
+        earlier = [self._ungrouped.get(_ClientPartition(one, committed.topic_partition)) for one in client_ids]
         return min([committed.offset, *(one.start for one in earlier if one and one.start is not None)])
 
     # --- conclusions
@@ -493,11 +489,8 @@ class Reads:
             position = max(position, log_start)
         gaps = [(cursor.start, position)]
         for client_id in group.client_ids:
-            gaps = [
-                smaller
-                for gap in gaps
-                for smaller in self._received[_ClientPartition(client_id, partition)].missing(*gap)
-            ]
+            received = self._received[_ClientPartition(client_id, partition)]
+            gaps = [smaller for gap in gaps for smaller in received.missing(*gap)]
         return gaps
 
     def is_redone(self, output_topic: str, failed_ns: int) -> bool:

@@ -59,10 +59,8 @@ def _first_fetched_ns(record: TopicRecord, history: ProgramHistory) -> int | Non
     """Return when a Fetch response first contained a record, or None if none has."""
     for entry in history.requests:
         # The `key` of a fetched range is its topic and partition, which are also the first two fields of a record.
-        if any(
-            one.topic_partition == record.topic_partition and one.offset <= record.offset < one.next_offset
-            for one in entry.fetched
-        ):
+        fetches = (one for one in entry.fetched if one.topic_partition == record.topic_partition)
+        if any(one.offset <= record.offset < one.next_offset for one in fetches):
             return entry.t_ns
     return None
 

@@ -41,7 +41,7 @@ class Activity:
 
 
 class Waits:
-    """Keeps the `activity` of the current fault. A write waits from before its first request, which is estimated."""
+    """Keeps the `activity` of the current fault. It estimates when the program first tried each write."""
 
     def __init__(self, writes: Writes, reads: Reads, routine: Routine, *, wall_clock_ns: int, start_ns: int) -> None:
         self._writes = writes
@@ -140,12 +140,9 @@ class Waits:
         for batch in self._writes.unsettled(now_ns):
             self._note_unfinished_write(batch, now_ns)
         # A regular writer that has been silent for two of its pauses has a record that no request shows.
-        is_write_overdue = self._routine.is_write_overdue(now_ns)
         # Its partition is not known, so that of the last write is named. `topic_deleted` may have removed all batches.
-        if is_write_overdue and self._writes.batches:
-            self._note(
-                Wait("write", self._writes.batches[-1].partition, self._routine.next_write_ns, now_ns, is_over=False)
-            )
+        if self._routine.is_write_overdue(now_ns) and (batches := self._writes.batches):
+            self._note(Wait("write", batches[-1].partition, self._routine.next_write_ns, now_ns, is_over=False))
         for partition in self._routine.expected_fetches:
             if since_ns := self._reads.unread_since_ns(partition):
                 self._note(Wait("read", partition, since_ns, now_ns, is_over=False))
