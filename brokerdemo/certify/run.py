@@ -196,13 +196,13 @@ class Run:
 
     async def _drain_input(self) -> None:
         """Wait until the program has fallen idle. Start it first if it has ended, as it has after `stop_program`."""
-        history, since_ns = self._history, time.monotonic_ns()
+        progress, since_ns = self._history.progress, time.monotonic_ns()
         if not self._program.runs():
-            history.started(since_ns)
+            self._history.started(since_ns)
             await self._program.start()
-            await self._until(lambda: history.progress.positions, self._within_takeover_s)  # until its first fetch
+            await self._until(lambda: progress.positions, self._within_takeover_s)  # until its first fetch
         await self._until(
-            lambda: time.monotonic_ns() - max(since_ns, history.progress.advanced_ns) > DRAINED_NS, self._within_s
+            lambda: time.monotonic_ns() - max(since_ns, progress.advanced_ns) > DRAINED_NS, self._within_s
         )
 
     async def _until(self, holds: Callable[[], object], within_s: float) -> bool:
@@ -253,12 +253,10 @@ class Run:
 
     async def _warm_up(self) -> None:
         """Wait until the program has shown what it does regularly, which is what it must resume after a fault."""
-        earliest = trio.current_time() + WARM_UP_S_MIN
+        routine, earliest = self._history.routine, trio.current_time() + WARM_UP_S_MIN
 
         def is_warm() -> bool:
-            return trio.current_time() > earliest and self._history.routine.is_warm(
-                must_write=bool(self._options.expect)
-            )
+            return trio.current_time() > earliest and routine.is_warm(must_write=bool(self._options.expect))
 
         await self._until(is_warm, WARM_UP_S_MAX)
 
@@ -447,18 +445,16 @@ class Run:
 
     async def _await_failover_of_clients(self, within_s: float) -> None:
         """Wait until the program writes or fetches again, or exits. Its next commit may take much longer."""
-        history, since_ns = self._history, time.monotonic_ns()
-        await self._until(
-            lambda: not history.routine.unfinished_without_commits(since_ns, time.monotonic_ns()), within_s
-        )
+        routine, since_ns = self._history.routine, time.monotonic_ns()
+        await self._until(lambda: not routine.unfinished_without_commits(since_ns, time.monotonic_ns()), within_s)
 
     async def _await_resumption(self, within_s: float) -> list[str]:
         """Wait until the program resumes its work or exits. If it does neither, return what it has not resumed."""
-        history, since_ns = self._history, time.monotonic_ns()
-        has_resumed = await self._until(lambda: not history.routine.unfinished(since_ns, time.monotonic_ns()), within_s)
+        routine, since_ns = self._history.routine, time.monotonic_ns()
+        has_resumed = await self._until(lambda: not routine.unfinished(since_ns, time.monotonic_ns()), within_s)
         if has_resumed or not self._program.runs():
             return []
-        return history.routine.unfinished(since_ns, time.monotonic_ns())
+        return routine.unfinished(since_ns, time.monotonic_ns())
 
     async def _stop(self, program: Program, outcome: Outcome, who: str) -> None:
         """Send SIGTERM to a program, and record a failure if it does not exit cleanly in time."""
@@ -598,9 +594,8 @@ class Run:
     def _lack_of_evidence(self, fault: str, used: Used, events: Sequence[Event], *, runs: bool) -> str:
         """Return why a fault without a failure is still no pass, or an empty string."""
         history = self._history
-        injected_ns = next(
-            (event["t_ns"] for event in events if event["event"] == "fault_injected"), history.routine.fault_ns
-        )
+        injections_ns = (event["t_ns"] for event in events if event["event"] == "fault_injected")
+        injected_ns = next(injections_ns, history.routine.fault_ns)
         # Either the program has handled a record since the fault and its restart, or it had a routine to resume.
         has_worked = history.progress.has_worked_since(max(injected_ns, self._started_ns))
         had_to_resume = runs and history.routine.was_active
