@@ -10,79 +10,99 @@ undo an operator's placement. Two records let a new controller reach the same de
 * A topic's `placed_without` lists the brokers that were down when the topic was placed or moved automatically.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 
-from brokerdemo.controller.model import ANY_VERSION, Check, ControllerView, Create, Multi, Set, Step, TopicView, bundle
+from brokerdemo.controller.model import (
+    ANY_VERSION,
+    Check,
+    ControllerView,
+    Create,
+    Multi,
+    Set,
+    Step,
+    Topics,
+    bundle,
+    holders_of,
+)
 from brokerdemo.znodes import BALANCED_BROKERS, MASTER_EPOCH, BalancedBrokers, topic_path
 
 
-def current(view: ControllerView, holders: AbstractSet[int]) -> dict[int, int]:
-    """Return the brokers that are not new, with their broker epochs. `holders` are those that have replicas.
+@dataclass(frozen=True, slots=True)
+class Shares:
+    """What the znodes should record about the brokers' shares of the replicas.
 
-    A broker that has missed a topic keeps its old broker epoch, which marks it as due a share.
+    Attributes:
+        broker_epochs: The value for /admin/balanced_brokers. A new broker is missing from it, and a broker that has
+            missed a topic keeps its old broker epoch.
+        left_out: For each topic, the brokers to add to its `placed_without`.
     """
-    live = view.live
-    left_out = {broker for topic in view.topics.values() for broker in topic.topic.placed_without}
-    # Earlier releases did not write the znode. Their placement is left as it is.
-    stored = {b: live.get(b, 0) for b in holders} if view.balanced is None else view.balanced.broker_epochs
-    return {
-        broker: epoch if broker in left_out else live.get(broker, epoch)
-        for broker, epoch in stored.items()
-        if live.get(broker) == epoch or broker in holders or broker in left_out
-    }
 
+    broker_epochs: Mapping[int, int]
+    left_out: Mapping[str, frozenset[int]] = field(default_factory=dict)
 
-def shared_topics(topics: Mapping[str, TopicView], due: AbstractSet[int], balanced: Mapping[int, int]) -> set[str]:
-    """Return the topics of which the `due` brokers get a share."""
-    if due - balanced.keys():
-        return set(topics)
-    return {name for name, topic in topics.items() if not due.isdisjoint(topic.topic.placed_without)}
+    @classmethod
+    def of(cls, view: ControllerView) -> "Shares":
+        """Return the stored record, updated for the brokers that have stopped or restarted since it was written."""
+        live, holders = view.live, holders_of(view.topics)
+        missed_a_topic = {broker for topic in view.topics.values() for broker in topic.topic.placed_without}
+        # Earlier releases did not write the znode. Their placement is left as it is.
+        stored = {b: live.get(b, 0) for b in holders} if view.balanced is None else view.balanced.broker_epochs
+        epochs = {}
+        for broker, epoch in stored.items():
+            if broker in missed_a_topic:
+                epochs[broker] = epoch
+            elif broker in holders or live.get(broker) == epoch:
+                epochs[broker] = live.get(broker, epoch)
+        return cls(epochs)
 
+    def due_brokers(self, view: ControllerView) -> frozenset[int]:
+        """Return the brokers that are due a share and may receive replicas."""
+        return frozenset(b for b in view.racks if self.broker_epochs.get(b) != view.brokers[b].epoch)
 
-def multis(view: ControllerView, balanced: Mapping[int, int]) -> tuple[Multi, ...]:
-    """Return the multi that stores `balanced`, or none if the znode is up to date. It reports no event."""
-    if view.balanced is not None and view.balanced.broker_epochs == balanced:
-        return ()
-    value = replace(view.balanced or BalancedBrokers(), broker_epochs=balanced).encode()
-    # No version check is needed: only the controller writes this znode, and the multi is fenced.
-    write = Create(BALANCED_BROKERS, value) if view.balanced is None else Set(BALANCED_BROKERS, value, ANY_VERSION)
-    return (Multi((Check(MASTER_EPOCH, view.master_epoch_version), write)),)
+    def topics_due_to(self, brokers: AbstractSet[int], topics: Topics) -> Topics:
+        """Return the topics that `brokers` have missed, or all topics if one of the brokers is new."""
+        if brokers - self.broker_epochs.keys():
+            return topics
+        return {name: topic for name, topic in topics.items() if not brokers.isdisjoint(topic.topic.placed_without)}
 
+    def given_to(self, brokers: AbstractSet[int], view: ControllerView) -> "Shares":
+        """Return the record in which those of `brokers` that are live have their share."""
+        given = {broker: epoch for broker, epoch in view.live.items() if broker in brokers}
+        return Shares({**self.broker_epochs, **given})
 
-def unweighed_holders(view: ControllerView, shared: AbstractSet[str]) -> dict[str, frozenset[int]]:
-    """Return the brokers that are down, hold replicas of a `shared` topic, and are not in its `placed_without` yet.
+    def after_rebalance(self, brokers: AbstractSet[int], shared: Topics, view: ControllerView) -> "Shares":
+        """Return the record for `brokers` that need no further replicas of the `shared` topics.
 
-    The live brokers may look balanced only because these are missing, so their return must trigger another check.
-    """
-    absent, unweighed = view.absent, {}
-    for name in shared if absent else ():
-        topic = view.topics[name].topic
-        holders = {broker for assignment in topic.partitions.values() for broker in assignment.target}
-        if brokers := (absent & holders).difference(topic.placed_without):
-            unweighed[name] = brokers
-    return unweighed
+        The live brokers may look balanced only because another holder of such a topic is down, so its return must
+        trigger another check. It is added to `placed_without` first, and `brokers` stay due until the next plan.
+        """
+        absent, left_out = view.absent, {}
+        for name, topic in shared.items():
+            if unrecorded := (absent & topic.holders).difference(topic.topic.placed_without):
+                left_out[name] = unrecorded
+        return Shares(self.broker_epochs, left_out) if left_out else self.given_to(brokers, view)
 
+    def broker_multis(self, view: ControllerView) -> tuple[Multi, ...]:
+        """Return the multi that updates /admin/balanced_brokers, or none if the znode is up to date."""
+        if view.balanced is not None and view.balanced.broker_epochs == self.broker_epochs:
+            return ()
+        value = replace(view.balanced or BalancedBrokers(), broker_epochs=self.broker_epochs).encode()
+        # No version check is needed: only the controller writes this znode, and the multi is fenced.
+        write = Create(BALANCED_BROKERS, value) if view.balanced is None else Set(BALANCED_BROKERS, value, ANY_VERSION)
+        return (Multi((Check(MASTER_EPOCH, view.master_epoch_version), write)),)
 
-def topic_multis(
-    view: ControllerView,
-    topics: Mapping[str, TopicView],
-    balanced: Mapping[int, int],
-    unweighed: Mapping[str, AbstractSet[int]],
-) -> tuple[Multi, ...]:
-    """Return the multis that update `placed_without`.
-
-    They add the `unweighed` brokers of each topic, and take out those that have their share or have been removed.
-    """
-    waiting = view.absent | {broker for broker, epoch in view.live.items() if balanced.get(broker) != epoch}
-
-    def steps() -> Iterator[Step]:
+    def topic_multis(self, view: ControllerView, topics: Topics) -> tuple[Multi, ...]:
+        """Return the multis that update `placed_without`. A broker leaves it once it has its share, or is removed."""
+        waiting = view.absent | {b for b, epoch in view.live.items() if self.broker_epochs.get(b) != epoch}
+        steps = []
         for name, topic in topics.items():
-            brokers = tuple(sorted(waiting.intersection(topic.topic.placed_without).union(unweighed.get(name, ()))))
-            if brokers != topic.topic.placed_without:
-                value = replace(topic.topic, placed_without=brokers).encode()
-                yield Step((Set(topic_path(name), value, topic.version),))
-
-    bundled = bundle(steps(), controller_epoch=0, master_epoch_version=view.master_epoch_version)
-    return tuple(Multi(multi.operations) for multi in bundled)  # without events, because no assignment changes
+            stored = topic.topic.placed_without
+            if stored or name in self.left_out:
+                brokers = tuple(sorted(waiting.intersection(stored).union(self.left_out.get(name, ()))))
+                if brokers != stored:
+                    value = replace(topic.topic, placed_without=brokers).encode()
+                    steps.append(Step((Set(topic_path(name), value, topic.version),)))
+        bundled = bundle(steps, controller_epoch=0, master_epoch_version=view.master_epoch_version)
+        return tuple(Multi(multi.operations) for multi in bundled)  # without events, because no assignment changes

@@ -22,7 +22,8 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from brokerdemo import znodes
-from brokerdemo.controller import balanced_brokers, elections, placement, replica_moves
+from brokerdemo.controller import elections, placement
+from brokerdemo.controller.balanced_brokers import Shares
 from brokerdemo.controller.model import (
     ANY_VERSION,
     ControllerView,
@@ -34,11 +35,14 @@ from brokerdemo.controller.model import (
     Plan,
     Set,
     Step,
-    TopicView,
+    Topics,
     bundle,
     names,
 )
-from brokerdemo.controller.replica_moves import Moves, ReplicaMoves, earliest, targets_of
+from brokerdemo.controller.moves.decision import Moves, earliest
+from brokerdemo.controller.moves.planner import MovePlanner
+from brokerdemo.controller.moves.writes import move_steps
+from brokerdemo.controller.replica_moves import BrokerReplacement
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.topic_partition import TopicPartition
 from brokerdemo.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
@@ -93,7 +97,8 @@ class Controller:
         self._seen_since_ms: dict[int, int] = {}
         self._leader_return_ms: int | None = None
         self._replica_moves_ms: int | None = None
-        self.replica_moves = ReplicaMoves(broker_id)
+        self.replacement = BrokerReplacement()
+        self._move_planner = MovePlanner(broker_id, self.replacement)
 
     def next_deadline(self) -> int | None:
         """Return when the next delay expires and `step` must be called, on the clock of `now_ms`; or None."""
@@ -102,37 +107,38 @@ class Controller:
     def step(self, view: ControllerView, now_ms: int) -> Plan:
         """Return the writes and events that the view calls for. The result is deterministic."""
         topics = {name: topic for name, topic in sorted(view.topics.items()) if name not in view.deletions}
-        lost_brokers = self._membership(view, now_ms)
-        decision = self.replica_moves.plan(view, topics, now_ms)
-        self._replica_moves_ms = decision.deadline_ms
-        facts = (*lost_brokers, *decision.facts)
+        facts = self._membership(view, now_ms)
 
-        writes = self._writes(view, topics, decision.moves, now_ms)
-        balanced = balanced_brokers.multis(view, decision.balanced)
+        reassignment, shares = self._move_planner.plan(view, topics, now_ms)
+        self._replica_moves_ms = reassignment.deadline_ms
+        facts += reassignment.facts
+
+        writes = self._writes(view, topics, reassignment.moves, now_ms)
         if writes.steps:
-            return Plan((*facts, self._planned(writes, decision.moves)), self._multis(view, writes, balanced))
-        # `placed_without` is in the topics' znodes, so it is updated only when no other write changes their versions.
-        placed_without = balanced_brokers.topic_multis(view, topics, decision.balanced, decision.unweighed)
-        return Plan(facts, balanced + placed_without)
+            facts.append(self._planned(writes, reassignment.moves))
+        return Plan(tuple(facts), self._multis(view, topics, writes, shares))
 
-    def _writes(self, view: ControllerView, topics: Mapping[str, TopicView], moves: Moves, now_ms: int) -> _Writes:
+    def _writes(self, view: ControllerView, topics: Topics, moves: Moves, now_ms: int) -> _Writes:
         """Return the steps that elect leaders, create topics, start and finish replica moves, and delete topics."""
         urgent, others = self._elections(view, topics, now_ms)
         creations = list(islice(self._creations(view, topics), STEPS_MAX))
         electing = _partitions_of(chain(urgent, others, creations))
-        reassignments = list(replica_moves.steps(view, topics, moves, electing))
+        reassignments = list(move_steps(view, topics, moves, electing))
         return _Writes(urgent, others, creations, reassignments, list(self._deletions(view)))
 
-    def _multis(self, view: ControllerView, writes: _Writes, balanced: tuple[Multi, ...]) -> tuple[Multi, ...]:
+    def _multis(self, view: ControllerView, topics: Topics, writes: _Writes, shares: Shares) -> tuple[Multi, ...]:
         """Pack each list of steps into its own multis, so that a rejected deletion does not block an election."""
 
         def fenced(steps: list[Step]) -> tuple[Multi, ...]:
             return bundle(steps, controller_epoch=self.controller_epoch, master_epoch_version=view.master_epoch_version)
 
+        if not writes.steps:
+            # The shares are recorded in the topics' znodes only when no other write changes their versions.
+            return shares.broker_multis(view) + shares.topic_multis(view, topics)
         return (
             *fenced(writes.urgent_elections),
             *fenced(writes.other_elections),
-            *balanced,  # a broker without replicas is recorded as new before a topic is placed without it
+            *shares.broker_multis(view),  # an empty broker is recorded as new before a topic is placed without it
             *fenced(writes.creations),
             *fenced(writes.reassignments),
             *(multi for deletion in writes.deletions[:SINGLE_DELETIONS] for multi in fenced(deletion)),
@@ -144,12 +150,13 @@ class Controller:
         planned: AssignmentPlanned = {
             "event": "assignment_planned",
             "controller_epoch": self.controller_epoch,
-            "moves": moves.moves,
-            "lower_bound": moves.lower_bound,
+            "moves": moves.plan.moves,
+            "lower_bound": moves.plan.lower_bound,
             "partitions": names(_partitions_of(writes.steps)),
         }
-        if moves.moves:
-            planned |= {"reason": moves.reason, "brokers": list(moves.brokers), "moving": names(moves.targets)}
+        if moves.copies_replicas:
+            moving = names(moves.plan.assignments)
+            planned |= {"reason": moves.reason, "brokers": sorted(moves.brokers), "moving": moving}
         return planned
 
     # --- registered brokers
@@ -190,9 +197,7 @@ class Controller:
 
     # --- leaders and ISRs
 
-    def _elections(
-        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
-    ) -> tuple[list[Step], list[Step]]:
+    def _elections(self, view: ControllerView, topics: Topics, now_ms: int) -> tuple[list[Step], list[Step]]:
         """Return the urgent elections and the others, at most `STEPS_MAX` in all."""
         self._leader_return_ms = None
         if view.elections is not None and view.elections.resigning is not None:
@@ -291,14 +296,14 @@ class Controller:
 
     # --- new topics
 
-    def _creations(self, view: ControllerView, topics: Mapping[str, TopicView]) -> Iterator[Step]:
+    def _creations(self, view: ControllerView, topics: Topics) -> Iterator[Step]:
         taken: placement.Loads | None = None
         live, placements = view.live, 0
         for name, topic in topics.items():
             if topic.topic.request is not None and not topic.topic.partitions:
                 if placements == PLACEMENTS_MAX:
                     continue
-                taken = taken or placement.Loads(targets_of(topics).values())
+                taken = taken or placement.Loads(chain.from_iterable(each.targets for each in topics.values()))
                 placed = _place(view, name, topic.topic.request, taken)
                 if not placed:
                     continue  # wait for more brokers; a registration triggers the next step
@@ -381,7 +386,7 @@ def _partitions_of(steps: Iterable[Step]) -> set[tuple[str, int]]:
     return {where for step in steps for where in step.partitions}
 
 
-def _unsettled(view: ControllerView, topics: Mapping[str, TopicView]) -> list[_Unsettled]:
+def _unsettled(view: ControllerView, topics: Topics) -> list[_Unsettled]:
     """Return the partitions that may need an election."""
     live, unsettled = view.live, []
     is_handing_over = bool(view.stopping) or (view.elections is not None and view.elections.resigning is not None)
@@ -398,7 +403,7 @@ def _unsettled(view: ControllerView, topics: Mapping[str, TopicView]) -> list[_U
 
 
 def _by_urgency(
-    unsettled: list[_Unsettled], topics: Mapping[str, TopicView], live: Mapping[int, int]
+    unsettled: list[_Unsettled], topics: Topics, live: Mapping[int, int]
 ) -> tuple[list[_Unsettled], list[_Unsettled]]:
     """Split many partitions into the urgent ones and the rest. Within each group, smaller topics come first.
 

@@ -12,9 +12,11 @@ Kafka counterpart: ControllerContext.
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, TypeAlias
 
 from brokerdemo import znodes
+from brokerdemo.topic_partition import PartitionKey
 from brokerdemo.znodes import (
     BalancedBrokers,
     DeletedTopics,
@@ -52,7 +54,7 @@ class Broker:
         return self.worker.rack
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class TopicView:
     """A topic's znodes, as last read by the controller.
 
@@ -67,6 +69,31 @@ class TopicView:
     partition_nodes: frozenset[int] = frozenset()
     states: dict[int, tuple[PartitionState, int]] = field(default_factory=dict)
     unreadable: frozenset[int] = frozenset()
+
+    @cached_property
+    def targets(self) -> list[tuple[int, ...]]:
+        """The replicas that each partition has once its move, if any, has finished."""
+        return [assignment.target for assignment in self.topic.partitions.values()]
+
+    @cached_property
+    def holders(self) -> frozenset[int]:
+        """The brokers in `targets`."""
+        return frozenset[int]().union(*self.targets)
+
+
+Topics = Mapping[str, TopicView]
+Targets = Mapping[PartitionKey, tuple[int, ...]]
+"""The replicas of each partition, the preferred leader first."""
+
+
+def targets_of(topics: Topics) -> dict[PartitionKey, tuple[int, ...]]:
+    """Return each partition's replicas; for a partition that is being reassigned, its target replicas."""
+    return {(name, p): a.target for name, topic in topics.items() for p, a in topic.topic.partitions.items()}
+
+
+def holders_of(topics: Topics) -> set[int]:
+    """Return the brokers that have a replica of one of the topics, not counting replicas that are being removed."""
+    return set[int]().union(*{topic.holders for topic in topics.values()})
 
 
 @dataclass(frozen=True, slots=True)

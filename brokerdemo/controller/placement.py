@@ -12,20 +12,29 @@ Placement is deterministic. The first replica of a partition is its preferred le
 * Replicas, and then leaders, are as balanced as these rules allow: the sum of the squared broker loads is minimal, so
   loads differ by at most one where that is possible. Rack spread takes priority over balance.
 
-The search (`_even_out`) solves a minimum-cost flow problem by cancelling negative cycles. Nodes are brokers, and an
-arc a -> b is a partition that could move its replica from a to b. The placement is optimal when no negative cycle is
-left. Racks restrict the arcs, so with racks the result is a good local optimum.
+Each task chooses the replicas first and then the leaders among them, both with `balancing.py`.
 
 Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
-from heapq import heappop, heappush
+from dataclasses import dataclass, field, replace
 
-Assignments = Mapping[tuple[str, int], Sequence[int]]
+from brokerdemo.controller.balancing import Demand, balance
+from brokerdemo.controller.model import Targets
+from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.topic_partition import PartitionKey
+
+Assignments = Mapping[PartitionKey, Sequence[int]]
+
+
+class Vacancy:
+    """A position in a partition's list of replicas that needs a broker."""
+
+
+Positions = tuple[int | Vacancy, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,9 +44,13 @@ class MovePlan:
     `moves` is the number of replicas to copy. `lower_bound` is the fewest copies that could reach the same result.
     """
 
-    assignments: Mapping[tuple[str, int], tuple[int, ...]]
-    moves: int
-    lower_bound: int
+    assignments: Targets = field(default_factory=dict)
+    moves: int = 0
+    lower_bound: int = 0
+
+    def __add__(self, later: "MovePlan") -> "MovePlan":
+        assignments = {**self.assignments, **later.assignments}
+        return MovePlan(assignments, self.moves + later.moves, self.lower_bound + later.lower_bound)
 
 
 class Loads:
@@ -53,6 +66,9 @@ class Loads:
         for replicas, count in Counter(map(tuple, partitions)).items():
             self.replicas.update(dict.fromkeys(replicas, count))
             self.leaders.update(dict.fromkeys(replicas[:1], count))
+
+
+# --- new topics
 
 
 def assign_new_topic(
@@ -85,122 +101,146 @@ def assign_new_topic(
             partition: (*live, *(absent[(partition + turn) % len(absent)] for turn in range(lacking)))
             for partition, live in assign_new_topic(partitions, len(racks), racks, existing).items()
         }
-    brokers = sorted(racks)
     loads = existing if isinstance(existing, Loads) else Loads((existing or {}).values())
-    held_elsewhere = {broker: loads.replicas[broker] for broker in brokers}
-    led_elsewhere = {broker: loads.leaders[broker] for broker in brokers}
+    members = balance([Demand(replication_factor, frozenset(racks))] * partitions, racks, loads.replicas)
+    leaders = balance([Demand(1, brokers) for brokers in members], dict.fromkeys(racks, ""), loads.leaders)
 
-    keys = list(range(partitions))
-    everywhere = frozenset(brokers)
-    sets = _Spread(
-        allowed=[everywhere] * partitions,
-        free=[everywhere] * partitions,
-        kept=[set() for _ in keys],
-        slots=[replication_factor] * partitions,
-        racks=racks,
-        marginal=_even_here_then_there(held_elsewhere),
-    ).solve()
-    leaders = _Spread(
-        allowed=[frozenset(s) for s in sets],
-        free=[frozenset(s) for s in sets],
-        kept=[set() for _ in keys],
-        slots=[1] * partitions,
-        racks=dict.fromkeys(brokers, ""),
-        marginal=_even_here_then_there(led_elsewhere),
-    ).solve()
     # The second replica takes over when the leader dies. Spread those too, so that no broker inherits all leaderships.
-    heirs: dict[tuple[int, int], int] = {}
+    successions = Counter[tuple[int, int]]()
+    ring_size = max(racks) + 1
     placed: dict[int, tuple[int, ...]] = {}
-    for partition in keys:
-        (leader,) = leaders[partition]
-        followers = sets[partition] - {leader}
-        order = sorted((heirs.get((leader, b), 0), (b - leader) % (max(brokers) + 1), b) for b in followers)
-        rest = [b for _, _, b in order]
-        if rest:
-            heirs[leader, rest[0]] = heirs.get((leader, rest[0]), 0) + 1
-        placed[partition] = (leader, *rest)
+    for partition, (brokers, (leader,)) in enumerate(zip(members, leaders, strict=True)):
+        ranked = sorted((successions[leader, b], (b - leader) % ring_size, b) for b in brokers - {leader})
+        followers = [broker for _successions, _distance, broker in ranked]
+        if followers:
+            successions[leader, followers[0]] += 1
+        placed[partition] = (leader, *followers)
     return placed
 
 
-def plan_moves(
-    assignments: Assignments,
-    racks: Mapping[int, str],
-    *,
-    gone: frozenset[int] = frozenset(),
-    rebalance: bool = False,
-    pinned: AbstractSet[str] = frozenset(),
-) -> MovePlan:
+# --- moves
+
+
+@dataclass(slots=True)
+class _Draft:
+    """What a plan may change in one partition, besides filling its vacancies.
+
+    `movable` are the live brokers whose replicas may move for the sake of balance.
+    """
+
+    positions: Positions
+    movable: frozenset[int] = frozenset()
+    keeps_leader: bool = False
+
+    def demand(self, live: frozenset[int]) -> Demand:
+        kept = {broker for broker in self.positions if not isinstance(broker, Vacancy)} - self.movable
+        return Demand(len(self.positions) - len(kept), live, kept, current=self.movable)
+
+    def filled_with(self, brokers: set[int]) -> tuple[int, ...]:
+        """Return `brokers` as a list of replicas, in which those that stay keep their positions."""
+        newcomers = iter(sorted(brokers.difference(self.positions)))
+        return tuple(next(newcomers) if isinstance(b, Vacancy) or b not in brokers else b for b in self.positions)
+
+
+def replace_brokers(assignments: Assignments, racks: Mapping[int, str], gone: AbstractSet[int]) -> MovePlan:
     """Plan the moves that take all replicas off the `gone` brokers and onto the live brokers in `racks`.
 
-    Brokers that are neither live nor gone keep their replicas. With `rebalance`, the replicas on live brokers are
-    spread evenly as well, except those of the `pinned` topics, which also keep their order. A replica stays on a gone
-    broker if no live broker can take it, and that broker stays the preferred leader if it was.
+    No other replica moves. A replica stays on a gone broker if no live broker can take it, and its partition then keeps
+    its preferred leader.
     """
-    assert not gone & racks.keys(), "a broker that is gone is not live"
-    keys = sorted(assignments)
-    live = frozenset(racks)
-    original = [tuple(assignments[key]) for key in keys]
-    kept: list[set[int]] = []
-    slots: list[int] = []
-    stuck: list[list[int]] = []
-    is_pinned = [topic in pinned for topic, _ in keys]
-    for i, replicas in enumerate(original):
-        staying = {b for b in replicas if b not in gone}
-        leaving = [b for b in replicas if b in gone]
-        movable = min(len(leaving), len(live - staying))
-        stuck.append(leaving[: len(leaving) - movable])
-        fixed = {b for b in staying if b not in live} if rebalance and not is_pinned[i] else staying
-        kept.append(fixed)
-        slots.append(movable + len(staying) - len(fixed))
-    spread = _Spread(
-        allowed=[live] * len(keys),
-        free=[frozenset(r) & live for r in original] if rebalance else [live] * len(keys),
-        kept=kept,
-        slots=slots,
-        racks=racks,
-        marginal=_even(sum(slots)),
-    )
-    sets = spread.solve(start=[set(r) & live for r in original] if rebalance else None)
+    drafts = {
+        key: _Draft(positions, keeps_leader=not gone.isdisjoint(positions))
+        for key, positions in _vacate_brokers(assignments, racks, gone).items()
+    }
+    return _plan(drafts, racks)
 
-    reordered = [_in_place(original[i], sets[i] | set(stuck[i])) for i in range(len(keys))]
-    led = [i for i in range(len(keys)) if sets[i] & live]
-    first = [next(b for b in reordered[i] if b in live) for i in led]
-    keeps_leader = [is_pinned[i] or (bool(stuck[i]) and not rebalance) for i in range(len(keys))]
-    leaders = _Spread(
-        allowed=[frozenset({b} if keeps_leader[i] else sets[i] & live) for i, b in zip(led, first, strict=True)],
-        free=[frozenset({b}) for b in first],
-        kept=[set() for _ in led],
-        slots=[1] * len(led),
-        racks=dict.fromkeys(racks, ""),
-        marginal=_even(len(led)),
-    ).solve(start=[{b} for b in first])
-    for i, chosen in zip(led, leaders, strict=True):
-        (leader,) = chosen
+
+def fill_vacancies(partitions: Mapping[PartitionKey, Positions], racks: Mapping[int, str]) -> MovePlan:
+    """Plan a replica for each vacancy. `racks` must have enough brokers that do not hold the partition yet."""
+    return _plan({key: _Draft(positions) for key, positions in partitions.items()}, racks)
+
+
+def rebalance(
+    assignments: Assignments,
+    racks: Mapping[int, str],
+    gone: AbstractSet[int] = frozenset(),
+    pinned: AbstractSet[str] = frozenset(),
+) -> MovePlan:
+    """Plan the fewest moves that replace the `gone` brokers and balance the replicas over the live brokers in `racks`.
+
+    Brokers that are neither live nor gone keep their replicas. The live replicas of the `pinned` topics count as load,
+    and keep their brokers and their order.
+    """
+    live, drafts = frozenset(racks), {}
+    for (topic, partition), positions in _vacate_brokers(assignments, racks, gone).items():
+        if topic in pinned:
+            drafts[topic, partition] = _Draft(positions, keeps_leader=True)
+        else:
+            drafts[topic, partition] = _Draft(positions, movable=live.intersection(positions))
+    plan = _plan(drafts, racks)
+    before, after = Loads(assignments.values()), Loads({**assignments, **plan.assignments}.values())
+    bound = _rebalance_bound({b: before.replicas[b] for b in live}, {b: after.replicas[b] for b in live})
+    return replace(plan, lower_bound=max(plan.lower_bound, bound))
+
+
+def spread_evenly(
+    targets: Targets,
+    racks: Mapping[int, str],
+    gone: AbstractSet[int] = frozenset(),
+    pinned: AbstractSet[str] = frozenset(),
+) -> MovePlan:
+    """Plan a `rebalance` of the user topics, and a separate one of the internal topics."""
+    return sum((rebalance(group, racks, gone, pinned) for group in balancing_groups(targets)), MovePlan())
+
+
+def balancing_groups(targets: Targets) -> list[Targets]:
+    """Split the partitions into those of user topics and those of internal topics.
+
+    The two are balanced separately: a broker with only internal partitions would look idle.
+    """
+    return [{(t, p): r for (t, p), r in targets.items() if (t in OWN_TOPICS) == own} for own in (False, True)]
+
+
+def vacate(replicas: Sequence[int], leaving: Container[int], *, at_most: int) -> Positions:
+    """Return `replicas` with vacancies in place of the `leaving` brokers. The preferred leader is the last to leave."""
+    vacated = [broker for broker in reversed(replicas) if broker in leaving][:at_most]
+    return tuple(Vacancy() if broker in vacated else broker for broker in replicas)
+
+
+def _vacate_brokers(
+    assignments: Assignments, racks: Mapping[int, str], gone: AbstractSet[int]
+) -> dict[PartitionKey, Positions]:
+    """Return all partitions, with a vacancy for each replica on a `gone` broker that a live broker can take."""
+    assert gone.isdisjoint(racks), "a broker that is gone is not live"
+    return {key: vacate(replicas, gone, at_most=len(racks.keys() - replicas)) for key, replicas in assignments.items()}
+
+
+def _plan(drafts: Mapping[PartitionKey, _Draft], racks: Mapping[int, str]) -> MovePlan:
+    """Choose the brokers of each partition, and then its preferred leader."""
+    keys, live = sorted(drafts), frozenset(racks)
+    members = balance([drafts[key].demand(live) for key in keys], racks)
+    placed = {key: drafts[key].filled_with(brokers) for key, brokers in zip(keys, members, strict=True)}
+    placed |= _balance_leaders(placed, live, fixed={key for key in keys if drafts[key].keeps_leader})
+    changed = {key: replicas for key, replicas in placed.items() if replicas != drafts[key].positions}
+    copies = sum(broker not in drafts[key].positions for key, replicas in changed.items() for broker in replicas)
+    vacancies = sum(isinstance(position, Vacancy) for key in changed for position in drafts[key].positions)
+    return MovePlan(changed, moves=copies, lower_bound=vacancies)
+
+
+def _balance_leaders(placed: Targets, live: frozenset[int], fixed: AbstractSet[PartitionKey]) -> Targets:
+    """Return the reordered replicas of the fewest partitions that even out the leaders, except the `fixed` ones."""
+    demands = {}
+    for key, replicas in placed.items():
+        if candidates := [broker for broker in replicas if broker in live]:
+            current = {candidates[0]}
+            demands[key] = Demand(1, current if key in fixed else set(candidates), current=current)
+    reordered = {}
+    for key, (leader,) in zip(demands, balance(demands.values(), dict.fromkeys(live, "")), strict=True):
+        preferred = placed[key][0]
         # A broker that is down but keeps its replica stays the preferred leader, so that it leads when it returns.
-        if reordered[i][0] in live:
-            reordered[i] = (leader, *(b for b in reordered[i] if b != leader))
-
-    changed = {key: reordered[i] for i, key in enumerate(keys) if reordered[i] != original[i]}
-    moves = sum(len(set(reordered[i]) - set(original[i])) for i in range(len(keys)))
-    before, after = _loads(original, live), _loads(reordered, live)
-    displaced = sum(len(set(r) & gone) for r in original) - sum(map(len, stuck))
-    bound = max(displaced, _rebalance_bound(before, after)) if rebalance else displaced
-    return MovePlan(changed, moves, bound)
-
-
-def _in_place(original: tuple[int, ...], members: set[int]) -> tuple[int, ...]:
-    """Return `members` in the order of `original`, with new replicas in the positions of the removed ones."""
-    newcomers = iter(sorted(members - set(original)))
-    return tuple(b if b in members else next(newcomers) for b in original)
-
-
-def _loads(replica_lists: Sequence[Sequence[int]], live: frozenset[int]) -> dict[int, int]:
-    loads = dict.fromkeys(sorted(live), 0)
-    for replicas in replica_lists:
-        for broker in replicas:
-            if broker in loads:
-                loads[broker] += 1
-    return loads
+        if leader != preferred and preferred in live:
+            reordered[key] = (leader, *(broker for broker in placed[key] if broker != leader))
+    return reordered
 
 
 def _rebalance_bound(before: Mapping[int, int], after: Mapping[int, int]) -> int:
@@ -214,199 +254,3 @@ def _rebalance_bound(before: Mapping[int, int], after: Mapping[int, int]) -> int
         fullest = sorted(before, key=lambda b: (-before[b], b))
         after = {b: base + (i < extra) for i, b in enumerate(fullest)}
     return sum(max(0, after[b] - before[b]) for b in after)
-
-
-def _even(slots: int) -> Callable[[int, int], int]:
-    """Return a cost function for adding a replica to a broker, weighted so that balance outweighs any moves."""
-    weight = 2 * slots + 1
-    return lambda _broker, load: weight * (2 * load + 1)
-
-
-def _even_here_then_there(elsewhere: Mapping[int, int]) -> Callable[[int, int], int]:
-    """Return a cost function that balances the new topic first, and breaks ties by the load from other topics."""
-    weight = 2 * (max(elsewhere.values(), default=0) + 1) * (len(elsewhere) + 1)
-
-    def marginal(broker: int, load: int) -> int:
-        return weight * (2 * load + 1) + elsewhere[broker]
-
-    return marginal
-
-
-class _Spread:
-    """Solver that places `slots[i]` replicas of each partition i on distinct brokers from `allowed[i]`.
-
-    The replicas in `kept[i]` stay where they are. Placing a replica on a broker outside `free[i]` costs 1, because it
-    must be copied. `marginal(broker, load)` is the cost of one more replica on a broker, and grows with the load.
-    """
-
-    def __init__(
-        self,
-        *,
-        allowed: Sequence[frozenset[int]],
-        free: Sequence[frozenset[int]],
-        kept: Sequence[set[int]],
-        slots: Sequence[int],
-        racks: Mapping[int, str],
-        marginal: Callable[[int, int], int],
-    ) -> None:
-        self._allowed, self._free, self._kept, self._slots = allowed, free, kept, slots
-        self._brokers = sorted(racks)
-        self._racks = racks
-        self._racked = len(set(racks.values())) > 1
-        self._marginal = marginal
-        self._held: list[set[int]] = [set() for _ in slots]
-        self._load = dict.fromkeys(self._brokers, 0)
-        # For each (a, b), a heap of partitions that could move a replica from a to b. Stale entries are dropped lazily.
-        self._arcs: dict[tuple[int, int], list[tuple[int, int]]] = {
-            (a, b): [] for a in self._brokers for b in self._brokers if a != b
-        }
-        for staying in kept:
-            for broker in staying:
-                if broker in self._load:
-                    self._load[broker] += 1
-
-    def solve(self, start: Sequence[set[int]] | None = None) -> list[set[int]]:
-        """Return the brokers of each partition. The search starts from `start`, or else from a greedy placement."""
-        for i in range(len(self._slots)):
-            if start is not None:
-                for broker in sorted(start[i] - self._kept[i])[: self._slots[i]]:
-                    self._place(i, broker)
-            while len(self._held[i]) < self._slots[i]:
-                self._place(i, self._cheapest(i))
-            if start is not None and self._racked:
-                self._spread_over_racks(i)
-        for i in range(len(self._slots)):
-            self._offer(i)
-        self._even_out()
-        return [held | kept for held, kept in zip(self._held, self._kept, strict=True)]
-
-    # --- one partition
-
-    def _place(self, i: int, broker: int) -> None:
-        assert broker not in self._held[i] | self._kept[i], "two replicas of a partition on one broker"
-        self._held[i].add(broker)
-        self._load[broker] += 1
-
-    def _unplace(self, i: int, broker: int) -> None:
-        self._held[i].remove(broker)
-        self._load[broker] -= 1
-
-    def _in_rack(self, i: int, rack: str) -> int:
-        return sum(1 for b in self._held[i] | self._kept[i] if self._racks.get(b) == rack)
-
-    def _cheapest(self, i: int) -> int:
-        options = self._allowed[i] - self._held[i] - self._kept[i]
-        return min(
-            options,
-            key=lambda b: (
-                self._in_rack(i, self._racks[b]) if self._racked else 0,
-                self._marginal(b, self._load[b]) + (b not in self._free[i]),
-                b,
-            ),
-        )
-
-    def _spread_over_racks(self, i: int) -> None:
-        """Move partition i's replicas out of crowded racks for as long as that improves its rack spread."""
-        while True:
-            better = [
-                (
-                    self._in_rack(i, self._racks[b]) - self._in_rack(i, self._racks[a]),
-                    self._marginal(b, self._load[b]) - self._marginal(a, self._load[a] - 1),
-                    a,
-                    b,
-                )
-                for a in self._held[i]
-                for b in self._allowed[i] - self._held[i] - self._kept[i]
-                if self._in_rack(i, self._racks[b]) + 1 < self._in_rack(i, self._racks[a])
-            ]
-            if not better:
-                return
-            _crowding, _cost, a, b = min(better)
-            self._unplace(i, a)
-            self._place(i, b)
-
-    # --- arcs between brokers
-
-    def _possible(self, i: int, a: int, b: int) -> bool:
-        held = self._held[i]
-        if a not in held or b in held or b in self._kept[i] or b not in self._allowed[i]:
-            return False
-        rack_a, rack_b = self._racks[a], self._racks[b]
-        return rack_a == rack_b or not self._racked or self._in_rack(i, rack_b) + 1 <= self._in_rack(i, rack_a)
-
-    def _cost(self, i: int, a: int, b: int) -> int:
-        return (b not in self._free[i]) - (a not in self._free[i])
-
-    def _offer(self, i: int) -> None:
-        for a in self._held[i]:
-            for b in self._allowed[i]:
-                if a != b and self._possible(i, a, b):
-                    heappush(self._arcs[a, b], (self._cost(i, a, b), i))
-
-    def _best(self, a: int, b: int) -> tuple[int, int] | None:
-        heap = self._arcs[a, b]
-        while heap:
-            cost, i = heap[0]
-            if self._possible(i, a, b):
-                return cost, i
-            heappop(heap)
-        return None
-
-    # --- the search
-
-    def _even_out(self) -> None:
-        while cycle := self._negative_cycle():
-            moved: list[tuple[int, int, int]] = []
-            for a, b, i in cycle:
-                if not self._possible(i, a, b):
-                    # With racks, the second of two moves of a partition may have become invalid. Undo them all.
-                    for back_a, back_b, back_i in reversed(moved):
-                        self._unplace(back_i, back_b)
-                        self._place(back_i, back_a)
-                    return
-                self._unplace(i, a)
-                self._place(i, b)
-                moved.append((a, b, i))
-            for i in {i for _, _, i in moved}:
-                self._offer(i)
-
-    def _negative_cycle(self) -> list[tuple[int, int, int]]:
-        """Return moves (from, to, partition) that together lower the cost, or [] if the placement is optimal.
-
-        Runs Bellman-Ford over the brokers and one extra node that represents load: an edge from a broker to that node
-        adds a replica to the broker, and the reverse edge removes one.
-        """
-        loads = -1
-        edges: list[tuple[int, int, int, int]] = []
-        for broker in self._brokers:
-            load = self._load[broker]
-            edges.append((broker, loads, self._marginal(broker, load), -1))
-            if load:
-                edges.append((loads, broker, -self._marginal(broker, load - 1), -1))
-        for a, b in self._arcs:
-            if (best := self._best(a, b)) is not None:
-                edges.append((a, b, *best))
-        distance = dict.fromkeys([*self._brokers, loads], 0)
-        via: dict[int, tuple[int, int]] = {}
-        last = None
-        for _ in range(len(distance)):
-            last = None
-            for a, b, cost, i in edges:
-                if distance[a] + cost < distance[b]:
-                    distance[b] = distance[a] + cost
-                    via[b] = (a, i)
-                    last = b
-            if last is None:
-                return []
-        assert last is not None
-        for _ in range(len(distance)):  # this many steps back are guaranteed to end on the cycle
-            last = via[last][0]
-        cycle: list[tuple[int, int, int]] = []
-        node = last
-        while True:
-            before, i = via[node]
-            if i >= 0:
-                cycle.append((before, node, i))
-            node = before
-            if node == last:
-                return cycle[::-1]

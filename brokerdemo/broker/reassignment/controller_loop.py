@@ -137,14 +137,14 @@ class ControllerLoop:
             nursery.start_soon(self._watch_topics, context)
             nursery.start_soon(self._watch_settings)
             nursery.start_soon(self._watch_states, context)
-            controller.replica_moves.remember_lost(await lost.since_ms())
+            controller.replacement.remember_lost(await lost.since_ms())
             nursery.start_soon(lost.run)
             while True:
                 await self._read_changes(context)
                 if not await self._write_plans(controller, context):
                     nursery.cancel_scope.cancel()
                     return
-                lost.keep(controller.replica_moves.lost_since_ms.keys())
+                lost.keep(controller.replacement.lost_since_ms.keys())
                 deadline_ms = controller.next_deadline()
                 with trio.move_on_at(float("inf") if deadline_ms is None else deadline_ms / 1000):
                     await self._changed.wait()

@@ -11,6 +11,7 @@ from brokerdemo import znodes
 from brokerdemo.controller import elections, replica_moves
 from brokerdemo.controller.controller import Controller
 from brokerdemo.controller.model import MULTI_BYTES_MAX, MULTI_OPERATIONS_MAX, Check, ControllerSettings, Create, Set
+from brokerdemo.controller.moves.joins import JOIN_DELAY_MS
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.znodes import (
     Config,
@@ -301,7 +302,7 @@ def held(tree: ModelTree) -> Counter[int]:
 def hand_over(tree: ModelTree) -> None:
     """Elect a controller that remembers nothing, and run it until its delay for joining brokers has passed."""
     controller, version = tree.elect(2)
-    for now_ms in (0, replica_moves.JOIN_DELAY_MS):
+    for now_ms in (0, JOIN_DELAY_MS):
         run_until_idle(tree, controller, version, now_ms)
 
 
@@ -468,7 +469,7 @@ def test_a_new_controller_continues_the_reassignment_delay() -> None:
     assert facts(plans, "replica_moves_scheduled") == [{"broker": 1, "in_ms": 10_000, "reason": "broker_lost"}]
     successor, version = tree.elect(2)
     run_until_idle(tree, successor, version, 8_000)
-    successor.replica_moves.remember_lost(controller.replica_moves.lost_since_ms)
+    successor.replacement.remember_lost(controller.replacement.lost_since_ms)
     assert facts(run_until_idle(tree, successor, version, 8_000), "replica_moves_scheduled") == [
         {"broker": 1, "in_ms": 3_000, "reason": "broker_lost"}
     ]
@@ -596,7 +597,7 @@ def test_partitions_without_a_leader_get_the_first_multi_and_equal_ones_one_deci
 
 def settle(tree: ModelTree, controller: Controller, version: int, settings: ControllerSettings) -> None:
     """Let the delay of a rebalance pass, and let every move finish."""
-    for now_ms in (0, replica_moves.JOIN_DELAY_MS):
+    for now_ms in (0, JOIN_DELAY_MS):
         run_until_idle(tree, controller, version, now_ms, settings)
 
 

@@ -2,12 +2,13 @@
 
 import itertools
 from collections import Counter
+from collections.abc import Callable
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from brokerdemo.controller.placement import assign_new_topic, plan_moves
+from brokerdemo.controller.placement import MovePlan, assign_new_topic, rebalance, replace_brokers
 from tests.brokerdemo.histories import examples
 
 Replicas = dict[tuple[str, int], tuple[int, ...]]
@@ -96,7 +97,7 @@ def test_a_broker_that_leaves_with_k_replicas_moves_k(
     before = named(assign_new_topic(partitions, factor, dict.fromkeys(range(brokers), "")))
     gone = data.draw(st.integers(0, brokers - 1))
     live = set(range(brokers)) - {gone}
-    plan = plan_moves(before, dict.fromkeys(live, ""), gone=frozenset({gone}))
+    plan = replace_brokers(before, dict.fromkeys(live, ""), gone=frozenset({gone}))
     after = {**before, **plan.assignments}
     k = sum(gone in r for r in before.values())
     assert plan.moves == plan.lower_bound == k
@@ -105,7 +106,7 @@ def test_a_broker_that_leaves_with_k_replicas_moves_k(
         if gone not in replicas:
             assert set(after[where]) == set(replicas), "nothing else moves"
     assert spread(led(after, live)) <= 1
-    assert plan == plan_moves(dict(reversed(before.items())), dict.fromkeys(live, ""), gone=frozenset({gone}))
+    assert plan == replace_brokers(dict(reversed(before.items())), dict.fromkeys(live, ""), gone=frozenset({gone}))
 
 
 small_assignments = st.integers(3, 4).flatmap(
@@ -122,7 +123,7 @@ def test_leaving_is_as_even_as_brute_force_finds(case: tuple[int, list[tuple[int
     n, replica_lists = case
     before = {("t", p): r for p, r in enumerate(replica_lists)}
     live = set(range(1, n))
-    plan = plan_moves(before, dict.fromkeys(live, ""), gone=frozenset({0}))
+    plan = replace_brokers(before, dict.fromkeys(live, ""), gone=frozenset({0}))
     after = {**before, **plan.assignments}
     assert plan.moves == plan.lower_bound == sum(0 in r for r in before.values())
     choices = [
@@ -141,7 +142,7 @@ def test_rebalancing_is_as_even_and_as_cheap_as_brute_force_finds(case: tuple[in
     n, replica_lists = case
     before = {("t", p): r for p, r in enumerate(replica_lists)}
     brokers = set(range(n))
-    plan = plan_moves(before, dict.fromkeys(brokers, ""), rebalance=True)
+    plan = rebalance(before, dict.fromkeys(brokers, ""))
     after = {**before, **plan.assignments}
     pairs = [frozenset(pair) for pair in itertools.combinations(sorted(brokers), 2)]
     best = min(
@@ -161,8 +162,10 @@ def test_rebalancing_is_as_even_and_as_cheap_as_brute_force_finds(case: tuple[in
 def test_a_newcomer_gets_its_share_and_nothing_else_moves(partitions: int, brokers: int, factor: int) -> None:
     factor = min(factor, brokers)
     before = named(assign_new_topic(partitions, factor, dict.fromkeys(range(brokers), "")))
-    assert plan_moves(before, dict.fromkeys(range(brokers + 1), "")).assignments == {}, "not without being asked"
-    plan = plan_moves(before, dict.fromkeys(range(brokers + 1), ""), rebalance=True)
+    assert replace_brokers(before, dict.fromkeys(range(brokers + 1), ""), set()).assignments == {}, (
+        "not without being asked"
+    )
+    plan = rebalance(before, dict.fromkeys(range(brokers + 1), ""))
     after = {**before, **plan.assignments}
     everybody = set(range(brokers + 1))
     assert plan.moves == plan.lower_bound == loads(after, everybody)[brokers]
@@ -171,13 +174,13 @@ def test_a_newcomer_gets_its_share_and_nothing_else_moves(partitions: int, broke
 
 
 def test_replicas_stay_on_a_gone_broker_if_no_other_can_take_them() -> None:
-    plan = plan_moves({("t", 0): (1, 2, 3)}, {1: "", 2: ""}, gone=frozenset({3}))
+    plan = replace_brokers({("t", 0): (1, 2, 3)}, {1: "", 2: ""}, gone=frozenset({3}))
     assert (plan.assignments, plan.moves, plan.lower_bound) == ({}, 0, 0)
 
 
 def test_a_broker_away_for_a_moment_keeps_its_replicas_and_its_preference() -> None:
     before = {("t", 0): (9, 2, 3), ("t", 1): (3, 1, 9)}
-    plan = plan_moves(before, {1: "", 2: "", 4: ""}, gone=frozenset({3}))
+    plan = replace_brokers(before, {1: "", 2: "", 4: ""}, gone=frozenset({3}))
     after = {**before, **plan.assignments}
     assert after["t", 0][0] == 9
     assert all(9 in r and 3 not in r for r in after.values())
@@ -190,15 +193,17 @@ def test_leaving_respects_racks(partitions: int, data: st.DataObject) -> None:
     before = named(assign_new_topic(partitions, 3, racks))
     gone = data.draw(st.sampled_from(sorted(racks)))
     live = {b: r for b, r in racks.items() if b != gone}
-    plan = plan_moves(before, live, gone=frozenset({gone}))
+    plan = replace_brokers(before, live, gone=frozenset({gone}))
     after = {**before, **plan.assignments}
     assert plan.moves == plan.lower_bound
     assert all(len({racks[b] for b in r}) == 3 for r in after.values())
 
 
-@pytest.mark.parametrize("rebalance", [False, True])
-def test_a_lost_broker_stays_the_preferred_leader_where_it_keeps_its_replica(rebalance: bool) -> None:
+@pytest.mark.parametrize("plan_with", [replace_brokers, rebalance])
+def test_a_lost_broker_stays_the_preferred_leader_where_it_keeps_its_replica(
+    plan_with: Callable[..., MovePlan],
+) -> None:
     orders = {("orders", number): replicas for number, replicas in enumerate(itertools.permutations((1, 2, 3)))}
     scratch = {("scratch", broker): (broker,) for broker in (1, 2, 3)}
-    plan = plan_moves(orders | scratch, {1: "", 3: ""}, gone=frozenset({2}), rebalance=rebalance)
+    plan = plan_with(orders | scratch, {1: "", 3: ""}, gone=frozenset({2}))
     assert list(plan.assignments) == [("scratch", 2)]
