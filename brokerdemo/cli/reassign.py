@@ -20,8 +20,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import returning_brokers
 from brokerdemo.cluster.up_options import parse_broker_ids
 from brokerdemo.cluster.waiting import LAST_CHECK_S, Obstacle, Timeout, wait_until
-from brokerdemo.controller.placement import MovePlan
-from brokerdemo.controller.replica_moves import spread_evenly
+from brokerdemo.controller.placement import MovePlan, spread_evenly
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.api.metadata import MetadataResponsePartition
 from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment

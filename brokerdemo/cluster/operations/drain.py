@@ -17,7 +17,7 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import wait_for_state
 from brokerdemo.cluster.waiting import Timeout
-from brokerdemo.controller.replica_moves import drain_obstacle, off_brokers
+from brokerdemo.controller.moves.drains import drain_obstacle, off_brokers
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.events import in_display_order, some
@@ -147,7 +147,7 @@ async def _request_moves(
         return
     moves: Mapping[PartitionKey, tuple[int, ...]] = _fewer_prober_replicas(state, ids, prober_replicas_min)
     if not moves and state.controller.broker not in context.brokers.by_id:
-        moves = off_brokers(state.targets, state.racks, ids).targets
+        moves = off_brokers(state.targets, state.racks, ids).assignments
     if moves:
         async with context.coordination.client("remove") as zk:
             with suppress(coordination.NodeExistsError):  # an earlier request is still pending
