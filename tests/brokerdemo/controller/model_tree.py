@@ -37,6 +37,8 @@ class ModelTree(SimulatedZooKeeper):
         super().__init__(random.Random(0), now_s=lambda: 0.0)
         self.workers: dict[int, Broker] = {}
         self.czxid = 100
+        self.lagging: set[int] = set()
+        """The brokers that are still copying logs, so that `catch_up` adds them to no ISR."""
         for path in znodes.PERSISTENT_PARENTS:
             self.put(path, b"")
         self.put(znodes.MASTER_EPOCH, MasterEpoch(0).encode())
@@ -77,7 +79,7 @@ class ModelTree(SimulatedZooKeeper):
         for name in self.children(znodes.TOPICS):
             partitions = self.topic(name).partitions
             for partition, state in self.states(name).items():
-                replicas = partitions[partition].target
+                replicas = [b for b in partitions[partition].target if b not in self.lagging]
                 isr = (*state.isr, *(b for b in replicas if b in self.workers and b not in state.isr))
                 if state.leader in self.workers and isr != state.isr:
                     epochs = {**state.broker_epochs, **{b: self.workers[b].epoch for b in isr if b not in state.isr}}

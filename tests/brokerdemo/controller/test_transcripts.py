@@ -1,4 +1,4 @@
-"""Failovers as transcripts: what the controller reports and writes after each change to a cluster.
+"""Failovers and reassignments as transcripts: what the controller reports and writes after each change to a cluster.
 
 In `transcripts/`, a line that begins with `>` holds commands, and the lines after it are the complete output. After
 changing the controller, regenerate them with `TRANSCRIPTS=write pytest tests/brokerdemo/controller/test_transcripts.py`
@@ -46,6 +46,12 @@ class Cluster:
                 self.now_ms += int(seconds) * 1000
             case ["elect", broker]:
                 self.controller, self.version = self.tree.elect(int(broker))
+            case [broker, "lags"]:
+                self.tree.lagging.add(int(broker))
+            case [broker, "catches", "up"]:
+                self.tree.lagging.remove(int(broker))
+            case _:
+                raise ValueError(f"unknown command: {command}")
 
 
 def told(plan: Plan) -> Iterator[str]:
