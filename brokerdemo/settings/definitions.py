@@ -463,7 +463,10 @@ def check_listeners(values: Values, start: Values) -> list[Rejected]:
 
 def controller_settings(settings: Settings) -> ControllerSettings:
     """Extract the settings that the controller uses."""
-    delays = {topic: settings.get(REASSIGN_DELAY_MS, topic) for topic in sorted(settings.topics)}
+    # This runs before every plan, so it skips the topics for which the cluster's values apply.
+    used = {REASSIGN_DELAY_MS.name, UNCLEAN_LEADER_ELECTION.name, MIN_INSYNC_REPLICAS.name}
+    topics = [name for name, values in settings.topics.items() if name in INTERNAL_TOPICS or used & values.keys()]
+    delays = {topic: settings.get(REASSIGN_DELAY_MS, topic) for topic in sorted(topics)}
     return ControllerSettings(
         reassign_delay_ms=settings.get(REASSIGN_DELAY_MS),
         auto_leader_rebalance=settings.get(AUTO_LEADER_REBALANCE),
