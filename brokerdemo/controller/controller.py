@@ -43,6 +43,7 @@ from brokerdemo.controller.moves.decision import Moves, earliest
 from brokerdemo.controller.moves.planner import MovePlanner
 from brokerdemo.controller.moves.writes import move_steps
 from brokerdemo.controller.replica_moves import BrokerReplacement
+from brokerdemo.controller.resting_topics import RestingTopics
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.topic_partition import TopicPartition
 from brokerdemo.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
@@ -53,7 +54,7 @@ if TYPE_CHECKING:
 STEPS_MAX = 2000
 # Up to this many elections are written together, because a second multi would take longer than the elections do.
 FEW_PARTITIONS = 100
-# Each plan looks at every partition of the cluster, so it should place many topics. This many take about 50 ms.
+# Placing begins by counting all replicas of the cluster, so a plan places many topics. This many take about 50 ms.
 PLACEMENTS_MAX = 250
 # This many deletions of a plan get their own multis, so that a topic which cannot be deleted does not block those
 # before it. The others share multis, because every broker lists all topics after each one.
@@ -99,6 +100,7 @@ class Controller:
         self._replica_moves_ms: int | None = None
         self.replacement = BrokerReplacement()
         self._move_planner = MovePlanner(broker_id, self.replacement)
+        self._resting_topics = RestingTopics()
 
     def next_deadline(self) -> int | None:
         """Return when the next delay expires and `step` must be called, on the clock of `now_ms`; or None."""
@@ -106,7 +108,7 @@ class Controller:
 
     def step(self, view: ControllerView, now_ms: int) -> Plan:
         """Return the writes and events that the view calls for. The result is deterministic."""
-        topics = {name: topic for name, topic in sorted(view.topics.items()) if name not in view.deletions}
+        topics = {name: view.topics[name] for name in sorted(view.topics) if name not in view.deletions}
         facts = self._membership(view, now_ms)
 
         reassignment, shares = self._move_planner.plan(view, topics, now_ms)
@@ -120,10 +122,11 @@ class Controller:
 
     def _writes(self, view: ControllerView, topics: Topics, moves: Moves, now_ms: int) -> _Writes:
         """Return the steps that elect leaders, create topics, start and finish replica moves, and delete topics."""
-        urgent, others = self._elections(view, topics, now_ms)
-        creations = list(islice(self._creations(view, topics), STEPS_MAX))
+        active = self._resting_topics.active_among(topics, view)
+        urgent, others = self._elections(view, active, now_ms)
+        creations = list(islice(self._creations(view, topics, active), STEPS_MAX))
         electing = _partitions_of(chain(urgent, others, creations))
-        reassignments = list(move_steps(view, topics, moves, electing))
+        reassignments = list(move_steps(view, active, moves, electing))
         return _Writes(urgent, others, creations, reassignments, list(self._deletions(view)))
 
     def _multis(self, view: ControllerView, topics: Topics, writes: _Writes, shares: Shares) -> tuple[Multi, ...]:
@@ -296,10 +299,11 @@ class Controller:
 
     # --- new topics
 
-    def _creations(self, view: ControllerView, topics: Topics) -> Iterator[Step]:
+    def _creations(self, view: ControllerView, topics: Topics, active: Topics) -> Iterator[Step]:
+        """Yield the steps that place and create the new ones of the `active` topics. All `topics` count as load."""
         taken: placement.Loads | None = None
         live, placements = view.live, 0
-        for name, topic in topics.items():
+        for name, topic in active.items():
             if topic.topic.request is not None and not topic.topic.partitions:
                 if placements == PLACEMENTS_MAX:
                     continue
@@ -389,14 +393,13 @@ def _partitions_of(steps: Iterable[Step]) -> set[tuple[str, int]]:
 def _unsettled(view: ControllerView, topics: Topics) -> list[_Unsettled]:
     """Return the partitions that may need an election."""
     live, unsettled = view.live, []
-    is_handing_over = bool(view.stopping) or (view.elections is not None and view.elections.resigning is not None)
     at_rest: dict[tuple[int, int], bool] = {}  # by the identity of the assignment and the state
     for name, topic in topics.items():
         for partition, assignment in topic.topic.partitions.items():
             if partition in topic.states:
                 state, version = topic.states[partition]
                 if (case := (id(assignment), id(state))) not in at_rest:
-                    at_rest[case] = not is_handing_over and elections.is_at_rest(assignment, state, live)
+                    at_rest[case] = not view.is_handing_over and elections.is_at_rest(assignment, state, live)
                 if not at_rest[case]:
                     unsettled.append(_Unsettled(name, partition, assignment, state, version))
     return unsettled

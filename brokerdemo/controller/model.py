@@ -174,6 +174,11 @@ class ControllerView:
         return all(broker.worker.is_on_loopback for broker in self.brokers.values())
 
     @property
+    def is_handing_over(self) -> bool:
+        """True if a live broker is to give up leaderships, because it is stopping or an operator has asked for it."""
+        return bool(self.stopping) or (self.elections is not None and self.elections.resigning is not None)
+
+    @property
     def live(self) -> dict[int, int]:
         """The broker epoch of each live broker, by broker id."""
         return {broker_id: broker.epoch for broker_id, broker in sorted(self.brokers.items())}

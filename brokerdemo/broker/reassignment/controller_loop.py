@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 REJECTIONS_AT_ONCE = 3
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 5.0
-# Planning visits every partition, so ISR changes made by leaders are batched for this long per partition in the
+# A plan may visit every partition, so ISR changes made by leaders are batched for this long per partition in the
 # cluster. That keeps planning cheap while thousands of changes arrive.
 ISR_CHANGES_DELAY_S = 0.0001
 # The longest wait for this broker to apply the partition states of a plan, for each of its multis.
@@ -154,6 +154,10 @@ class ControllerLoop:
         self._unread[read] = None
         self._changed.set()
 
+    def _read_topic_soon(self, name: str) -> None:
+        self._unread_topics.add(name)
+        self._changed.set()
+
     async def _watch_workers(self, nursery: trio.Nursery, context: ControllerContext) -> None:
         """Watch the list of registered brokers and each registration, because a broker's rack can change."""
         watched: set[str] = set()
@@ -181,7 +185,9 @@ class ControllerLoop:
                     nursery.start_soon(self._watch_topic, name, scopes[name], context)
                 for name in scopes.keys() - present:
                     scopes.pop(name).cancel()
-                    self._read_soon(context.read_all_topics)
+                    self._read_topic_soon(name)
+                for name in context.view.topics.keys() - present:  # it may have been deleted before it was watched
+                    self._read_topic_soon(name)
 
     async def _watch_topic(self, name: str, scope: trio.CancelScope, context: ControllerContext) -> None:
         with scope:
@@ -189,8 +195,7 @@ class ControllerLoop:
                 async for stat in changes:
                     known = context.topic_stats.get(name)
                     if stat is not None and (known is None or stat.mzxid != known.mzxid):
-                        self._unread_topics.add(name)
-                        self._changed.set()
+                        self._read_topic_soon(name)
 
     async def _watch_children(self, path: str, read: Callable[[], Awaitable[None]]) -> None:
         async with self._zk.watch_children(path) as changes:
@@ -306,7 +311,9 @@ class ControllerLoop:
             return False
         zxid = max((r.mzxid for r in results if isinstance(r, coordination.Stat)), default=None)
         if not context.wrote(multi.operations, results):
-            self._unread |= {context.read_all_topics: None, context.read_requests: None}
+            # The multi has deleted a request, or znodes of the topics that are marked for deletion.
+            self._unread[context.read_requests] = None
+            self._unread_topics |= context.view.deletions
         with self._channel.batch():
             for fact in multi.facts:
                 if fact["event"] == "assignment_written" and zxid is not None:

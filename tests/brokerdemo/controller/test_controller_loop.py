@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -10,8 +11,9 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.metadata.controller_context import ControllerContext
+from brokerdemo.controller import elections
 from brokerdemo.controller.model import Set
-from brokerdemo.znodes import Config, Topic
+from brokerdemo.znodes import Config, Topic, TopicRequest
 from tests.brokerdemo.controller.controller_loops import SESSION_TIMEOUT_S, Cluster
 from tests.brokerdemo.histories import seeds
 from tests.simulation.system.trio_process import run_with_seed
@@ -229,5 +231,49 @@ def test_a_new_controller_sees_brokers_that_register_during_its_first_plans(monk
         assert not [
             event for event in cluster.events if event["event"] == "partition_offline" and event["topic"] == "u"
         ]
+
+    simulate(story)
+
+
+def test_creating_and_deleting_a_topic_neither_reads_nor_examines_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    get, is_at_rest = SimulatedClient.get, elections.is_at_rest
+    reads: list[str] = []
+    examined: list[str] = []
+
+    async def counting_get(client: SimulatedClient, path: str) -> Any:
+        reads.append(path)
+        return await get(client, path)
+
+    def counting_is_at_rest(assignment: Any, state: znodes.PartitionState, live: Any) -> bool:
+        examined.append(state.topic_id)
+        return is_at_rest(assignment, state, live)
+
+    async def story(cluster: Cluster) -> None:
+        monkeypatch.setattr(SimulatedClient, "get", counting_get)
+        monkeypatch.setattr(elections, "is_at_rest", counting_is_at_rest)
+        cluster.server.put(znodes.topic_path("new"), Topic("new id", {}, TopicRequest(2, 3)).encode())
+        await trio.sleep(SLACK_S)
+        assert znodes.state_path("new", 1) in cluster.server.nodes
+        cluster.server.put(znodes.delete_topic_path("new"), b"")
+        await trio.sleep(SLACK_S)
+        assert cluster.server.children(znodes.TOPICS) == ["t"]
+        assert [path for path in reads if path.startswith(znodes.topic_path("t"))] == []
+        assert set(examined) == {"new id"}
+
+    simulate(story)
+
+
+def test_a_changed_state_of_a_topic_at_rest_is_noticed() -> None:
+    """The state changes within the same `TopicView`. Here a leader has added a broker's earlier incarnation."""
+
+    async def story(cluster: Cluster) -> None:
+        path = znodes.state_path("t", 0)
+        state = znodes.PartitionState.decode(cluster.server.nodes[path][0])
+        follower = state.isr[-1]
+        stale = replace(state, broker_epochs={**state.broker_epochs, follower: 1})
+        (stat,) = cluster.server.apply(0, [coordination.Set(path, stale.encode())])
+        cluster.loops[cluster.controller].state_read("t", 0, stale, stat.version)
+        await trio.sleep(SLACK_S)
+        assert follower not in znodes.PartitionState.decode(cluster.server.nodes[path][0]).isr
 
     simulate(story)
