@@ -404,9 +404,9 @@ class _Connection:
         connected, sessions = decode_connect_response(reply, LENGTH_BYTES, len(reply)), self._history.sessions
         if self._proxy.recent:
             news = "has reconnected" if self.session else "has begun"
-            self._proxy.recent.note(
-                connected.session_id or self.session, news if connected.timeout_ms > 0 else "has expired"
-            )
+            if connected.timeout_ms <= 0:
+                news = "learns that it expired earlier"
+            self._proxy.recent.note(connected.session_id or self.session, news)
         if connected.timeout_ms > 0:
             self.session = connected.session_id
             self.server_port = None if self._has_client_closed else port

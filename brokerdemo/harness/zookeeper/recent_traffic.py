@@ -5,7 +5,9 @@ Most tests pass, so frames are only kept, and decoded when a report needs them. 
 
 from collections import deque
 from collections.abc import Iterator
-from typing import NamedTuple
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import islice
 
 from brokerdemo.client import real_time as time
 from brokerdemo.harness.zookeeper.history import SERVER, operations_of
@@ -15,17 +17,37 @@ from coordination.wire import opcodes, replies
 from coordination.wire.jute import INT_INT, LENGTH_BYTES
 from coordination.wire.server_connection import DECODERS
 
-FRAMES_KEPT = 60
+ROWS_KEPT = 40
 FRAME_BYTES_KEPT = 64 * 1024
+_POLLED_REQUESTS_MAX = 12
 _PING = opcodes.XID_PING.to_bytes(4, signed=True)
+_WATCH_EVENT = opcodes.XID_NOTIFICATION.to_bytes(4, signed=True)
+_READS = (opcodes.EXISTS, opcodes.GET_DATA, opcodes.GET_CHILDREN, opcodes.GET_CHILDREN2, opcodes.SYNC)
+_XID = slice(LENGTH_BYTES, LENGTH_BYTES + 4)
+_ERROR_CODE = slice(_XID.stop + 8, _XID.stop + 12)  # in a reply, after the zxid
 
 
-class _Entry(NamedTuple):
+@dataclass(slots=True, eq=False)
+class _Entry:
+    """A row of the diagram: a note, a request with its reply, or a watch event, which is a reply without a request."""
+
     t_s: float
     session: int
-    content: bytes | str
-    """A frame, or the text of a note."""
-    is_request: bool = False
+    note: str = ""
+    request: bytes = b""
+    reply: bytes = b""
+    count: int = 1
+    last_s: float = 0.0
+    """When the request was last repeated, if `count` is above 1."""
+
+    @property
+    def opcode(self) -> int | None:
+        return int.from_bytes(self.request[_XID.stop : _XID.stop + 4], signed=True) if self.request else None
+
+    @property
+    def outcome(self) -> bytes:
+        """The part of the reply that decides the result. A multi has its errors in the body."""
+        return self.reply[_ERROR_CODE.start :] if self.opcode == opcodes.MULTI else self.reply[_ERROR_CODE]
 
 
 class RecentTraffic:
@@ -37,7 +59,7 @@ class RecentTraffic:
     def clear(self) -> None:
         self.faults: list[str] = []
         """A line for each fault, with its time."""
-        self._entries = deque[_Entry](maxlen=FRAMES_KEPT)
+        self._entries = deque[_Entry](maxlen=ROWS_KEPT)
         self._began_s = time.monotonic()
         self._numbers: dict[int, int] = {}
 
@@ -56,8 +78,34 @@ class RecentTraffic:
         self._entries.append(_Entry(time.monotonic(), session, text))
 
     def add_frame(self, session: int, frame: bytes, is_request: bool) -> None:
-        if frame[LENGTH_BYTES : LENGTH_BYTES + len(_PING)] != _PING:
-            self._entries.append(_Entry(time.monotonic(), session, frame[:FRAME_BYTES_KEPT], is_request))
+        xid, kept = frame[_XID], frame[:FRAME_BYTES_KEPT]
+        if xid == _PING:
+            return
+        if is_request:
+            self._entries.append(_Entry(time.monotonic(), session, request=kept))
+        elif xid == _WATCH_EVENT:
+            self._entries.append(_Entry(time.monotonic(), session, reply=kept))
+        else:
+            # Search from the end, because a new connection reuses the xids. Copy, because the test's thread adds notes.
+            entries = reversed(list(self._entries))
+            if entry := next((one for one in entries if one.session == session and one.request[_XID] == xid), None):
+                entry.reply = kept
+                self._fold(entry, islice(entries, _POLLED_REQUESTS_MAX))
+
+    def _fold(self, entry: _Entry, earlier: Iterator[_Entry]) -> None:
+        """Count an answered request in the row of an equal one with the same result, so that polling fills no diagram.
+
+        A loop may poll several znodes, so other reads may lie between two equal reads. Anything else starts a new row.
+        """
+        for other in earlier:
+            if other.session == entry.session and other.request[_XID.stop :] == entry.request[_XID.stop :]:
+                if other.outcome == entry.outcome:
+                    other.count, other.last_s = other.count + 1, entry.t_s
+                    with suppress(ValueError):  # the test's thread has just called `clear`
+                        self._entries.remove(entry)
+                return
+            if entry.opcode not in _READS or other.opcode not in _READS:
+                return
 
     def messages(self, chroot: str) -> list[Message]:
         """Return the rows of a sequence diagram, in which each request has its result. Paths omit `chroot`."""
@@ -67,22 +115,19 @@ class RecentTraffic:
         ]
 
     def _messages(self, entries: list[_Entry]) -> Iterator[Message]:
-        for index, (t_s, session, content, is_request) in enumerate(entries):
-            client, ms = self.name(session) if session else SERVER, (t_s - self._began_s) * 1000
-            if isinstance(content, str):
-                yield Message(client, "", content, Kind.NOTE, ms, marked=not session)
-            elif is_request and (request := _request_text(content)):
-                yield Message(client, SERVER, f"{request} -> {_result(entries[index], entries[index + 1 :])}", ms=ms)
-            elif not is_request and (path := _watched_path(content)):
-                yield Message(SERVER, client, f"watch event: {path}", Kind.RESPONSE, ms)
+        for entry in entries:
+            client, ms = self.name(entry.session) if entry.session else SERVER, (entry.t_s - self._began_s) * 1000
+            if entry.note:
+                yield Message(client, "", entry.note, Kind.NOTE, ms, marked=not entry.session)
+            elif not entry.request:
+                yield Message(SERVER, client, f"watch event: {_watched_path(entry.reply)}", Kind.RESPONSE, ms)
+            elif request := _request_text(entry.request):
+                repeats = f" ({entry.count} times in {entry.last_s - entry.t_s:.2f} s)" if entry.count > 1 else ""
+                yield Message(client, SERVER, f"{request} -> {_result(entry)}{repeats}", ms=ms)
 
 
 def _without(chroot: str, text: str) -> str:
     return text.replace(f"{chroot}/", "/").replace(chroot, "/") if chroot else text
-
-
-def _xid(frame: bytes) -> bytes:
-    return frame[LENGTH_BYTES : LENGTH_BYTES + 4]
 
 
 def _request_text(frame: bytes) -> str:
@@ -99,18 +144,14 @@ def _request_text(frame: bytes) -> str:
     return " + ".join(map(str, operations_of(request)))
 
 
-def _result(request: _Entry, later: list[_Entry]) -> str:
-    assert isinstance(request.content, bytes)
-    for _, session, frame, is_request in later:
-        if isinstance(frame, bytes) and session == request.session and _xid(frame) == _xid(request.content):
-            if is_request:
-                break  # a new connection has reused the xid
-            header, start = replies.decode_header(frame, LENGTH_BYTES, len(frame))
-            error: object = errors.from_code(header.err) if header.err else None
-            if error is None and INT_INT.unpack_from(request.content, LENGTH_BYTES)[1] == opcodes.MULTI:
-                error = _error_of_multi(frame[start:])
-            return type(error).__name__.removesuffix("Error") if error else "ok"
-    return "no reply"
+def _result(entry: _Entry) -> str:
+    if not entry.reply:
+        return "no reply"
+    header, start = replies.decode_header(entry.reply, LENGTH_BYTES, len(entry.reply))
+    error: object = errors.from_code(header.err) if header.err else None
+    if error is None and entry.opcode == opcodes.MULTI:
+        error = _error_of_multi(entry.reply[start:])
+    return type(error).__name__.removesuffix("Error") if error else "ok"
 
 
 def _error_of_multi(body: bytes) -> errors.KeeperError | None:
@@ -123,6 +164,5 @@ def _error_of_multi(body: bytes) -> errors.KeeperError | None:
 
 
 def _watched_path(frame: bytes) -> str:
-    """Return the path of a watch event, or "" for any other reply."""
-    header, start = replies.decode_header(frame, LENGTH_BYTES, len(frame))
-    return replies.decode_event(frame, start, len(frame)).path if header.xid == opcodes.XID_NOTIFICATION else ""
+    _header, start = replies.decode_header(frame, LENGTH_BYTES, len(frame))
+    return replies.decode_event(frame, start, len(frame)).path
