@@ -18,7 +18,7 @@ this one.
 
 
 def prepare() -> None:
-    """Open any closed standard streams and raise the limit on open files. On Windows, exit with an error.
+    """Make the standard streams safe to write to, and raise the limit on open files. On Windows, exit with an error.
 
     Call this first, before any other import. The default soft limit is 1024 open files on most Linux systems and 256 on
     macOS, which a cluster of five brokers exceeds. A process may raise its soft limit up to the much higher hard limit,
@@ -29,7 +29,10 @@ def prepare() -> None:
         raise SystemExit(EXIT_ENVIRONMENT)
     import resource
 
+    from coordination import closed_pipes
+
     _open_standard_streams()
+    closed_pipes.tolerate()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (FILES_MAX, OPEN_MAX):
         if hard != resource.RLIM_INFINITY:

@@ -26,6 +26,7 @@ from brokerdemo.durations import parse_ms
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.plurals import plural
+from coordination.closed_pipes import check_reader
 
 
 def add(app: typer.Typer) -> None:
@@ -182,6 +183,7 @@ class _Run:
                 if self._left is not None:
                     self._left -= 1
             sys.stdout.buffer.flush()
+            check_reader(sys.stdout)
         except OSError as error:
             screen.output_failed(sys.stdout, error)
             self._stop(ReaderGone())

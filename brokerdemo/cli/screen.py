@@ -29,6 +29,7 @@ from brokerdemo.cli import COMMANDS
 from brokerdemo.cli.suggestions import Scope
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.visible_text import visible_line, visible_lines
+from coordination.closed_pipes import check_reader
 
 _CODES = {"strong": "1", "dim": "2", "bad": "1;31", "good": "32", "warn": "33", "accent": "36"}
 _COLOURS = {role: chr(0xFDD0 + n) for n, role in enumerate(_CODES)}
@@ -155,6 +156,7 @@ def _write(stream: TextIO, text: str) -> None:
         encoding = stream.encoding or "utf-8"  # user-supplied names may not be encodable
         stream.write(text if text.isascii() else text.encode(encoding, "backslashreplace").decode(encoding))
         stream.flush()
+        check_reader(stream)
     except OSError as error:
         output_failed(stream, error)
         if _stops_with_output and _output_error is not None:

@@ -236,7 +236,7 @@ def run(name: str, argv: list[str]) -> int:
     except TextFileError as error:
         return fail(str(error), as_json="--json" in argv)
     except BrokenPipeError:
-        # The reader, such as `head`, closed the pipe. That is not an error, but the flush at exit must not fail.
+        # The reader of a dump, such as `head`, has seen enough.
         _write_no_more()
         return 0
     except OSError as error:

@@ -18,6 +18,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from coordination.closed_pipes import check_reader
 from coordination.durable_file import fsync, rename, sync_directory
 from coordination.errors import RemoteProtocolError
 from coordination.paths import is_under
@@ -139,6 +140,7 @@ def _dump_one(payload: bytes, session: int | None, options: Namespace, show: Sho
         return 0
     text = json.dumps(txn_json(header, body, show, digest)) if options.json else txn_line(header, body, show, digest)
     print(text)
+    check_reader(sys.stdout)
     return 1
 
 

@@ -17,6 +17,7 @@ from typing import Any
 import trio
 
 import coordination
+from coordination.closed_pipes import check_reader
 from coordination.durations import parse_ms
 from coordination.recipes import Barrier, Counter, Election, Lock, Party, Queue
 from coordination.recipes.base import background_task, move_on_in_outage
@@ -129,6 +130,7 @@ def run(options: argparse.Namespace, work: Callable[[coordination.Client], Await
 def print_result(options: argparse.Namespace, fields: Mapping[str, Any], text: str) -> None:
     """Print and flush one result: `fields` as JSON with --json, and `text` otherwise."""
     print(json.dumps(fields) if options.json else text, flush=True)
+    check_reader(sys.stdout)
 
 
 async def run_while(
@@ -178,6 +180,7 @@ def show_bytes(options: argparse.Namespace, value: bytes) -> None:
         sys.stdout.flush()
         sys.stdout.buffer.write(value + b"\n")
         sys.stdout.buffer.flush()
+    check_reader(sys.stdout)
 
 
 _LOCK = """\

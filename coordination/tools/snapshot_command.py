@@ -9,11 +9,13 @@ import base64
 import gzip
 import json
 import shlex
+import sys
 from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.closed_pipes import check_reader
 from coordination.durable_file import replace_file
 from coordination.paths import is_under
 from coordination.storage.errors import StorageError
@@ -123,6 +125,7 @@ def _dump(options: Namespace) -> int:
                 print(json.dumps({"path": path, **value, **kind, "stat": _stat_json(stat)}))
             else:
                 print(_node_text(path, data, acl, stat, show))
+            check_reader(sys.stdout)
         if options.json:
             return Exit.OK
         print("----\nSession Details (sid, timeout, ephemeralCount):")

@@ -8,11 +8,13 @@ one fail with `Not connected`, and the others still work.
 
 import difflib
 import re
+import sys
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from coordination import connect_string
+from coordination.closed_pipes import has_reader
 from coordination.errors import CoordinationError, KeeperError
 from coordination.tools.commands import Exit
 from coordination.tools.shell import verbs_quota, verbs_read, verbs_write, zkcli_texts
@@ -232,13 +234,13 @@ class Shell:
             self._news.notify_all()
 
     def _stay(self, count: int) -> None:
-        """Wait until `count` more watch events were printed, the session has ended, or the user presses Ctrl-C."""
+        """Wait until `count` more watch events were printed, the session or the output has ended, or Ctrl-C."""
         client = self.client
         assert client is not None
         with self._news:
             target = self._events + count
             # Ctrl-C interrupts a wait only if it has a timeout.
-            while client.state.is_alive and not (count and self._events >= target):
+            while client.state.is_alive and has_reader(sys.stdout) and not (count and self._events >= target):
                 self._news.wait(0.5)
 
 

@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from coordination.closed_pipes import has_reader
 from coordination.errors import CoordinationError, KeeperError
 from coordination.tools.commands import (
     AUTH_HELP,
@@ -151,6 +152,8 @@ def run_stream(shell: Shell) -> int:
         try:
             shell.run_line(line)
         except QuitError:
+            break
+        if not has_reader(sys.stdout):
             break
     return shell.exit_code
 

@@ -145,7 +145,9 @@ def test_a_host_name_that_is_invalid_in_a_certificate_is_a_usage_error(sh: Sh) -
     assert (ran.code, "a certificate cannot have the name kafka_1" in ran.err) == (2, True), ran.err
 
 
-@pytest.mark.parametrize(("line", "code"), [("status --check", 6), ("kill 2 --within 1ms", 5), ("events -f", 0)])
+@pytest.mark.parametrize(
+    ("line", "code"), [("status --check", 6), ("kill 2 --within 1ms", 5), ("events -f", 0), ("status --colour", 2)]
+)
 def test_the_exit_code_survives_a_closed_pipe(line: str, code: int, fake: Fake) -> None:
     def too_late(request: object) -> object:
         raise Rejection(5, "not recovered", result={"faults": [FAULT]})
