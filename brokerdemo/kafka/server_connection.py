@@ -17,6 +17,11 @@ from brokerdemo.kafka.api import (
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
+from brokerdemo.kafka.api.reassignments import (
+    ALTER_PARTITION_REASSIGNMENTS,
+    REASSIGNMENT_BYTES_MAX,
+    oversized_reassignment,
+)
 from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.frames import (
     FRAME_BYTES_MAX,
@@ -52,7 +57,7 @@ class Request:
 
 @dataclass(slots=True)
 class Answer:
-    """A ready response frame for a request that needs no handler (ApiVersions). It must be sent in request order."""
+    """A ready response frame for a request that needs no handler, such as ApiVersions. It is sent in request order."""
 
     frame: list[Chunk]
 
@@ -168,6 +173,8 @@ class ServerConnection:
                 position = skip_tagged_fields(frame, position)
         except (IndexError, struct.error):
             raise ProtocolError(f"a frame of {len(frame)} bytes is too short for a request header") from None
+        if api is ALTER_PARTITION_REASSIGNMENTS and len(frame) > REASSIGNMENT_BYTES_MAX:
+            return Answer(Request(api, version, correlation_id, client_id, None).frame(oversized_reassignment()))
         request = Request(api, version, correlation_id, client_id, api.read_request(version, frame, position))
         if api is not API_VERSIONS:
             return request

@@ -1,6 +1,7 @@
 """The schemas of the APIs for partition reassignment and leader election."""
 
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.schema import Int8, Int16, Int32, message, since
 
 
@@ -46,6 +47,19 @@ class AlterPartitionReassignmentsResponse:
     error_code: Int16 = 0
     error_message: str | None = None
     responses: list[ReassignableTopicResponse]
+
+
+REASSIGNED_PARTITIONS_MAX = 20_000
+"""The most partitions that our brokers take in one request. No cluster of ours has so many."""
+REASSIGNMENT_BYTES_MAX = 1 << 20
+"""The largest request that our brokers decode. A much larger one would stall a broker until it loses its session."""
+
+
+def oversized_reassignment() -> AlterPartitionReassignmentsResponse:
+    """Return the response to a request that exceeds a limit."""
+    limits = f"{REASSIGNED_PARTITIONS_MAX:,} partitions and {REASSIGNMENT_BYTES_MAX >> 20} MiB"
+    reason = f"a reassignment request is limited to {limits}; split the plan"
+    return AlterPartitionReassignmentsResponse(error_code=ErrorCode.INVALID_REQUEST, error_message=reason, responses=[])
 
 
 ALTER_PARTITION_REASSIGNMENTS = Api(
