@@ -29,7 +29,7 @@ from brokerdemo.observe.events import partition_name, some
 from brokerdemo.observe.fault_kinds import processes_are
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import PartitionKey
-from coordination.text_files import TextFileError, decode, parse_json, read_bytes, read_stream
+from coordination.text_files import FILE_BYTES_MAX, TextFileError, decode, parse_json, read_bytes, read_stream
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status
@@ -39,6 +39,8 @@ PLAN = "brokerdemo reassign plan --help"
 """What to suggest after a bad plan. `APPLY` would move all topics, whichever ones that plan was meant for."""
 STATUS = "brokerdemo reassign status"
 NO_TOPICS = "the cluster has no topics, or none that this user may see"
+PLAN_BYTES_MAX = 16 << 20
+"""Enough for all partitions of a cluster of ours, in any layout. A plan for an external cluster may be larger."""
 WITHIN_MS = 600_000
 OFFSETS_WITHIN_MS = 5_000
 METADATA_WITHIN_MS = 3_000
@@ -194,8 +196,12 @@ def apply(
 
     Waits until the new replicas are in sync. Ctrl-C stops waiting but does not cancel the reassignment.
     """
+    bytes_max = FILE_BYTES_MAX if bootstrap or client_config else PLAN_BYTES_MAX
     try:
-        wanted = read_plan(read_stream(sys.stdin.buffer).encode()) if file == "-" else read_plan(read_bytes(file), file)
+        if file == "-":
+            wanted = read_plan(read_stream(sys.stdin.buffer, bytes_max=bytes_max).encode())
+        else:
+            wanted = read_plan(read_bytes(file, bytes_max=bytes_max), file)
     except TextFileError as error:
         raise ClusterError(Code.USAGE, "the plan cannot be read", str(error), PLAN) from None
     within_ms = opt.duration_ms(within, "--within")

@@ -12,6 +12,9 @@ from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import NoError
 from kafka.structs import OffsetAndMetadata
 
+from brokerdemo.client.admin import connected
+from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.kafka import errors as our_errors
 from brokerdemo.pytest_plugin.fixtures import Brokers
 
 TOPIC, BROKER = confluent.ResourceType.TOPIC, confluent.ResourceType.BROKER
@@ -189,3 +192,10 @@ def test_invalid_requests_get_kafkas_error_codes(brokers: Brokers, admin: Admin)
     assert answers == {mistake: code for mistake, (code, _) in MISTAKES.items()}
     admin.grow(topic, 5)
     assert len(brokers.view().topic(topic)) == 5
+
+
+@pytest.mark.parametrize(("partitions", "replicas"), [(20_001, 1), (1, 300_000)])
+async def test_an_oversized_reassignment_is_rejected_as_a_whole(partitions: int, replicas: int, brokers) -> None:
+    async with connected(parse_bootstrap(brokers.aio.bootstrap)) as admin:
+        with pytest.raises(our_errors.KafkaError, match="limited to 20,000 partitions and 1 MiB"):
+            await admin.move({("orders", number): [1] * replicas for number in range(partitions)})

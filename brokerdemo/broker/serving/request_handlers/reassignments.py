@@ -23,6 +23,7 @@ from brokerdemo.kafka.api.reassignments import (
     ELECT_LEADERS,
     LIST_PARTITION_REASSIGNMENTS,
     PREFERRED,
+    REASSIGNED_PARTITIONS_MAX,
     UNCLEAN,
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
@@ -38,6 +39,7 @@ from brokerdemo.kafka.api.reassignments import (
     ReassignableTopic,
     ReassignableTopicResponse,
     ReplicaElectionResult,
+    oversized_reassignment,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
@@ -51,6 +53,9 @@ SEEN_WITHIN_S = 1.0
 async def alter_partition_reassignments(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     """Start or cancel reassignments, and respond without waiting for them. Each partition fails independently."""
     body: AlterPartitionReassignmentsRequest = request.body
+    if sum(len(topic.partitions) or 1 for topic in body.topics) > REASSIGNED_PARTITIONS_MAX:
+        pending.answer(oversized_reassignment())
+        return
     responses = [await _alter(apis, topic) for topic in body.topics]
     pending.answer(AlterPartitionReassignmentsResponse(responses=responses))
 
