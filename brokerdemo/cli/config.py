@@ -9,6 +9,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.settings.names import without_secret
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import SettingValue
@@ -75,9 +76,18 @@ def get(
         return
     for line in table_of(settings, screen.look().width):
         screen.out(line)
-    if unknown := sorted(found["config"].keys() - {one["name"] for one in settings}):
+    if unknown := _unknown(scope, found["config"].keys() - {one["name"] for one in settings}):
         screen.warn(f"{found['znode']} also holds {', '.join(unknown)}, which the brokers do not recognize")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
+
+
+def _unknown(scope: str, unlisted: set[str]) -> list[str]:
+    """Return those of the stored names that are no settings of the scope. The table also omits some valid ones."""
+    if not unlisted:
+        return []
+    from brokerdemo.settings.definitions import SETTINGS
+
+    return sorted(unlisted - {setting.name for setting in SETTINGS.all() if scope.partition(":")[0] in setting.scopes})
 
 
 def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
@@ -130,12 +140,14 @@ def unset(
     as_json: opt.Json = False,
 ) -> None:
     """Remove settings, restoring their inherited or default values."""
+    from brokerdemo.settings.assignments import stored_name
     from brokerdemo.settings.definitions import SETTINGS
 
     # `config set` stores `retention=1h` as `retention.ms`. A short name that is itself stored is meant literally.
-    if short := {key for key in keys if f"{key}.ms" in SETTINGS}:
+    full_names = {key: f"{key}.ms" if f"{key}.ms" in SETTINGS else stored_name(key) for key in keys}
+    if any(key != full for key, full in full_names.items()):
         stored = ask(verbs.config_get(scope=scope), bootstrap, client_config)["config"]
-        keys = [f"{key}.ms" if key in short and key not in stored and f"{key}.ms" in stored else key for key in keys]
+        keys = [full if key not in stored and full in stored else key for key, full in full_names.items()]
     _write(scope, dict.fromkeys(keys), within, bootstrap, client_config, as_json)
 
 
@@ -144,12 +156,13 @@ def _write(
 ) -> None:
     within_ms = opt.duration_ms(within, "--within")
     found = ask(verbs.config_set(scope=scope, settings=dict(wanted), within_ms=within_ms), bootstrap, client_config)
+    found["settings"] = {name: text and without_secret(name, text) for name, text in found["settings"].items()}
     if as_json:
         screen.emit(found, schema="brokerdemo.config_set/1")
         return
     paint = screen.look().paint
     written = (f"{name}={value}" if value is not None else f"{name} unset" for name, value in found["settings"].items())
-    screen.out(f"{found['znode']}  " + "  ".join(written))
+    screen.out(f"{found['znode']}  " + ("  ".join(written) or "is unchanged"))
     for one in sorted(found["applied"], key=lambda one: float(one["delay_ms"])):
         screen.out(f"  broker {one['broker']}  {paint('applied', 'good')} after {one['delay_ms']:.1f} ms")
     if "warning" in found:

@@ -9,7 +9,7 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields
+from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields, warn_of_ignored_settings
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.judge.verdict import Verdict
@@ -95,9 +95,11 @@ def cluster_options(host: str, advertise: str, tls: bool, sasl: str, behaviour: 
 
     `behaviour` is a result of `chosen_behaviour`.
     """
-    return UpOptions(
+    options = UpOptions(
         host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl, **parse_fields(behaviour)
     )
+    warn_of_ignored_settings(options)
+    return options
 
 
 def feed(path: str, key_delimiter: str) -> "Feed":

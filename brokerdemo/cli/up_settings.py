@@ -82,6 +82,12 @@ def parse_settings(settings: Mapping[str, Setting]) -> UpOptions:
     return UpOptions(**parse_fields(settings))
 
 
+def warn_of_ignored_settings(options: UpOptions) -> None:
+    """Print the note about the settings of `--set` that have no effect, if there are any."""
+    if options.settings and (note := options.selected_settings.note):
+        screen.warn(note)
+
+
 def parse_fields(settings: Mapping[str, Setting]) -> dict[str, Any]:
     """Parse some options into arguments for `UpOptions`. Raise ClusterError like `parse_settings`."""
     values: dict[str, Any] = {}

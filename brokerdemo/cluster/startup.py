@@ -19,7 +19,7 @@ import trio
 import brokerdemo
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.config.config_znodes import change_config
+from brokerdemo.broker.config.config_znodes import change_config, read_config
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
@@ -45,7 +45,6 @@ from brokerdemo.observe.event_types import ClusterStarting
 from brokerdemo.observe.events import partition_name, some
 from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.plurals import plural
-from brokerdemo.settings.assignments import as_texts
 from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS, TRANSACTIONS_TOPIC_MIN_ISR
 from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from coordination.connect_string import host_and_port
@@ -142,6 +141,8 @@ class Startup:
         brokers = [context.new_broker(broker_id) for broker_id in options.ids]
         await self._connect()
         await self._store_settings()
+        if note := options.selected_settings.note:
+            self._warnings.append(note)
         await self._reserve_topics()
         controller = await self._start_brokers(brokers, since)
         await drain.clean_up(context, options.ids)  # the last supervisor may have ended during a drain
@@ -353,8 +354,10 @@ class Startup:
 
     async def _store_settings(self) -> None:
         """Write the settings of `--set` before the brokers start, so that no client is served without them."""
-        if settings := as_texts(dict(self._options.settings)):
+        if settings := self._options.selected_settings.config:
             async with self._context.coordination.client("up") as zk:
+                earlier, _version = await read_config(zk, znodes.CONFIG_CLUSTER)
+                self._options.check_settings(earlier.config)
                 await change_config(zk, znodes.CONFIG_CLUSTER, lambda stored: {**stored, **settings})
 
     async def _reserve_topics(self) -> None:

@@ -3,8 +3,8 @@
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import asdict, dataclass, field, fields
-from typing import Any
+from dataclasses import asdict, dataclass, field, fields, replace
+from typing import TYPE_CHECKING, Any
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.durations import parse_ms
@@ -20,6 +20,9 @@ from brokerdemo.listeners import (
 from brokerdemo.observe.events import NO_FENCE
 from brokerdemo.plurals import plural
 from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS
+
+if TYPE_CHECKING:
+    from brokerdemo.settings.assignments import Selection
 
 DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
@@ -45,6 +48,8 @@ class TopicSpec:
     name: str
     partitions: int = 6
     rf: int = 3
+    has_default_rf: bool = field(default=False, compare=False, repr=False)
+    """True if the user has left out the replication factor."""
 
     @classmethod
     def parse(cls, text: str) -> "TopicSpec":
@@ -57,7 +62,11 @@ class TopicSpec:
                 "a topic is NAME:PARTITIONS:REPLICATION-FACTOR",
                 "brokerdemo up --topic orders:6:3",
             )
-        return cls(name=parsed[1], partitions=int(parsed[2] or 6), rf=int(parsed[3] or 3))
+        return cls(name=parsed[1], partitions=int(parsed[2] or 6), rf=int(parsed[3] or 3), has_default_rf=not parsed[3])
+
+    def on(self, brokers: int) -> "TopicSpec":
+        """Return this topic for a cluster of so many brokers, which caps the default replication factor."""
+        return replace(self, rf=min(self.rf, brokers)) if self.has_default_rf else self
 
 
 def parse_load(text: str) -> int:
@@ -178,18 +187,12 @@ def _topics(text: str) -> tuple[TopicSpec, ...]:
 
 
 def _assignments(text: str) -> tuple[tuple[str, str], ...]:
-    """Parse `KEY=VALUE` pairs, of which the last wins for each key.
+    from brokerdemo.settings.assignments import parse_assignments  # most commands do not need the settings' definitions
 
-    A line break separates two pairs. So does a comma, except within a value such as `compact,delete`.
-    """
-    pairs = {}
-    for assignment in re.split(r"\n|,(?=\s*[\w.-]+=)", text):
-        key, equals, value = assignment.partition("=")
-        if not key.strip() or not equals:
-            what = f"{assignment!r} is not KEY=VALUE"
-            raise ClusterError(Code.USAGE, what, "", "brokerdemo up --set num.partitions=3")
-        pairs[key.strip()] = value.strip()
-    return tuple(pairs.items())
+    try:
+        return tuple(parse_assignments(text).items())
+    except ValueError as error:
+        raise ClusterError(Code.USAGE, str(error), "", "brokerdemo up --set num.partitions=3") from None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -243,7 +246,11 @@ class UpOptions:
         "9 s. Other options override these defaults.",
     )
     settings: tuple[tuple[str, str], ...] = _option(
-        (), _assignments, "set", "KEY=VALUE", "Cluster setting to apply before the first client connects. Repeatable."
+        (),
+        _assignments,
+        "set",
+        "KEY=VALUE",
+        "Cluster setting, such as num.partitions=3 or KAFKA_NUM_PARTITIONS=3. Repeatable.",
     )
     session_timeout_ms: int = _option(
         1_500,
@@ -337,6 +344,8 @@ class UpOptions:
                 object.__setattr__(self, name, option.read(default))
         for mistake in self._errors():
             raise ClusterError(Code.USAGE, *mistake)
+        if self.settings:
+            self.check_settings(stored=None if self._may_have_stored_settings() else {})
 
     def _errors(self) -> Iterator[tuple[str, str, str]]:
         """Yield the problem, the reason and a suggestion for each invalid option."""
@@ -356,7 +365,7 @@ class UpOptions:
             if (partitions := sum(topic.partitions for topic in self.topics)) > PARTITIONS_MAX:
                 why = f"the limit is {PARTITIONS_MAX:,} for all --topic options together"
                 yield (f"--topic asks for {partitions:,} partitions", why, "brokerdemo up --topic orders:12:3")
-        for topic in self.topics or ():
+        for topic in self.initial_topics:
             if self.connect is None and topic.rf > len(ids):
                 yield (
                     f"topic {topic.name} cannot have {topic.rf} replicas",
@@ -369,8 +378,6 @@ class UpOptions:
                 "use the major version, 3 or 4",
                 "brokerdemo up --kafka-version 4",
             )
-        if self.settings:
-            yield from self._invalid_settings()
         if self.coordination not in (1, 3, 5, 7):
             yield (
                 f"{self.coordination} coordination servers cannot be started",
@@ -425,15 +432,36 @@ class UpOptions:
             do = "brokerdemo up --advertise localhost,DOCKER://host.docker.internal:29092"
             yield (f"--advertise {self.advertise} cannot be used", str(error), do)
 
-    def _invalid_settings(self) -> Iterator[tuple[str, str, str]]:
+    def _may_have_stored_settings(self) -> bool:
+        data = self.data or state_dir.layout(self.name).state_dir
+        return self.connect is not None or os.path.exists(os.path.join(data, "coordination"))
+
+    def check_settings(self, stored: Mapping[str, str] | None) -> None:
+        """Raise a usage error that names all invalid `settings`.
+
+        `stored` has the cluster settings of an earlier start. With None, the checks that depend on them are skipped.
+        """
         # These are imported late, because most commands do not need the definitions of the settings.
-        from brokerdemo.settings.assignments import check_initial_settings
+        from brokerdemo.settings.assignments import as_written, check_initial_settings
         from brokerdemo.settings.definitions import chosen_defaults
 
         defaults = chosen_defaults(self.kafka_version, like_kafka=self.like_kafka)
-        for rejected in check_initial_settings(dict(self.settings), defaults):
-            do = f"--set {rejected.hint}=..." if rejected.hint else ""
-            yield (f"{rejected.name} cannot be set for the cluster", rejected.reason, do)
+        invalid = check_initial_settings(self.selected_settings.config, defaults, stored)
+        rejected = as_written(invalid, dict(self.settings))
+        if len(rejected) > 1:
+            what, why = f"{len(rejected)} settings cannot be set for the cluster", "\n".join(map(str, rejected))
+            raise ClusterError(Code.USAGE, what, why, "correct them, or leave them out")
+        for one in rejected:
+            do = f"--set {one.hint}=..." if one.hint else "leave it out"
+            raise ClusterError(Code.USAGE, f"{one.name} cannot be set for the cluster", one.reason, do)
+
+    @property
+    def selected_settings(self) -> "Selection":
+        """The `settings` to store, and a note about those that have no effect."""
+        from brokerdemo.settings.assignments import select
+        from brokerdemo.settings.model import CLUSTER
+
+        return select(CLUSTER, dict(self.settings), like_kafka=self.like_kafka)
 
     def _check_listeners(self) -> None:
         """Raise ValueError unless every broker can have the listeners of `advertise`."""
@@ -458,7 +486,8 @@ class UpOptions:
         """The topics to create when the cluster starts."""
         if self.topics is None:
             return (TopicSpec(name="demo", partitions=6, rf=min(3, len(self.ids))),)
-        return self.topics
+        # With `connect`, the brokers of other hosts may hold the other replicas.
+        return self.topics if self.connect else tuple(topic.on(len(self.ids)) for topic in self.topics)
 
     @property
     def secure_listener(self) -> str:

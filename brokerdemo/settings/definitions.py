@@ -10,7 +10,6 @@ from dataclasses import replace
 from typing import Any
 
 from brokerdemo.controller.model import NEVER, ControllerSettings
-from brokerdemo.coordinator.group import group as groups
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.compression import Compression
@@ -370,21 +369,31 @@ _TUNING = {
 }
 for _name, _number in _TUNING.items():
     SETTINGS.define(_name, _number, integer(-1, INT64_MAX), (CLUSTER,), "")
-# These lower bounds are accepted up to Kafka's defaults, and apply only with `--like-kafka`.
+WITHOUT_EFFECT = frozenset([*_TUNING, *(broker_setting for *_, broker_setting, _ in _UNREAD if broker_setting)])
+"""The broker settings that are stored and reported to admin clients, but that nothing reads."""
+
+LOWER_BOUNDS = (
+    "group.min.session.timeout.ms",
+    "group.consumer.min.session.timeout.ms",
+    "group.consumer.min.heartbeat.interval.ms",
+)
+"""The limits of groups that apply only with `--like-kafka`."""
 GROUP_MIN_SESSION_TIMEOUT_MS, CONSUMER_MIN_SESSION_TIMEOUT_MS, CONSUMER_MIN_HEARTBEAT_INTERVAL_MS = (
-    SETTINGS.define(_name, 1, integer(0, LIKE_KAFKA_SETTINGS[_name]), (CLUSTER,), "")
-    for _name in (
-        "group.min.session.timeout.ms",
-        "group.consumer.min.session.timeout.ms",
-        "group.consumer.min.heartbeat.interval.ms",
+    SETTINGS.define(_name, 1, integer(0, INT32_MAX), (CLUSTER,), "") for _name in LOWER_BOUNDS
+)
+GROUP_MAX_SESSION_TIMEOUT_MS, CONSUMER_MAX_SESSION_TIMEOUT_MS, CONSUMER_MAX_HEARTBEAT_INTERVAL_MS = (
+    SETTINGS.define(_name, _number, integer(1, INT32_MAX), (CLUSTER,), "")
+    for _name, _number in (
+        ("group.max.session.timeout.ms", 1_800_000),
+        ("group.consumer.max.session.timeout.ms", 1_800_000),
+        ("group.consumer.max.heartbeat.interval.ms", 60_000),
     )
 )
 # These are accepted with the one value that applies here.
 SETTINGS.define("delete.topic.enable", True, only(True), (CLUSTER,), "Topics can be deleted; only true is accepted.")
+SETTINGS.define("authorizer.class.name", "", only("", "ACLs"), (CLUSTER,), "")
 _FIXED: dict[str, Value] = {
-    "authorizer.class.name": "",
     "controlled.shutdown.enable": True,
-    "group.max.session.timeout.ms": groups.SESSION_TIMEOUT_MS_MAX,
     "log.cleaner.enable": True,
     "offset.metadata.max.bytes": 4096,
     "security.inter.broker.protocol": "PLAINTEXT",

@@ -9,12 +9,16 @@ from dataclasses import replace
 from brokerdemo.coordinator.group.consumer_state import GroupTiming
 from brokerdemo.settings.definitions import (
     CONSUMER_HEARTBEAT_INTERVAL_MS,
+    CONSUMER_MAX_HEARTBEAT_INTERVAL_MS,
+    CONSUMER_MAX_SESSION_TIMEOUT_MS,
     CONSUMER_MIN_HEARTBEAT_INTERVAL_MS,
     CONSUMER_MIN_SESSION_TIMEOUT_MS,
     CONSUMER_SESSION_TIMEOUT_MS,
+    GROUP_MAX_SESSION_TIMEOUT_MS,
+    GROUP_MIN_SESSION_TIMEOUT_MS,
     SETTINGS,
 )
-from brokerdemo.settings.model import CLUSTER, GROUP, Rejected, Setting, Settings
+from brokerdemo.settings.model import CLUSTER, GROUP, Rejected, Setting, Settings, Values
 
 # Kafka's default session timeout. When a coordinator hangs, the Java client and franz-go wait 30 s for its response
 # before they look for the next one.
@@ -30,7 +34,7 @@ def group_timing(settings: Settings, group_id: str) -> GroupTiming:
     return GroupTiming(interval_ms, session_ms, FAILOVER_TIMEOUT_MS if source == "default" else session_ms)
 
 
-def lower_bound_ms(settings: Settings, bound: Setting[int]) -> int:
+def _lower_bound_ms(settings: Settings, bound: Setting[int]) -> int:
     """Return a bound such as `group.min.session.timeout.ms`, or 0 if the cluster was started without `--like-kafka`.
 
     Such a cluster accepts the bounds because people copy them from Kafka's configuration, but does not enforce them.
@@ -38,18 +42,33 @@ def lower_bound_ms(settings: Settings, bound: Setting[int]) -> int:
     return settings.get(bound) if bound.name in settings.start else 0
 
 
-def check_lower_bounds(config: Mapping[str, str], changed: Collection[str], present: Settings) -> list[Rejected]:
-    """Return a rejection for each changed setting of a group that is below the cluster's lower bound."""
+def allows_session_timeout(settings: Settings, timeout_ms: int) -> bool:
+    """Return True if a member may join a group with this session timeout, which the classic protocol lets it choose."""
+    lowest_ms = _lower_bound_ms(settings, GROUP_MIN_SESSION_TIMEOUT_MS)
+    return lowest_ms <= timeout_ms <= settings.get(GROUP_MAX_SESSION_TIMEOUT_MS)
+
+
+def check_bounds(config: Mapping[str, str], changed: Collection[str], present: Settings) -> list[Rejected]:
+    """Return a rejection for each changed setting of a group that is outside the cluster's bounds."""
     values = SETTINGS.check(GROUP, config)[0]
-    bounds = {
-        CONSUMER_HEARTBEAT_INTERVAL_MS.name: CONSUMER_MIN_HEARTBEAT_INTERVAL_MS,
-        CONSUMER_SESSION_TIMEOUT_MS.name: CONSUMER_MIN_SESSION_TIMEOUT_MS,
-    }
-    return [
-        Rejected(name, config[name], f"{name} must be greater than or equal to {bound.name}", name)
-        for name, bound in bounds.items()
-        if name in changed and name in values and int(values[name]) < lower_bound_ms(present, bound)
-    ]
+    rejected = []
+    for name, lower, upper in (
+        (CONSUMER_HEARTBEAT_INTERVAL_MS.name, CONSUMER_MIN_HEARTBEAT_INTERVAL_MS, CONSUMER_MAX_HEARTBEAT_INTERVAL_MS),
+        (CONSUMER_SESSION_TIMEOUT_MS.name, CONSUMER_MIN_SESSION_TIMEOUT_MS, CONSUMER_MAX_SESSION_TIMEOUT_MS),
+    ):
+        if name not in changed or name not in values:
+            continue
+        if int(values[name]) < _lower_bound_ms(present, lower):
+            rejected.append(Rejected(name, config[name], f"{name} must be greater than or equal to {lower.name}", name))
+        elif int(values[name]) > present.get(upper):
+            rejected.append(Rejected(name, config[name], f"{name} must be less than or equal to {upper.name}", name))
+    return rejected
+
+
+def check_heartbeat_interval(config: Mapping[str, str], start: Values) -> list[Rejected]:
+    """Reject the heartbeat interval in the cluster's `config`, as the brokers do, unless it is below the timeout."""
+    name = CONSUMER_HEARTBEAT_INTERVAL_MS.broker_setting
+    return check_timing(CLUSTER, config, config.keys() & {name}, Settings(start))
 
 
 def check_timing(scope: str, config: Mapping[str, str], changed: Collection[str], present: Settings) -> list[Rejected]:

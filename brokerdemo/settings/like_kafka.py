@@ -38,8 +38,10 @@ LIKE_KAFKA_SETTINGS: Final[Mapping[str, int | bool]] = {
     "group.min.session.timeout.ms": 6000,
     "group.consumer.heartbeat.interval.ms": 5000,
     "group.consumer.min.heartbeat.interval.ms": 5000,
+    "group.consumer.max.heartbeat.interval.ms": 15_000,
     "group.consumer.session.timeout.ms": 45_000,
     "group.consumer.min.session.timeout.ms": 45_000,
+    "group.consumer.max.session.timeout.ms": 60_000,
     # Idle clients
     "connections.max.idle.ms": 600_000,
     "transactional.id.expiration.ms": 604_800_000,

@@ -19,7 +19,8 @@ from brokerdemo import znodes
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
-from brokerdemo.settings.unsupported import EQUIVALENT_SETTINGS, equivalent_of, is_unsupported
+from brokerdemo.settings.names import dotted, without_secret
+from brokerdemo.settings.unsupported import EQUIVALENT_SETTINGS, classify
 
 T = TypeVar("T")
 N = TypeVar("N", int, float)
@@ -43,6 +44,8 @@ class Validator(Generic[T]):
 
     parse: Callable[[str], T]
     type: ConfigType
+    is_fixed: bool = False
+    """True if only the default is accepted, so that trying another value does not help."""
 
     def __call__(self, text: str) -> T:
         return self.parse(text)
@@ -117,8 +120,8 @@ class ConfigDef:
 
     def nearest(self, name: str, scope: str) -> str:
         """Return the name of the setting in `scope` that is most similar to `name`, or "" if none is close."""
-        known = [setting.name for setting in self if scope in setting.scopes]
-        return next(iter(difflib.get_close_matches(name, known, 1, cutoff=0.5)), "")
+        known = [setting.name for setting in self.all() if scope in setting.scopes]
+        return next(iter(difflib.get_close_matches(dotted(name).lower(), known, 1, cutoff=0.65)), "")
 
     def check(self, scope: str, config: Mapping[str, str]) -> tuple[dict[str, Value], list[Rejected]]:
         """Validate the settings of one znode. Return the parsed values and the rejected settings."""
@@ -127,19 +130,21 @@ class ConfigDef:
         for name, text in config.items():
             setting = self._settings.get(name)
             if setting is None or scope not in setting.scopes:
-                rejected.append(Rejected(name, text, *self._why_not_settable(name, scope)))
+                rejected.append(Rejected(name, without_secret(name, text), *self._why_not_settable(name, text, scope)))
                 continue
             try:
                 values[name] = setting.parse(text)
             except ValueError as error:
-                rejected.append(Rejected(name, text, str(error), name))
+                rejected.append(Rejected(name, text, str(error), "" if setting.parse.is_fixed else name))
         return values, rejected
 
-    def _why_not_settable(self, name: str, scope: str) -> tuple[str, str]:
+    def _why_not_settable(self, name: str, text: str, scope: str) -> tuple[str, str]:
         """Return why `scope` has no setting `name`, and the name to use there instead, if there is one."""
-        setting = self._settings.get(name)
-        instead = f"; use {equivalent}" if (equivalent := equivalent_of(name)) else ""
-        if setting is None and is_unsupported(name):
+        setting, rule = self._settings.get(name), classify(name, text)
+        instead = f"; use {rule.instead}" if rule and rule.instead else ""
+        if rule and rule.refusal:
+            return f"{rule.refusal}{instead}", ""
+        if rule and setting is None:
             kind = name.removeprefix("group.").partition(".")[0]
             subject = f"{kind} groups are" if kind in ("share", "streams") else "this setting of Apache Kafka is"
             ours = EQUIVALENT_SETTINGS.get(name, "")
@@ -309,7 +314,7 @@ def only(value: T, missing: str = "other values") -> Validator[T]:
         return value
 
     types = {bool: ConfigType.BOOLEAN, int: ConfigType.LONG if value == INT64_MAX else ConfigType.INT}
-    return Validator(parse, types.get(type(value), ConfigType.STRING))
+    return Validator(parse, types.get(type(value), ConfigType.STRING), is_fixed=True)
 
 
 def short_text(length_max: int) -> Validator[str]:

@@ -11,7 +11,8 @@ EMBEDDED = {
     "transaction.state.log.min.isr": 1,
     "offsets.topic.replication.factor": 1,
     "group.min.session.timeout.ms": 100,
-    "log.retention.hours": 1,
+    "KAFKA_LOG_RETENTION_HOURS": 1,
+    "KAFKA_NODE_ID": 1,
     "num.network.threads": 2,
     "delete.topic.enable": True,
 }
@@ -36,3 +37,18 @@ def test_group_timeouts_can_be_set_one_at_a_time(scope: str, prefix: str, broker
     assert brokers.view().status["config_rejected"] == []
     second = run_command(*command, f"{prefix}consumer.heartbeat.interval.ms=100")
     assert (second.returncode, second.stderr) == (0, "")
+
+
+def test_a_running_cluster_takes_the_variables_of_a_container(brokers: Brokers, run_command) -> None:
+    config = ("--cluster", brokers.name, "config")
+    ran = run_command(*config, "set", "cluster", "KAFKA_NUM_PARTITIONS=3", "KAFKA_JMX_PORT=9999")
+    assert (ran.returncode, ran.stderr) == (0, "warning: these settings have no effect here: KAFKA_JMX_PORT\n")
+    assert run_command(*config, "get", "cluster", "KAFKA_NUM_PARTITIONS").stdout == "3\n"
+    assert run_command(*config, "unset", "cluster", "KAFKA_NUM_PARTITIONS").returncode == 0
+    assert run_command(*config, "get").stderr == ""
+
+
+def test_no_event_has_the_value_of_a_secret(brokers: Brokers) -> None:
+    with pytest.warns(match=r"ssl.key.password=\*\*\*"):
+        brokers.configure("cluster", {"ssl.key.password": "hunter2"})
+    assert "hunter2" not in str(brokers.events())

@@ -19,7 +19,7 @@ from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSet
 from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import JSON, some
-from brokerdemo.settings.assignments import as_texts
+from brokerdemo.settings.assignments import as_written, select, stored_name
 from brokerdemo.settings.definitions import (
     LEGACY_CONFIGS,
     SESSION_TIMEOUT_MS,
@@ -32,13 +32,14 @@ from brokerdemo.settings.definitions import (
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.legacy import check_legacy
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, as_text
+from brokerdemo.settings.names import without_secret
 
 ANSWER_WITHIN_MS = 10_000
 
 
 async def config_get(context: ClusterContext, request: Request) -> ConfigGetReply:
     """Return the value, default and source of every setting in a scope, or only of the setting `key`."""
-    scope, key = request.text("scope", CLUSTER), request.text("key", "")
+    scope, key = request.text("scope", CLUSTER), stored_name(request.text("key", ""))
     znode, kind = znode_of(scope), scope.partition(":")[0]
     await _check_exists(context, scope)
     async with context.coordination.client("config get") as zk:
@@ -86,7 +87,10 @@ def _described(setting: Setting[Any], settings: Settings, scope: str, topic: str
 
 
 async def config_set(context: ClusterContext, request: Request) -> ConfigSetReply:
-    """Validate and write settings. With `check` false, write them unvalidated, as any ZooKeeper client could."""
+    """Validate and write settings. With `check` false, write them unvalidated, as any ZooKeeper client could.
+
+    The settings of Kafka that are ignored here are never written. The result's `warning` names them.
+    """
     scope, asked = request.text("scope"), request.mapping("settings", required=True)
     timeout = request.timeout(ANSWER_WITHIN_MS)
     if not asked or not all(asked):
@@ -94,7 +98,11 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
             Code.USAGE, "config set needs KEY=VALUE", "", f"brokerdemo config set {shlex.quote(scope)} log.level=debug"
         )
     given = {name: value for name, value in asked.items() if value is not None}
-    texts = await checked(context, scope, given) if request.flag("check", True) else as_texts(given)
+    if request.flag("check", True):
+        await checked(context, scope, given)
+    config, note = select(scope.partition(":")[0], given, like_kafka=context.options.like_kafka)
+    # No valid setting has a secret. The brokers reject the others by name, so no znode or event needs their values.
+    texts = {name: text if name in SETTINGS else without_secret(name, text) for name, text in config.items()}
     wanted = {name: None for name, value in asked.items() if value is None} | texts
     result = await _change(context, scope, wanted, timeout)
     if scope.partition(":")[0] in (CLUSTER, GROUP):
@@ -107,6 +115,8 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
             result["warning"] = (
                 "this has no effect unless all brokers listen on loopback; use brokerdemo elect --unclean"
             )
+    if note:
+        result["warning"] = "; ".join(filter(None, (result.get("warning"), note)))
     return result
 
 
@@ -219,7 +229,7 @@ async def config_watch(context: ClusterContext, request: Request) -> JSON:
 async def checked(context: ClusterContext, scope: str, settings: Mapping[str, Any]) -> dict[str, str]:
     """Validate settings for a scope and return them as strings. Raise a usage error that names the invalid ones."""
     znode_of(scope)
-    config = as_texts(settings)
+    config = select(scope.partition(":")[0], settings, like_kafka=context.options.like_kafka).config
     values, rejected = SETTINGS.check(scope.partition(":")[0], config)
     member = next((one for number, one in context.brokers.by_id.items() if scope == f"broker:{number}"), None)
     if member is not None:
@@ -227,6 +237,7 @@ async def checked(context: ClusterContext, scope: str, settings: Mapping[str, An
     if check_legacy(values, Settings(cluster={LEGACY_CONFIGS.name: False})):
         async with context.coordination.client("config set") as zk:
             rejected += check_legacy(values, await _in_force(context, zk, CLUSTER))
+    rejected = as_written(rejected, settings)
     if len(rejected) > 1:
         what, do = f"{len(rejected)} settings cannot be set", f"brokerdemo config get {shlex.quote(scope)}"
         raise ClusterError(Code.USAGE, what, "\n".join(map(str, rejected)), do)

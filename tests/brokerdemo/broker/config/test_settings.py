@@ -178,7 +178,8 @@ BAD = [
 )
 def test_no_option_is_recommended_for_a_missing_kind_of_authentication(name: str) -> None:
     (rejected,) = SETTINGS.check(CLUSTER, {name: "x"})[1]
-    assert rejected.reason == "this setting of Apache Kafka is not supported"
+    assert rejected.reason.endswith(" not supported")
+    assert "`up" not in rejected.reason
 
 
 @pytest.mark.parametrize(("scope", "key", "text", "value"), GOOD)
@@ -189,7 +190,7 @@ def test_good_values(scope: str, key: str, text: str, value: object) -> None:
 @pytest.mark.parametrize(("scope", "key", "text", "reason", "hint"), BAD)
 def test_bad_values(scope: str, key: str, text: str, reason: str, hint: str) -> None:
     _, (rejected,) = SETTINGS.check(scope, {key: text})
-    assert (rejected.name, rejected.value, rejected.hint) == (key, text, hint)
+    assert (rejected.name, rejected.value, rejected.hint) == (key, "***" if "jaas" in key else text, hint)
     assert reason in rejected.reason
 
 

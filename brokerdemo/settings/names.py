@@ -1,0 +1,24 @@
+"""Reads the name of a setting in a container's spelling, and recognizes the settings that hold secrets."""
+
+import re
+
+HIDDEN = "***"
+_SECRET_NAME = re.compile(r"passw|passphrase|secret|credential|jaas|(\bpass|\bpwd|key|token|license|user\.info)$")
+_SECRET_IN_VALUE = re.compile(r"(password|secret|token)\w*\s*=|://[^\s/@]*:[^\s/@]*@", re.IGNORECASE)
+
+
+def dotted(name: str) -> str:
+    """Return `num.partitions` for `KAFKA_NUM_PARTITIONS` or `KAFKA_CFG_NUM_PARTITIONS`. Keep any other kind of name."""
+    if not name.startswith("KAFKA_"):
+        return name
+    return name.removeprefix("KAFKA_").removeprefix("CFG_").lower().replace("_", ".")
+
+
+def is_secret(name: str, text: str) -> bool:
+    """Return True if a setting is named like a secret, or if its value contains one, as `-Dpassword=x` does."""
+    return bool(_SECRET_NAME.search(name.lower().replace("_", ".")) or _SECRET_IN_VALUE.search(text))
+
+
+def without_secret(name: str, text: str) -> str:
+    """Return the value of a setting for a message or a log."""
+    return HIDDEN if text and is_secret(name, text) else text

@@ -1,0 +1,125 @@
+"""Settings that are copied from a Kafka container are applied, ignored or refused. No cluster starts."""
+
+from pathlib import Path
+
+import pytest
+
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.control.cluster_arguments import describe
+from brokerdemo.settings.assignments import parse_assignments
+from tests.brokerdemo.cli.conftest import Cli
+
+pytestmark = pytest.mark.usefixtures("home")
+SLOW_HEARTBEAT = "group.consumer.heartbeat.interval.ms=20000"
+
+
+def options_with(text: str, **others) -> UpOptions:
+    return UpOptions(settings=tuple(parse_assignments(text).items()), **others)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "KAFKA_NUM_PARTITIONS=3",
+        "# an env file\r\n\r\nKAFKA_CFG_NUM_PARTITIONS=3\r\n",
+        "num.partitions=1\nKAFKA_NUM_PARTITIONS=2\nnum.partitions=3",
+        "KAFKA_LOG4J_LOGGERS=kafka=WARN,kafka.server=INFO,num.partitions=3",
+    ],
+)
+def test_a_variable_stands_for_its_setting(text: str) -> None:
+    assert options_with(text).selected_settings.config == {"num.partitions": "3"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "KAFKA_HEAP_OPTS=-Xmx1g",
+        "CLUSTER_ID=abc",
+        "KAFKA_CREATE_TOPICS=orders:3:1",
+        "KAFKA_LISTENERS=INSIDE://:9092,NOSSL://:9093",
+        "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=SSL:SSL,INSIDE:PLAINTEXT,SASL_SSL:SASL_SSL",
+        "share.coordinator.state.topic.min.isr=1",
+        "ssl.client.auth=none",
+    ],
+)
+def test_an_ignored_setting_is_named_and_not_stored(text: str) -> None:
+    config, note = options_with(text).selected_settings
+    assert config == {}
+    assert text.partition("=")[0] in note
+
+
+@pytest.mark.parametrize(
+    ("text", "options"),
+    [
+        ("KAFKA_LISTENERS=INSIDE://:9092,SSL://:9093", ["--tls"]),
+        ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=OUTSIDE_SSL:SSL", ["--tls"]),
+        ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=SSL:SASL_SSL", ["--tls", "--sasl"]),
+        ("KAFKA_OPTS=-Djava.security.auth.login.config=/etc/users", ["--sasl"]),
+        ("KAFKA_SASL_ENABLED_MECHANISMS=PLAIN", ["--sasl"]),
+        ("KAFKA_SASL_ENABLED_MECHANISMS=OAUTHBEARER", []),
+        ("KAFKA_AUTHORIZER_CLASS_NAME=Acls", []),
+        ("KAFKA_HEAP_OPTS=-Da=b,ssl.client.auth=required", []),
+        ("group.coordinator.rebalance.protocols=classic,share", []),
+        ("KAFKA_NUM_PARTITONS=3", ["--set"]),
+    ],
+)
+def test_a_refusal_recommends_only_what_helps(text: str, options: list[str]) -> None:
+    with pytest.raises(ClusterError) as refused:
+        options_with(text)
+    assert [option for option in ("--tls", "--sasl", "--set") if option in str(refused.value)] == options
+
+
+def test_one_refusal_names_all_bad_settings_as_they_were_written(cli: Cli) -> None:
+    bad = ["KAFKA_NUM_PARTITIONS=0", "KAFKA_SUPER_USERS=User:me", "colour=red", SLOW_HEARTBEAT]
+    ran = cli(["up", "--print-config", *(f"--set={text}" for text in [*bad, "KAFKA_NODE_ID=1"])])
+    assert ran.code == Code.USAGE
+    assert [line.split()[0] for line in ran.err.splitlines()[1:-1]] == [f"{text}:" for text in bad]
+
+
+def test_one_note_names_all_settings_without_effect(cli: Cli) -> None:
+    ran = cli("up --print-config --set KAFKA_NODE_ID=1,num.io.threads=2,KAFKA_JMX_PORT=1,num.partitions=2")
+    names = "num.io.threads, KAFKA_JMX_PORT; KAFKA_NODE_ID (use `up --broker-ids`)"
+    assert (ran.code, ran.err) == (0, f"warning: these settings have no effect here: {names}\n")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "colour=red\nKAFKA_SSL_KEY_PASSWORD=hunter2,hunter2=x",
+        'colour=red\nsasl.jaas.config=Module required\n user_me="hunter2";',
+        "KAFKA_JMX_OPTS=-DkeyStorePassword=hunter2",
+        "KAFKA_SSL_KEY_PASSWORD: hunter2=",
+        "ssl.key.password=hunter2\nssl.key.password=",
+    ],
+)
+def test_a_secret_is_never_printed(text: str, cli: Cli) -> None:
+    ran = cli(["up", "--print-config", "--json", "--set", text])
+    assert ran.code in (Code.OK, Code.USAGE)
+    assert "hunter2" not in ran.out + ran.err
+
+
+def test_the_description_of_a_marker_has_no_secret() -> None:
+    assert describe({"n": 1, "settings": {"KAFKA_CLIENT_PASSWORDS": "hunter2"}}) == "n=1, settings=..."
+
+
+def test_a_stored_session_timeout_may_allow_a_slow_heartbeat(tmp_path: Path) -> None:
+    (tmp_path / "coordination").mkdir()
+    options = options_with(SLOW_HEARTBEAT, data=str(tmp_path))
+    options.check_settings({"group.consumer.session.timeout.ms": "60000"})
+    with pytest.raises(ClusterError, match="must be below"):
+        options.check_settings({})
+
+
+@pytest.mark.parametrize("like_kafka", [False, True])
+def test_a_short_session_timeout_needs_no_other_setting(like_kafka: bool) -> None:
+    options_with("group.consumer.session.timeout.ms=600", like_kafka=like_kafka)
+
+
+def test_only_the_default_replication_factor_is_capped() -> None:
+    topics = (TopicSpec.parse("orders"), TopicSpec.parse("bills:2"))
+    options = UpOptions.from_json(UpOptions(brokers=1, topics=topics).to_json())
+    assert [topic.rf for topic in options.initial_topics] == [1, 1]
+    assert UpOptions(brokers=1, topics=topics, connect="zk:2181").initial_topics[0].rf == 3
+    with pytest.raises(ClusterError, match="cannot have 3 replicas"):
+        UpOptions(brokers=1, topics=(TopicSpec.parse("orders:6:3"),))

@@ -1,0 +1,17 @@
+import java.util.List;
+import kafka.server.KafkaConfig;
+
+/** Prints NAME=DEFAULT for each broker setting of the Apache Kafka on the class path, or NAME if it has no default. */
+public class BrokerSettings {
+    public static void main(String[] arguments) {
+        KafkaConfig.configDef().configKeys().forEach((name, key) -> {
+            Object value = key.hasDefault() ? key.defaultValue : null;
+            if (value instanceof List<?> list) {
+                value = String.join(",", list.stream().map(String::valueOf).toList());
+            } else if (value instanceof Class<?> type) {
+                value = type.getName();
+            }
+            System.out.println(value == null ? name : name + "=" + value);
+        });
+    }
+}

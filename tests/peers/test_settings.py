@@ -1,0 +1,57 @@
+"""Every broker setting in Apache Kafka's own list is applied, ignored or refused."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from bench import kafka_peer
+from brokerdemo.settings.assignments import select
+from brokerdemo.settings.definitions import SETTINGS
+from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
+from brokerdemo.settings.model import CLUSTER
+from brokerdemo.settings.unsupported import classify
+from coordination.testing import apache
+
+pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
+SECURITY = re.compile(r"sasl|ssl|auth|acl|passw|secret|token|principal|^security|policy\.class")
+
+
+@pytest.fixture(scope="module", params=[kafka_peer.VERSION, kafka_peer.KRAFT_VERSION])
+def defaults(request: pytest.FixtureRequest) -> dict[str, str]:
+    """The default of each broker setting of a Kafka release, or "" if it has none."""
+    if reason := apache.why_unavailable():
+        pytest.skip(reason)
+    program = Path(__file__).with_name("BrokerSettings.java")
+    command = ["java", *kafka_peer.SMALL_JVM, "-cp", kafka_peer.class_path(request.param), str(program)]
+    lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
+    assert len(lines) > 300
+    return dict(line.partition("=")[::2] for line in lines)
+
+
+def is_refused(name: str, text: str) -> bool:
+    variable = f"KAFKA_{name.upper().replace('.', '_')}"
+    return bool(SETTINGS.check(CLUSTER, select(CLUSTER, {variable: text}, like_kafka=False).config)[1])
+
+
+def test_every_setting_is_classified(defaults: dict[str, str]) -> None:
+    applied = {setting.name for setting in SETTINGS.all() if CLUSTER in setting.scopes}
+    assert [name for name in defaults.keys() - applied if classify(name, "1") is None] == []
+
+
+def test_no_security_setting_is_ignored(defaults: dict[str, str]) -> None:
+    assert [name for name in defaults if SECURITY.search(name) and not is_refused(name, "true")] == []
+
+
+def test_the_other_settings_are_accepted_with_their_defaults(defaults: dict[str, str]) -> None:
+    assert [
+        name for name, text in defaults.items() if text and not SECURITY.search(name) and is_refused(name, text)
+    ] == []
+
+
+def test_like_kafka_has_the_limits_of_groups(defaults: dict[str, str]) -> None:
+    limits = [name for name in defaults if re.match(r"group\.(consumer\.)?(min|max)\.(session|heartbeat)", name)]
+    ours = {name: str(LIKE_KAFKA_SETTINGS.get(name, SETTINGS[name].default)) for name in limits}
+    assert len(ours) == 6
+    assert ours.items() <= defaults.items()
