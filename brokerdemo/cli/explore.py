@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from brokerdemo.cli import program_options, screen
+from brokerdemo.cli import help_sections, program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cli.up_settings import chosen_behaviour
@@ -28,10 +28,18 @@ _SECRET = re.compile(rf"(://[^\s:/]*:(?=\S+@)|{_SECRET_NAME}=|--[\w-]*{_SECRET_N
 """A password in a URL, in an assignment or after an option."""
 _STARTING = "running the program without a fault ..."
 _STOPPED = "\nStopped; the program and its clusters are gone."
+_HELP_SECTIONS = {
+    "Topics and Input": "--topic --feed --feed-from --key-delimiter --feed-command --odd-input",
+    "Verdict": "--once --ordered --id-field --check --accept --strict --within",
+    "Runs and Faults": "--setup --instances --destination --at --first --list --resume --jobs",
+    **help_sections.BEHAVIOUR,
+    **help_sections.NETWORK,
+}
 
 
 def add(app: typer.Typer) -> None:
     app.command(
+        cls=help_sections.with_sections(_HELP_SECTIONS),
         epilog=opt.examples(
             "brokerdemo explore 'python billing.py {bootstrap}' \\",
             "    --topic orders:2 --topic invoices:2 --feed 12 --once",
@@ -41,7 +49,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo explore './sink {destination}' --topic orders --feed 12 \\",
             "    --destination 127.0.0.1:5432 --setup ./reset.sh --check ./all.sh",
             "brokerdemo explore './master {zookeeper}' --instances 2",
-        )
+        ),
     )(explore)
 
 

@@ -3,6 +3,7 @@
 import os
 import shutil
 import signal
+import sysconfig
 from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import replace
@@ -13,14 +14,22 @@ from typing import Annotated
 import trio
 import typer
 
-from brokerdemo.cli import screen
+from brokerdemo.cli import help_sections, screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.up_settings import Given, Setting, find_settings, parse_settings, with_up_options
+from brokerdemo.cli.up_settings import (
+    Given,
+    Setting,
+    find_settings,
+    parse_settings,
+    warn_of_ignored_settings,
+    with_up_options,
+)
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes.host import check_ports_free
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 
+OWN_COMMANDS = ("brokerdemo", "coordination")
 LEFTOVERS_END_WITHIN_S = 2.0
 CANNOT_EXECUTE, NOT_FOUND = 126, 127
 """The exit codes that shells use for a command that is not executable or not found."""
@@ -28,6 +37,7 @@ CANNOT_EXECUTE, NOT_FOUND = 126, 127
 
 def add(app: typer.Typer) -> None:
     app.command(
+        cls=help_sections.with_sections(help_sections.OF_UP),
         context_settings={"allow_interspersed_args": False},
         epilog=opt.examples(
             "brokerdemo run -n 3 -- mvn test",
@@ -65,6 +75,7 @@ def run(
     if settings["brokers"].value == "0" and not settings["broker-ids"].value:
         raise typer.Exit(_run_without_brokers(command, settings))
     options = _options(settings)
+    warn_of_ignored_settings(options)
     if not yes:
         opt.confirm_many_brokers(len(options.ids))
     _check_exists(command)
@@ -110,7 +121,7 @@ def _run_without_brokers(command: list[str], settings: Mapping[str, Setting]) ->
 
 
 def _check_exists(command: list[str]) -> None:
-    if shutil.which(command[0]) is None and command[0] != "brokerdemo" and not os.path.exists(command[0]):
+    if shutil.which(command[0]) is None and command[0] not in OWN_COMMANDS and not os.path.exists(command[0]):
         raise ClusterError(NOT_FOUND, f"there is no command {command[0]!r}", "", "brokerdemo run -n 3 -- mvn test")
 
 
@@ -118,6 +129,8 @@ def _execute(command: list[str], environment: dict[str, str]) -> int:
     """Run the command in its own process group, end that group, and return the exit code."""
     from coordination.tools.process_group import run_group
 
+    if not all(map(shutil.which, OWN_COMMANDS)):  # the virtual environment is not activated
+        environment = environment | {"PATH": os.pathsep.join([*os.get_exec_path(), sysconfig.get_path("scripts")])}
     try:
         return trio.run(partial(run_group, command, environment, LEFTOVERS_END_WITHIN_S, always_end_group=True))
     except OSError as error:

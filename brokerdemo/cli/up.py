@@ -1,22 +1,32 @@
 """The command `up`, which starts a cluster. Once ready, the cluster runs independently of this process."""
 
 import os
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from brokerdemo.cli import screen, up_foreground
+from brokerdemo.cli import help_sections, screen, up_foreground
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cli.status import bootstrap
-from brokerdemo.cli.up_settings import OPTIONS, Setting, find_settings, read_options, with_up_options
+from brokerdemo.cli.up_settings import (
+    OPTIONS,
+    Setting,
+    find_settings,
+    parse_settings,
+    read_options,
+    warn_of_ignored_settings,
+    with_up_options,
+)
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import UNSAFE
+from brokerdemo.settings.names import HIDDEN, is_secret
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import UpReply
@@ -24,6 +34,7 @@ if TYPE_CHECKING:
 
 def add(app: typer.Typer) -> None:
     app.command(
+        cls=help_sections.with_sections(help_sections.OF_UP),
         epilog=opt.examples(
             "brokerdemo up                       # start five brokers in the foreground",
             "brokerdemo up -n 3 -d               # start three in the background",
@@ -35,7 +46,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo up --coordination 3      # use three coordination servers",
             "brokerdemo up --connect zk1:2181    # use an existing ZooKeeper",
             "brokerdemo up --tls --sasl me:pw    # add a listener with TLS and SASL",
-        )
+        ),
     )(up)
 
 
@@ -46,7 +57,7 @@ def up(
     with_dashboard: Annotated[bool, typer.Option("--dashboard", help="Open the dashboard in a browser.")] = False,
     yes: opt.ManyBrokers = False,
     print_config: Annotated[
-        bool, typer.Option("--print-config", help="Print each option's value and source, and exit.")
+        bool, typer.Option("--print-config", help="Validate the options, print each value and its source, and exit.")
     ] = False,
     as_json: opt.Json = False,
     **given: str | bool | list[str] | None,
@@ -158,9 +169,14 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
 
 
 def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
+    wanted = parse_settings(settings)
+    warn_of_ignored_settings(wanted)
+    # A setting with a secret is refused, so the text has one only in a comment or in a value that is overridden.
+    if any(is_secret(*line.partition("=")[::2]) for line in re.split("[\n,]", settings["set"].value)):
+        settings["set"] = settings["set"]._replace(value="\n".join(map("=".join, wanted.settings)))
     for name, option in OPTIONS.items():
         if option.secret and settings[name].value:
-            settings[name] = Setting("***", settings[name].origin)
+            settings[name] = Setting(HIDDEN, settings[name].origin)
     if as_json:
         values = {name: setting._asdict() for name, setting in settings.items()}
         screen.emit({"settings": values}, schema="brokerdemo.config/1")

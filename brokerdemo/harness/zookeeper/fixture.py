@@ -343,7 +343,7 @@ def zookeeper_server(port: int = 0) -> Iterator[ZooKeeper]:
     from coordination.testing.server import serve
 
     with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
-        print("maxClientCnxns=0", file=properties, flush=True)
+        print("maxClientCnxns=0", "4lw.commands.whitelist=*", sep="\n", file=properties, flush=True)
         with serve(options=["--props", properties.name], port=port) as server:
             yield ZooKeeper(server.connect, _log=str(server.output))
 

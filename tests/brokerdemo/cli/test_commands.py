@@ -68,6 +68,7 @@ def test_an_unsupported_request_names_the_clusters_older_version(fake: Fake, cli
         ("dashboard --port 70000", 2, "'70000' is not a port"),
         ("topics describe t --format xml", 2, "choose from table, kafka and json"),
         ("reassign apply /dev/null", 2, "the plan is empty"),
+        ("reassign apply /dev/zero", 2, "16,777,216 bytes"),
         ("scenario run nothing_of_the_sort", 3, "there is no scenario 'nothing_of_the_sort'"),
         ("logs --level loud", 2, "choose from debug, info, warning, error"),
         ("--cluster ../x status", 2, "cannot be the name of a cluster"),
@@ -293,6 +294,12 @@ def test_help_fits_80_columns(command: str, cli: Cli) -> None:
     ran = cli(f"{command} -h", COLUMNS="80")
     assert ran.code == 0
     assert max(map(len, ran.lines)) <= 80
+
+
+@pytest.mark.parametrize("command", ["up", "run", "explore", "certify"])
+def test_help_groups_a_long_list_of_options(command: str, cli: Cli) -> None:
+    sections = re.split(r"\n\w[\w ]+:\n", cli(f"{command} --help").out)
+    assert max(section.count("\n  -") for section in sections) in range(5, 11)
 
 
 def test_help_ends_with_the_examples_and_lists_no_alias(cli: Cli) -> None:

@@ -129,7 +129,9 @@ def test_no_process_is_left_after_a_signal(victim: str, number: int, code: int) 
 
 @pytest.mark.long
 def test_a_successful_run_leaves_nothing_and_reset_spares_kept_data(cli: Cli) -> None:
-    with start_suite("-n", "1", "--data", "data", "--set", "num.partitions=3", script=f"sleep 600 & {SUITE}") as suite:
+    with start_suite(
+        "-n", "1", "--data", "data", "--set", "KAFKA_NUM_PARTITIONS=3,TZ=UTC", script=f"sleep 600 & {SUITE}"
+    ) as suite:
         assert suite.stdout.readline()
         assert cli("produce demo", b"order\n").code == 0
         refused = cli("reset")
@@ -202,6 +204,11 @@ def test_the_coordination_service_runs_without_brokers(servers: int) -> None:
     assert (f"127.0.0.1:{port}" in done.stdout) == (servers == 1)
     assert ("Mode: standalone" in done.stdout) == (servers == 1)
     assert done.stdout.endswith("False\n")
+
+
+def test_the_command_coordination_finds_the_server_of_a_run() -> None:
+    done = subprocess.run([*RUN[:4], "-n", "0", "coordination", "4lw", "ruok"], capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (0, "imok\n"), done.stderr
 
 
 @pytest.mark.parametrize("options", ["--topic orders", "--like-kafka", "--base-port 2181 --coordination 3"])
