@@ -21,8 +21,8 @@ from brokerdemo import znodes
 from brokerdemo.broker.config.config_znodes import TRIES, BusyZnodeError, change_config, read_config
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.settings.definitions import GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS, SETTINGS, check_listeners
-from brokerdemo.settings.group_timing import check_timing
+from brokerdemo.settings.definitions import SETTINGS, check_listeners
+from brokerdemo.settings.group_timing import check_heartbeat_interval
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Settings, Value, Values
 from brokerdemo.znodes import Config, ZnodeValueError
 
@@ -222,8 +222,7 @@ def _validate(
     rejected += check_listeners(values, start)
     # A group's znode is not checked for its timing, because it inherits from /config/cluster, which may be read later.
     if scope == CLUSTER:
-        changed = config.keys() & {GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.name}
-        rejected += check_timing(scope, config, changed, Settings(start))
+        rejected += check_heartbeat_interval(config, start)
     for setting in rejected:
         values.pop(setting.name, None)
         if setting.name in last_valid:

@@ -18,7 +18,6 @@ from functools import partial
 
 from brokerdemo.coordinator.group.group import (
     MEMBER_ID_REQUIRED_SINCE,
-    SESSION_TIMEOUT_MS_MAX,
     Answer,
     Group,
     Join,
@@ -149,7 +148,7 @@ class ClassicGroup(Group[ClassicMember]):
             self.answers.append(Answer(respond, self._joined(member)))
 
     def _join_error(self, request: JoinGroupRequest) -> ErrorCode:
-        if not 0 < request.session_timeout_ms <= SESSION_TIMEOUT_MS_MAX:
+        if request.session_timeout_ms <= 0:
             return ErrorCode.INVALID_SESSION_TIMEOUT
         if request.member_id and request.member_id not in self.pending:
             error = self.member_error(request.member_id, request.group_instance_id)

@@ -22,7 +22,6 @@ from brokerdemo.kafka.api.group_membership import (
 from brokerdemo.kafka.errors import ErrorCode
 
 MEMBER_ID_REQUIRED_SINCE = 4  # the first JoinGroup version in which a new member requests an id before joining
-SESSION_TIMEOUT_MS_MAX = 1_800_000
 
 
 Respond = Callable[[Any], None]

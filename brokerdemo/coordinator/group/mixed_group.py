@@ -17,7 +17,6 @@ from brokerdemo.coordinator.group.consumer_group import ConsumerGroup
 from brokerdemo.coordinator.group.consumer_state import CoordinatorContext
 from brokerdemo.coordinator.group.group import (
     MEMBER_ID_REQUIRED_SINCE,
-    SESSION_TIMEOUT_MS_MAX,
     Join,
     Respond,
     rejected_join,
@@ -61,7 +60,7 @@ class MixedGroup(ConsumerGroup):
 
     def _join(self, asked: Join, now_ms: int) -> JoinGroupResponse:
         request = asked.request
-        if not 0 < request.session_timeout_ms <= SESSION_TIMEOUT_MS_MAX:
+        if request.session_timeout_ms <= 0:
             raise KafkaError(ErrorCode.INVALID_SESSION_TIMEOUT)
         subscription = self._subscription(asked)
         static = self.static_member(request.group_instance_id)

@@ -59,7 +59,7 @@ from brokerdemo.settings.definitions import (
     TRANSACTIONS_TOPIC_MIN_ISR,
     check_listeners,
 )
-from brokerdemo.settings.group_timing import check_lower_bounds, check_timing
+from brokerdemo.settings.group_timing import check_bounds, check_timing
 from brokerdemo.settings.legacy import check_legacy, is_removed
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
 
@@ -314,7 +314,7 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
         check_config(apis, scope, {name: text for name, text in changed.items() if present.get(name) != text})
         different = {name for name, _ in changed.items() ^ present.items()}
         if scope == GROUP:
-            invalid = check_lower_bounds(changed, different, apis.live.present)
+            invalid = check_bounds(changed, different, apis.live.present)
             invalid += check_timing(scope, changed, different, apis.live.present)
             if invalid:
                 raise KafkaError(ErrorCode.INVALID_CONFIG, invalid[0].reason)

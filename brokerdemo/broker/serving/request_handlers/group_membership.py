@@ -42,9 +42,8 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.settings.definitions import (
     AUTO_CREATE_TOPICS_WAIT,
     GROUP_INITIAL_REBALANCE_DELAY_MS,
-    GROUP_MIN_SESSION_TIMEOUT_MS,
 )
-from brokerdemo.settings.group_timing import lower_bound_ms
+from brokerdemo.settings.group_timing import allows_session_timeout
 
 MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
 TOPIC_BY_KEY_TYPE = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTIONS_TOPIC}
@@ -110,7 +109,7 @@ def join_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> N
     body: JoinGroupRequest = request.body
 
     def join(shard: GroupMetadataManager) -> None:
-        if body.session_timeout_ms < lower_bound_ms(apis.live.present, GROUP_MIN_SESSION_TIMEOUT_MS):
+        if not allows_session_timeout(apis.live.present, body.session_timeout_ms):
             reject(ErrorCode.INVALID_SESSION_TIMEOUT)
             return
         # A join with an unknown member id must not create a group.

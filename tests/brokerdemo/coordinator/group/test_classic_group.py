@@ -178,7 +178,7 @@ def test_the_group_uses_the_protocol_that_all_support_and_most_prefer() -> None:
     assert members.last("d").error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
-@pytest.mark.parametrize(("session_ms", "error"), [(0, 26), (-1, 26), (1_800_001, 26)])
+@pytest.mark.parametrize(("session_ms", "error"), [(0, 26), (-1, 26)])
 def test_a_session_timeout_out_of_range_is_rejected(
     session_ms: int, error: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
