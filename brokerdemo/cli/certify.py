@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from typer.core import TyperCommand
 
-from brokerdemo.cli import external_options, program_options, screen
+from brokerdemo.cli import external_options, help_sections, program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cli.up_settings import Setting, chosen_behaviour
@@ -25,6 +25,14 @@ if TYPE_CHECKING:
     from brokerdemo.certify.report import Report
 
 FEED_FROM_RATE = "100/s"
+_HELP_SECTIONS = {
+    "Topics and Input": "--reads --writes --topic --feed --feed-from --feed-command --key-delimiter",
+    "Verdict": "--once --expect --id-field --group --check --within --stop-within --script",
+    "Faults": "--fault --brokers",
+    **help_sections.BEHAVIOUR,
+    **help_sections.NETWORK,
+    **help_sections.EXTERNAL,
+}
 
 
 class _CommandWithFaults(TyperCommand):
@@ -33,14 +41,14 @@ class _CommandWithFaults(TyperCommand):
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
         from brokerdemo.certify.faults import TITLES
 
-        with formatter.section("Faults"):
+        with formatter.section("Values of --fault"):
             formatter.write_dl(list(TITLES.items()))
         super().format_epilog(ctx, formatter)
 
 
 def add(app: typer.Typer) -> None:
     app.command(
-        cls=_CommandWithFaults,
+        cls=help_sections.with_sections(_HELP_SECTIONS, _CommandWithFaults),
         epilog=opt.examples(
             "brokerdemo certify './shop {bootstrap}' --reads orders --writes invoices",
             "brokerdemo certify 'node api.js' --writes orders --feed-from orders.jsonl \\",

@@ -44,7 +44,6 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT, format_endpoints
 from brokerdemo.observe.event_types import BrokerFenced, ControllerResigned, RequestFaultStruck, UncleanElection
 from brokerdemo.observe.events import NO_FENCE
-from brokerdemo.settings.assignments import as_texts
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
 
@@ -277,7 +276,7 @@ class ClusterContext:
             "is_temporary": self.options.ends_with_owner,
             "started_by_group": self.options.process_group,
             "topics": [[topic.name, topic.partitions, topic.rf] for topic in self.options.initial_topics],
-            "settings": as_texts(dict(self.options.settings)),
+            "settings": self.options.selected_settings.config,
             "up_options": up_arguments(self.options, sorted(self.brokers.by_id)),
         }
         try:

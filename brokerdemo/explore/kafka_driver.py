@@ -42,7 +42,7 @@ async def prepare_cluster(cluster: Cluster, options: UpOptions) -> None:
 
     The first run then sends the same requests as the later ones.
     """
-    ours = {name: value for name, value in SETTINGS.items() if name not in dict(options.settings)}
+    ours = {name: value for name, value in SETTINGS.items() if name not in options.selected_settings.config}
     if ours and not options.like_kafka:
         await cluster.configure("cluster", ours)
     await cluster.refresh()

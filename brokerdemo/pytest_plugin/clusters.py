@@ -45,6 +45,8 @@ class Clusters:
         """The marker arguments of `session_brokers`."""
         self.running: list[str] = []
         """The names of the clusters that `--brokers-keep` leaves running."""
+        self.warnings: list[str] = []
+        """The warnings about the markers' settings, such as that some have no effect."""
         self.undone: list[str] = []
         """What the cleanups have deleted or restored on an external cluster."""
 
@@ -149,8 +151,12 @@ class Clusters:
             if like_kafka is None and (session_timeout is None or options.certificates):
                 self._with_our_timing.add(name)
             brokers.isolate, brokers._load_per_s = isolate, described.load_per_s
-            if settings and (rejected := run_in_real_time(brokers.aio.config.set, "cluster", settings).rejected):
-                raise ValueError(f"{rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
+            if settings:
+                change = run_in_real_time(brokers.aio.config.set, "cluster", settings)
+                if reasons := {f"{one['key']}={one['value']}: {one['reason']}" for one in change.rejected}:
+                    raise ValueError("\n".join(sorted(reasons)))
+                if change.warning:
+                    self.warnings.append(change.warning)
             brokers.steady()  # `up` does not wait for full ISRs
             return brokers, stack.pop_all()
 

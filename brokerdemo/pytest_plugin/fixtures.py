@@ -160,6 +160,7 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
     finally:
         summary.add(request.config, *map(summary.kept, clusters.running))
         summary.add(request.config, *(f"external cluster: {action}" for action in clusters.undone))
+        summary.add(request.config, *(f"brokerdemo: {warning}" for warning in clusters.warnings))
         if clusters.has_failed_over_quickly:
             summary.add(request.config, summary.QUICK_FAILOVERS)
         clusters.close()

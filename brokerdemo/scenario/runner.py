@@ -47,6 +47,7 @@ from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, 
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 from brokerdemo.settings import like_kafka
+from brokerdemo.settings.assignments import as_texts
 from brokerdemo.syntax_trees import is_method_call, nodes_of
 
 STEADY_WITHIN = "10s"
@@ -173,7 +174,8 @@ async def _run_story(result: Result, one: Run, cluster: ScenarioCluster, patienc
         await cluster.steady(within=STEADY_WITHIN)
         if scenario.load_per_s:
             await cluster.load(f"{scenario.load_per_s}/s")
-        await _apply_settings(cluster, scenario.settings)
+        if warning := await _apply_settings(cluster, scenario.settings):
+            one.warnings.append(warning)
         measurement = Measurement(one, scenario, cluster, await cluster.now())
     except (AssertionError, ClusterError) as error:
         one.trouble = Trouble("could_not_run", "steady state before", str(error))
@@ -204,15 +206,18 @@ def _shielded() -> trio.CancelScope:
     return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEAN_UP_WITHIN_S)
 
 
-async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> None:
-    """Apply the settings that a scenario declares. Raise ClusterError if the brokers reject one."""
+async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> str:
+    """Apply the settings that a scenario declares, and return a warning or "". Raise ClusterError for invalid ones."""
     if not settings:
-        return
-    of_others = (await cluster.config.get()).keys() - settings.keys()  # a running cluster may have invalid ones
-    for one in (await cluster.config.set("cluster", settings)).rejected:
-        if one["key"] not in of_others:
-            what = f"the brokers reject the setting {one['key']}={one['value']}"
-            raise ClusterError(Code.SCENARIO_BROKEN, what, one["reason"], "correct `settings` in @scenario(...)")
+        return ""
+    of_others = (await cluster.config.get()).keys() - as_texts(settings)  # a running cluster may have invalid ones
+    change = await cluster.config.set("cluster", settings)
+    reasons = {f"{one['key']}={one['value']}": one["reason"] for one in change.rejected if one["key"] not in of_others}
+    if reasons:
+        what = f"the brokers reject the setting{'s' if len(reasons) > 1 else ''} {', '.join(reasons)}"
+        why = "; ".join(reasons.values())
+        raise ClusterError(Code.SCENARIO_BROKEN, what, why, "correct `settings` in @scenario(...)")
+    return change.warning
 
 
 async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster, patience_ms: float) -> None:
