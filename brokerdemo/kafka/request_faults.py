@@ -20,7 +20,6 @@ from typing import Final, Literal, NamedTuple, Self
 
 from brokerdemo.durations import format_ms, parse_ms
 from brokerdemo.kafka.client_ids import is_internal_client
-from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.transaction_versions import V2, transaction_version
 
 DURATION_MS_MAX: Final = 3_600_000
@@ -311,8 +310,8 @@ class Point:
             hint = ""
             if requests:
                 hint = f". It can be injected before {', '.join(requests)}"
-            elif self.error in ErrorCode.__members__:
-                hint = ". Errors such as UNKNOWN_MEMBER_ID come from changing a state, with expel or expire"
+            elif self.error in ("UNKNOWN_MEMBER_ID", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH"):
+                hint = ". It comes from changing a state, with expel or expire"
             raise ValueError(
                 f"{self.error} cannot be injected {self._when} {self.request} takes effect; "
                 f"the legal errors there are: {', '.join(allowed) or 'none'}{hint}"

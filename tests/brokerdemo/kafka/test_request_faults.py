@@ -122,3 +122,9 @@ def test_every_legal_error_reaches_the_client_in_every_version(name):
             chunks = []
             api.write_response(version, error_response(request, error), chunks)
             assert set(error_codes(api.read_response(version, memoryview(b"".join(chunks))))) == {error}
+
+
+def test_no_action_is_recommended_for_an_error_that_none_causes() -> None:
+    with pytest.raises(ValueError, match="cannot be injected") as refused:
+        Point.parse("Fetch:before:CORRUPT_MESSAGE")
+    assert "expel" not in str(refused.value)
