@@ -171,7 +171,7 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
 def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     wanted = parse_settings(settings)
     warn_of_ignored_settings(wanted)
-    # A setting with a secret is refused, so the text has one only in a comment or in a value that is overridden.
+    # A setting with a secret is refused, so the text has one only in a value that is overridden.
     if any(is_secret(*line.partition("=")[::2]) for line in re.split("[\n,]", settings["set"].value)):
         settings["set"] = settings["set"]._replace(value="\n".join(map("=".join, wanted.settings)))
     for name, option in OPTIONS.items():

@@ -130,9 +130,11 @@ def _chosen_settings(given: Given, files: Mapping[Path, Mapping[str, str]]) -> d
             *((str(path), values.get(name)) for path, values in files.items()),
         ]
         found = [Setting(value, origin) for origin, value in sources if value is not None]
-        if name == "set" and len(found) > 1:
+        if name == "set" and found:
             # Precedence applies to each key, so that one --set does not discard the other settings of a file.
             assignments = "\n".join(one.value for one in reversed(found) if one.value)
+            # The text is printed and saved, and a line that is commented out may have a password.
+            assignments = re.sub(r"(?m)^\s*#.*\n?", "", assignments)
             chosen[name] = Setting(assignments, ", ".join(one.origin for one in found))
         elif found:
             chosen[name] = found[0]

@@ -17,13 +17,12 @@ from brokerdemo.settings.unsupported import classify, is_unsupported
 def parse_assignments(text: str) -> dict[str, str]:
     """Parse `KEY=VALUE` pairs, of which the last wins for each key. Raise ValueError if one is malformed.
 
-    A line break separates two pairs. So does a comma, except within a value such as `compact,delete`. Empty lines and
-    comments are skipped, so the text may be that of a properties file or an env file.
+    A line break separates two pairs. So does a comma, except within a value such as `compact,delete`.
     """
     pairs: dict[str, str] = {}
     last = ""
     for line in map(str.strip, text.split("\n")):
-        if not line or line.startswith("#"):
+        if not line:
             continue
         for position, piece in enumerate(re.split(r",(?=\s*[\w.-]+=)", line)):
             key, equals, value = map(str.strip, piece.partition("="))

@@ -22,7 +22,7 @@ def options_with(text: str, **others) -> UpOptions:
     "text",
     [
         "KAFKA_NUM_PARTITIONS=3",
-        "# an env file\r\n\r\nKAFKA_CFG_NUM_PARTITIONS=3\r\n",
+        "\r\nKAFKA_CFG_NUM_PARTITIONS=3\r\n",
         "num.partitions=1\nKAFKA_NUM_PARTITIONS=2\nnum.partitions=3",
         "KAFKA_LOG4J_LOGGERS=kafka=WARN,kafka.server=INFO,num.partitions=3",
     ],
@@ -97,6 +97,11 @@ def test_a_secret_is_never_printed(text: str, cli: Cli) -> None:
     ran = cli(["up", "--print-config", "--json", "--set", text])
     assert ran.code in (Code.OK, Code.USAGE)
     assert "hunter2" not in ran.out + ran.err
+
+
+def test_the_comments_of_a_pasted_file_are_dropped(cli: Cli) -> None:
+    ran = cli(["up", "--print-config", "--json", "--set", "# old login: hunter2\nKAFKA_NUM_PARTITIONS=3"])
+    assert ran.json["settings"]["set"] == {"value": "KAFKA_NUM_PARTITIONS=3", "origin": "--set"}
 
 
 def test_the_description_of_a_marker_has_no_secret() -> None:
