@@ -5,7 +5,7 @@ LAYERS = {
     "coordination": [
         "durations errors exception_groups faults moved_modules ports process_guard properties secret tls_connection",
         "durable_file paths wire",
-        "auth connect_string storage text_files tree zab",
+        "auth closed_pipes connect_string storage text_files tree zab",
         "client processors tls",
         "__init__ server",
         "recipes testing",

@@ -17,11 +17,11 @@ OF_UP = {
 }
 
 
-def with_sections(sections: Mapping[str, str]) -> type[TyperCommand]:
+def with_sections(sections: Mapping[str, str], base: type[TyperCommand] = TyperCommand) -> type[TyperCommand]:
     """Return a command class whose help has these sections, each with its long options. Other options come last."""
     title_of = {option: title for title, options in sections.items() for option in options.split()}
 
-    class SectionedCommand(TyperCommand):
+    class SectionedCommand(base):  # type: ignore[misc, valid-type]
         def format_options(self, ctx: Any, formatter: Any) -> None:
             rows: dict[str, list[tuple[str, str]]] = {title: [] for title in ("Arguments", *sections, "Other Options")}
             for parameter in self.get_params(ctx):
