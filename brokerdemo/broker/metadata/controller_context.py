@@ -133,11 +133,10 @@ class ControllerContext:
         self.view = replace(self.view, brokers=found)
 
     async def read_all_topics(self) -> None:
-        """List the topics, and read those that are not cached. Each cached one has a watch of its own."""
         names = await self._children(znodes.TOPICS)
         for gone in self._topics.keys() - set(names):
             del self._topics[gone]
-        await self.read_topics([name for name in names if name not in self._topics])
+        await self.read_topics(names)
 
     async def read_topics(self, names: Iterable[str]) -> None:
         self._states_requested = 0
@@ -339,9 +338,6 @@ class ControllerContext:
                     self.topic_stats[name] = result
                 case Set(znodes.BALANCED_BROKERS, value, _) | Create(znodes.BALANCED_BROKERS, value):
                     self.view = replace(self.view, balanced=BalancedBrokers.decode(value))
-                case Delete(path) if path.startswith(f"{znodes.TOPICS}/"):
-                    self._topics.pop(path.removeprefix(f"{znodes.TOPICS}/").partition("/")[0], None)
-                    known = False
                 case Set() | Delete():
                     known = False
                 case _:
