@@ -94,8 +94,8 @@ def session_brokers(
     """A `Brokers` object for session-scoped fixtures, such as a service that is slow to start.
 
     The cluster is healed after each test that depends on this fixture. Topics and consumer groups that existed before
-    the test are kept, including their records, and so are all transactional ids. Tests that do not depend on this
-    fixture get another cluster, so they stay isolated, unless `advertise` has a fixed port.
+    the test are kept, including their records, and so are the internal topics and all transactional ids. Tests that
+    do not depend on this fixture get another cluster, so they stay isolated, unless `advertise` has a fixed port.
     """
     _broker_clusters.session_shape = _shape_of(None, brokers_arguments)
     found = _cluster_of(_broker_clusters.session_shape, _broker_clusters, uses_session=True)
