@@ -107,6 +107,7 @@ SOON_S = 1.0
 RETRY_S = 0.05
 CHANGED_TIMEOUT_MS = 30_000
 CHANGED_WITHIN_S = 35.0  # longer than the timeout in the request
+MOVE_PER_TOPIC_S = 0.05  # our brokers write the topics of a reassignment one by one
 ANY_MEMBER = ""
 NO_BROKER = "no broker answers"
 _SCOPES = {
@@ -458,7 +459,8 @@ class AdminClient:
             topics=[ReassignableTopic(name=name, partitions=partitions) for name, partitions in topics.items()]
         )
 
-        response = await self.ask(ALTER_PARTITION_REASSIGNMENTS, request)
+        within_s = ANSWER_WITHIN_S + MOVE_PER_TOPIC_S * len(topics)
+        response = await self.ask(ALTER_PARTITION_REASSIGNMENTS, request, answer_within_s=within_s)
         return {
             (topic.name, one.partition_index): _error(one.error_code, one.error_message)
             for topic in response.responses

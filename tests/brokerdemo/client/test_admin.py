@@ -1,8 +1,10 @@
 """The admin client, the commands on top of it, and snapshots, against a fake Apache Kafka."""
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from brokerdemo.cli import kafka_admin
 from brokerdemo.client.admin import AdminClient
@@ -79,3 +81,13 @@ async def test_a_journal_leaves_a_later_topic_of_the_same_name_alone(kafka, auto
     await journal.undo(kafka.admin)
     assert kafka.settings["topic:orders"] == {"retention.ms": "1"}
     assert "orders" in kafka.topics
+
+
+async def test_a_reassignment_of_many_topics_may_take_long(kafka, autojump_clock, monkeypatch):
+    async def respond_slowly(*_):
+        await trio.sleep(20)
+        return SimpleNamespace(error_code=0, responses=[])
+
+    monkeypatch.setattr(kafka.admin, "_brokers", AsyncMock(return_value=await kafka.admin._brokers()))
+    monkeypatch.setattr(type(await kafka.admin._connections.to_broker(1)), "request", respond_slowly)
+    assert await kafka.admin.move({(f"t{number}", 0): [1] for number in range(5000)}) == {}
