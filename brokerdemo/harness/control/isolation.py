@@ -24,6 +24,7 @@ from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.waiting import NotInTime
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC
 from brokerdemo.kafka.api.list_offsets import LATEST
+from brokerdemo.kafka.api.transactions import LIST_TRANSACTIONS, ListTransactionsRequest
 
 _WITHIN_S = 20.0
 _NO_SETTINGS = znodes.Config().encode()
@@ -86,11 +87,21 @@ async def restore(cluster: Cluster, before: Snapshot, *, keep_records: bool) -> 
             await before.remove_new_groups(admin)
 
 
-async def delete_offsets_topic(cluster: Cluster) -> None:
-    """Delete the offsets topic, and with it all groups. The next consumer creates it again."""
-    if OFFSETS_TOPIC in await _topics(cluster):
+async def discard_altered_offsets_topic(cluster: Cluster, *, may_be_resized: bool) -> None:
+    """Delete the offsets topic if it would affect the next test even without its groups.
+
+    The offsets of an open transaction outlive their group, and would block the next group of that name.
+    """
+    if OFFSETS_TOPIC in await _topics(cluster) and (may_be_resized or await _has_open_transaction(cluster)):
         async with coordination.connect(cluster.zookeeper) as zk:
             await _delete(zk, [OFFSETS_TOPIC])
+
+
+async def _has_open_transaction(cluster: Cluster) -> bool:
+    request = ListTransactionsRequest(state_filters=["Ongoing"])
+    async with _admin(cluster) as admin:
+        responses = [await admin.ask(LIST_TRANSACTIONS, request, broker=broker) for broker in cluster.live]
+    return any(response.transaction_states for response in responses)
 
 
 async def _used(cluster: Cluster, before: Snapshot, topics: Mapping[str, Topic]) -> set[str]:

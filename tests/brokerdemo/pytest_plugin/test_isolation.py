@@ -222,7 +222,7 @@ def test_session_fixtures_keep_their_topics_and_groups(project: Path) -> None:
 
 AS_A_CONTAINER = """
 import pytest
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 
 @pytest.fixture(scope="session")
@@ -230,16 +230,20 @@ def brokers_arguments():
     return {"n": 1, "session_timeout": "8s", "topics": {"orders": (1, 1)}}
 
 
-@pytest.mark.parametrize(
-    ("found", "change"), [([], "settings"), ([], ""), ([8], ""), ([8], "brokers"), ([], "")]
-)
+@pytest.mark.parametrize(("found", "change"), STEPS)
 def test_it(session_brokers, found, change):
-    assert [len(topic["partitions"]) for topic in session_brokers.view().status["internal_topics"]] == found
+    topics = session_brokers.view().status["internal_topics"]
+    assert [len(topic["partitions"]) for topic in topics if topic["name"] == "__consumer_offsets"] == found
     if change == "settings":
         session_brokers.configure("cluster", {"offsets.topic.num.partitions": "1"})
     consumer = Consumer({"bootstrap.servers": session_brokers.bootstrap, "group.id": "shop"})
     assert consumer.committed([TopicPartition("orders", 0)], 20)[0].offset < 0
     consumer.commit(offsets=[TopicPartition("orders", 0, 0)], asynchronous=False)
+    if change == "transaction":
+        producer = Producer({"bootstrap.servers": session_brokers.bootstrap, "transactional.id": "left open"})
+        producer.init_transactions(20)
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction([TopicPartition("orders", 0, 0)], consumer.consumer_group_metadata(), 20)
     consumer.close()
     if change == "brokers":
         session_brokers.add_broker()
@@ -247,11 +251,18 @@ def test_it(session_brokers, found, change):
 """
 
 
-def test_the_sessions_cluster_keeps_an_unaltered_offsets_topic_but_not_its_groups(project: Path) -> None:
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [([], "settings"), ([], ""), ([8], "transaction"), ([], "")],
+        pytest.param([([], ""), ([8], ""), ([8], "brokers"), ([], "")], marks=pytest.mark.long),
+    ],
+)
+def test_the_sessions_cluster_keeps_an_unaltered_offsets_topic_but_not_its_groups(project: Path, steps) -> None:
     (project / "pyproject.toml").write_text("")
-    (project / "test_suite.py").write_text(AS_A_CONTAINER)
+    (project / "test_suite.py").write_text(f"STEPS = {steps}" + AS_A_CONTAINER)
     code, out = run(project, *PLAIN, "test_suite.py")
-    assert (code, "5 passed" in out) == (0, True), out
+    assert (code, "4 passed" in out) == (0, True), out
 
 
 ORDERED = """
