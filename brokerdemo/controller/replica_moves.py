@@ -15,7 +15,8 @@ what `begin` and `finish` return to the topics' znodes. It sends no request to a
 and copies or deletes its logs accordingly. The znodes hold a move's whole state, so a new controller just continues.
 
 Copying is expensive, so a broker that returns within the delay keeps its replicas. If it returns after step 2, the move
-continues. Replicas also move for other reasons (`moves/planner.py`), always through steps 2 to 4.
+continues. If broker 4 dies, it is replaced in the same way. If the leader dies, step 1 also elects a new one
+from the ISR. Replicas also move for other reasons (`moves/planner.py`), always through steps 2 to 4.
 
 Kafka counterpart: KafkaController.onPartitionReassignment (KIP-455). Kafka leaves the decision to an operator.
 """
