@@ -76,18 +76,9 @@ def get(
         return
     for line in table_of(settings, screen.look().width):
         screen.out(line)
-    if unknown := _unknown(scope, found["config"].keys() - {one["name"] for one in settings}):
+    if unknown := sorted(found["config"].keys() - {one["name"] for one in settings}):
         screen.warn(f"{found['znode']} also holds {', '.join(unknown)}, which the brokers do not recognize")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
-
-
-def _unknown(scope: str, unlisted: set[str]) -> list[str]:
-    """Return those of the stored names that are no settings of the scope. The table also omits some valid ones."""
-    if not unlisted:
-        return []
-    from brokerdemo.settings.definitions import SETTINGS
-
-    return sorted(unlisted - {setting.name for setting in SETTINGS.all() if scope.partition(":")[0] in setting.scopes})
 
 
 def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:

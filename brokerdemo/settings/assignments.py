@@ -1,7 +1,7 @@
 """Parses and validates settings as a user writes them, such as `session.timeout=2s` or `KAFKA_NUM_PARTITIONS=3`."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -17,13 +17,12 @@ from brokerdemo.settings.unsupported import classify, is_unsupported
 def parse_assignments(text: str) -> dict[str, str]:
     """Parse `KEY=VALUE` pairs, of which the last wins for each key. Raise ValueError if one is malformed.
 
-    A line break separates two pairs. So does a comma, except within a value such as `compact,delete`.
+    A line break separates two pairs. So does a comma, except within a value such as `compact,delete`, and a space
+    before a setting's name. A value may be quoted, and a line may be `KEY: VALUE` or `- KEY=VALUE`, as in Compose.
     """
     pairs: dict[str, str] = {}
     last = ""
-    for line in map(str.strip, text.split("\n")):
-        if not line:
-            continue
+    for line in _lines(text):
         for position, piece in enumerate(re.split(r",(?=\s*[\w.-]+=)", line)):
             key, equals, value = map(str.strip, piece.partition("="))
             # A secret may span lines, and no part of it must be reported as an unknown name. Other values have pairs
@@ -37,10 +36,27 @@ def parse_assignments(text: str) -> dict[str, str]:
             else:
                 start = re.sub(r"([^\w.-]).+", r"\1...", piece)  # the rest may be a secret
                 raise ValueError(f"{start!r} is not KEY=VALUE")
-    return pairs
+    return {key: _unquoted(value) for key, value in pairs.items()}
+
+
+def _lines(text: str) -> Iterator[str]:
+    """Yield the lines that are not empty, without Compose's syntax. Begin a new one at a name that follows a space."""
+
+    def break_before_name(found: re.Match[str]) -> str:
+        return f"\n{found[1]}" if _is_name(found[1]) else found[0]
+
+    for line in filter(None, map(str.strip, text.split("\n"))):
+        assignment = re.sub(r"^([\w.-]+):\s", r"\1=", _unquoted(line.removeprefix("- ").lstrip()))
+        yield from re.sub(r",?\s+([\w.-]+)(?==)", break_before_name, assignment).split("\n")
+
+
+def _unquoted(text: str) -> str:
+    return re.sub(r"""^(["'])(.*)\1$""", r"\2", text)
 
 
 def _is_name(word: str) -> bool:
+    if word.startswith("-"):  # an option of Java, such as -Djmxremote.ssl.need.client.auth
+        return False
     return word.startswith("KAFKA_") or word in SETTINGS or f"{word}.ms" in SETTINGS or is_unsupported(word)
 
 

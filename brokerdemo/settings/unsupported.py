@@ -40,6 +40,7 @@ _SECURITY = (
         "authentication by client certificates or plugins is not supported",
     ),
     Unsupported("super.users allow.everyone.if.no.acl.found zookeeper.set.acl", "ACLs are not supported"),
+    Unsupported("allow_plaintext_listener", "the brokers always have a plaintext listener", when="=(no|false)"),
     Unsupported("delegation.token.*", "delegation tokens are not supported"),
     Unsupported("connections.max.reauth.ms", "re-authentication is not supported"),
     Unsupported("sasl.enabled.mechanisms sasl.jaas.config client.users client.passwords", _OWN_SECURITY, _SASL),
@@ -79,6 +80,7 @@ _MISSING_FEATURES = (
     Unsupported("producer.id.expiration.ms", "choosing when producer ids expire is not supported"),
     Unsupported("cordoned.log.dirs", "cordoned log directories are not supported"),
     Unsupported("zookeeper.metadata.migration.enable", "the migration to KRaft is not supported"),
+    Unsupported("confluent.cluster.link.enable", "cluster linking is not supported"),
     Unsupported("unstable.*", "unreleased APIs and features are not supported"),
     Unsupported("quota.*.default client.quota.*", "quotas are not supported", "the request fault `throttle`"),
     Unsupported("*.throttled.rate replica.alter.log.dirs.io.*", "replication throttles are not supported"),
@@ -95,6 +97,7 @@ _TURNED_OFF = """
     transaction.partition.verification.enable=true transaction.two.phase.commit.enable=false
     unstable.api.versions.enable=false unstable.feature.versions.enable=false zookeeper.metadata.migration.enable=false
     zookeeper.protocol=plaintext zookeeper.set.acl=false zookeeper.ssl.client.enable=false
+    confluent.cluster.link.enable=false
 """
 """The values with which a refused setting asks for nothing, and is ignored. The empty value is another one."""
 

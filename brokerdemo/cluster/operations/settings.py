@@ -45,7 +45,8 @@ async def config_get(context: ClusterContext, request: Request) -> ConfigGetRepl
     async with context.coordination.client("config get") as zk:
         config, version = await read_config(zk, znode)
         in_force = await _in_force(context, zk, scope)
-    listed = [setting for setting in (SETTINGS.all() if key else SETTINGS) if kind in setting.scopes]
+    of_scope = (setting for setting in SETTINGS.all() if kind in setting.scopes)
+    listed = [setting for setting in of_scope if key or setting.does or setting.name in config.config]
     if key:
         listed = [setting for setting in listed if setting.name == key]
         if not listed and key not in config.config:

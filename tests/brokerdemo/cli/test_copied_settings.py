@@ -22,6 +22,10 @@ def options_with(text: str, **others) -> UpOptions:
     "text",
     [
         "KAFKA_NUM_PARTITIONS=3",
+        "KAFKA_NUM_PARTITIONS='3'",
+        '  KAFKA_NODE_ID: 1\n  KAFKA_NUM_PARTITIONS: "3"',
+        '  - KAFKA_NODE_ID=1\n  - "KAFKA_NUM_PARTITIONS=3"',
+        "KAFKA_JMX_OPTS=-Da=b -Djmx.ssl.need.client.auth=false KAFKA_NUM_PARTITIONS=3, node.id=1",
         "\r\nKAFKA_CFG_NUM_PARTITIONS=3\r\n",
         "num.partitions=1\nKAFKA_NUM_PARTITIONS=2\nnum.partitions=3",
         "KAFKA_LOG4J_LOGGERS=kafka=WARN,kafka.server=INFO,num.partitions=3",
@@ -58,6 +62,8 @@ def test_an_ignored_setting_is_named_and_not_stored(text: str) -> None:
         ("KAFKA_OPTS=-Djava.security.auth.login.config=/etc/users", ["--sasl"]),
         ("KAFKA_SASL_ENABLED_MECHANISMS=PLAIN", ["--sasl"]),
         ("KAFKA_SASL_ENABLED_MECHANISMS=OAUTHBEARER", []),
+        ("KAFKA_BROKER_ID=1 KAFKA_SSL_CLIENT_AUTH=required", []),
+        ("ALLOW_PLAINTEXT_LISTENER=no", []),
         ("KAFKA_AUTHORIZER_CLASS_NAME=Acls", []),
         ("KAFKA_HEAP_OPTS=-Da=b,ssl.client.auth=required", []),
         ("group.coordinator.rebalance.protocols=classic,share", []),
@@ -88,6 +94,7 @@ def test_one_note_names_all_settings_without_effect(cli: Cli) -> None:
     [
         "colour=red\nKAFKA_SSL_KEY_PASSWORD=hunter2,hunter2=x",
         'colour=red\nsasl.jaas.config=Module required\n user_me="hunter2";',
+        "num.partitions=3 ssl.key.password=hunter2",
         "KAFKA_JMX_OPTS=-DkeyStorePassword=hunter2",
         "KAFKA_SSL_KEY_PASSWORD: hunter2=",
         "ssl.key.password=hunter2\nssl.key.password=",
