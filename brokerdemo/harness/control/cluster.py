@@ -11,7 +11,7 @@ waiting when the new leaders are already serving.
 
 import random
 import uuid
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -93,6 +93,8 @@ class Cluster(ClusterObserver):
         """Reads and changes dynamic settings."""
         self._journal: Journal | None = None
         """If set, notes the topics that this object creates and the settings that it changes."""
+        self._on_cluster_settings: Callable[[Collection[str]], Awaitable[None]] | None = None
+        """If set, awaited with the names of the cluster settings that this object has changed."""
 
     # --- faults
 
@@ -663,6 +665,10 @@ class Cluster(ClusterObserver):
                 nursery.start_soon(self._ask, call)
         await self.refresh()
 
+    async def _cluster_settings_changed(self, names: Collection[str]) -> None:
+        if self._on_cluster_settings is not None:
+            await self._on_cluster_settings(names)
+
     async def _undo(self, journal: Journal, report: Report = lambda step: None) -> None:
         await journal.undo(_SupervisedResources(self), report)
 
@@ -721,6 +727,8 @@ class Config:
         found = await cluster._do(
             verbs.config_set(scope=scope, settings=stored, check=False, within_ms=cluster._timeout_ms(within))
         )
+        if scope == "cluster":
+            await cluster._cluster_settings_changed(stored)
         applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}
         for delay_ms in applied.values():
             cluster._record("config_delay_ms", delay_ms, "")

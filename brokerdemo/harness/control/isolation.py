@@ -29,6 +29,11 @@ from brokerdemo.kafka.api.transactions import LIST_TRANSACTIONS, ListTransaction
 _WITHIN_S = 20.0
 _NO_SETTINGS = znodes.Config().encode()
 _DATA = "data"
+_SIZE_OF_OFFSETS_TOPIC = {
+    "offsets.topic.num.partitions",
+    "offsets.topic.replication.factor",
+    "default.replication.factor",
+}
 
 
 def at_start(topics: Mapping[str, Topic], settings: Mapping[str, str]) -> Snapshot:
@@ -95,6 +100,14 @@ async def discard_altered_offsets_topic(cluster: Cluster, *, may_be_resized: boo
     if OFFSETS_TOPIC in await _topics(cluster) and (may_be_resized or await _has_open_transaction(cluster)):
         async with coordination.connect(cluster.zookeeper) as zk:
             await _delete(zk, [OFFSETS_TOPIC])
+
+
+async def resize_unused_offsets_topic(cluster: Cluster, changed_settings: Collection[str]) -> None:
+    """Delete an earlier test's offsets topic if it has no group, and this test has just configured its size."""
+    if _SIZE_OF_OFFSETS_TOPIC.intersection(changed_settings):
+        now = await snapshot(cluster)
+        if not now.groups and not now.groups_incomplete:
+            await discard_altered_offsets_topic(cluster, may_be_resized=True)
 
 
 async def _has_open_transaction(cluster: Cluster) -> bool:

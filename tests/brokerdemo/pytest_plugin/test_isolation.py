@@ -239,6 +239,7 @@ def test_it(session_brokers, found, change):
     consumer = Consumer({"bootstrap.servers": session_brokers.bootstrap, "group.id": "shop"})
     assert consumer.committed([TopicPartition("orders", 0)], 20)[0].offset < 0
     consumer.commit(offsets=[TopicPartition("orders", 0, 0)], asynchronous=False)
+    assert len(session_brokers.view().topic("__consumer_offsets")) == (1 if change == "settings" else 8)
     if change == "transaction":
         producer = Producer({"bootstrap.servers": session_brokers.bootstrap, "transactional.id": "left open"})
         producer.init_transactions(20)
@@ -254,7 +255,7 @@ def test_it(session_brokers, found, change):
 @pytest.mark.parametrize(
     "steps",
     [
-        [([], "settings"), ([], ""), ([8], "transaction"), ([], "")],
+        [([], ""), ([8], "settings"), ([], "transaction"), ([], "")],
         pytest.param([([], ""), ([8], ""), ([8], "brokers"), ([], "")], marks=pytest.mark.long),
     ],
 )
