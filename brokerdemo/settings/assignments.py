@@ -101,8 +101,11 @@ class Selection(NamedTuple):
     """A sentence that names all settings which have no effect, or an empty string."""
 
 
-def select(scope: str, settings: Mapping[str, Any], *, like_kafka: bool) -> Selection:
-    """Convert settings as `as_texts` does, and leave out those of Kafka's brokers and images that are ignored here."""
+def select(scope: str, settings: Mapping[str, Any], *, like_kafka: bool = False) -> Selection:
+    """Convert settings as `as_texts` does, and leave out those of Kafka's brokers and images that are ignored here.
+
+    `like_kafka` affects only the note.
+    """
     config = as_texts(settings)
     if scope not in (CLUSTER, BROKER):
         return Selection(config, "")

@@ -158,7 +158,8 @@ BREAKAGES = {
     "looks-up-topics-within-a-deadline": Breakage(
         "brokerdemo.broker.metadata.metadata_cache",
         {
-            "await side_by_side([partial(read, name) for name in names])": (
+            "unchanged = set(filter(self._is_caught_up, names))": "unchanged = set()",
+            "await side_by_side([partial(read, name) for name in names - unchanged])": (
                 "with trio.fail_after(0.5): [await read(name) for name in names]"
             ),
             "pass  # the topics that were not read stay unconfirmed": "stored.clear()",

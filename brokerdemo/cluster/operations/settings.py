@@ -230,7 +230,7 @@ async def config_watch(context: ClusterContext, request: Request) -> JSON:
 async def checked(context: ClusterContext, scope: str, settings: Mapping[str, Any]) -> dict[str, str]:
     """Validate settings for a scope and return them as strings. Raise a usage error that names the invalid ones."""
     znode_of(scope)
-    config = select(scope.partition(":")[0], settings, like_kafka=context.options.like_kafka).config
+    config = select(scope.partition(":")[0], settings).config
     values, rejected = SETTINGS.check(scope.partition(":")[0], config)
     member = next((one for number, one in context.brokers.by_id.items() if scope == f"broker:{number}"), None)
     if member is not None:
