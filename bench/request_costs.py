@@ -1,6 +1,6 @@
 """Measures every request, and a whole test, on a new cluster, on a full one, and on a full Apache Kafka 4.3.
 
-    python -m bench.request_costs          # five minutes; compares with Apache Kafka if Java and Maven are there
+    python -m bench.request_costs          # seven minutes; compares with Apache Kafka if Java and Maven are there
     python -m bench.request_costs --quick  # our two clusters only
 
 Each request is about one topic or group (`every_request.py`). A full cluster has 300 other topics of three partitions
