@@ -108,7 +108,7 @@ simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once 
 
 # A test that is skipped halfway may leave a socket open or a thread failing, so only `make test` reports those.
 unit: $(STAMP)  ## run all tests that start no process, with fewer random examples
-	HISTORIES=$${HISTORIES:-0:2} $(PYTEST) -n $(WORKERS) --dist worksteal -q -rfE --hypothesis-profile unit \
+	HISTORIES=$${HISTORIES:-0:2} $(PYTEST) -n $(call cores_plus,0) --dist worksteal -q -rfE --hypothesis-profile unit \
 	  -p tests.no_processes -p no:unraisableexception -p no:threadexception
 
 # Measuring slows every process, so a test that asserts a time may fail. The report is written all the same.
