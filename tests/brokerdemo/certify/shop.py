@@ -18,8 +18,10 @@ for name in ("security.protocol", "sasl.mechanism", "sasl.username", "sasl.passw
         SETTINGS[name] = value
 IS_IMPATIENT = bool({"drops", "exits", "rejects", "retries"} & {*TRAITS})
 RETRY_AFTER_S = 15 if "sheds" in TRAITS else 8
+# librdkafka expires no record during a reconnect backoff, which grows to 10 s by default.
+SHORT_TIMEOUT = {"delivery.timeout.ms": 2000, "reconnect.backoff.max.ms": 500}
 
-producer = Producer({**SETTINGS, **({"delivery.timeout.ms": 2000} if IS_IMPATIENT else {"enable.idempotence": True})})
+producer = Producer({**SETTINGS, **(SHORT_TIMEOUT if IS_IMPATIENT else {"enable.idempotence": True})})
 stopped, retries = [], []
 
 
