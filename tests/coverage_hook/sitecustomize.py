@@ -4,7 +4,7 @@ coverage.py saves its data when a process exits, but most brokers of the tests e
 their cluster is removed. So the supervisor sends another signal instead, whose handler saves the data and then kills
 the process. The event loop stops at the same moment, and the exit status is the same, but the death comes later.
 
-The data is still lost if a process is killed while it is paused, or by anything other than the supervisor.
+The data is still lost if a process is killed by anything other than the supervisor.
 """
 
 import os
@@ -32,10 +32,12 @@ def _replace_sigkill() -> None:
     send = Child.send
 
     def send_or_replace(child: Child, signum: signal.Signals) -> bool:
-        if signum != signal.SIGKILL or child.stopped:
+        if signum != signal.SIGKILL:
             return send(child, signum)
         child.doomed = True
-        return send(child, SAVE_AND_DIE)
+        was_alive = send(child, SAVE_AND_DIE)
+        send(child, signal.SIGCONT)  # it may be paused, or have stopped itself for a request fault
+        return was_alive
 
     Child.send = send_or_replace
     signal.signal(SAVE_AND_DIE, _save_and_die)
