@@ -81,7 +81,7 @@ def explore(
         str, typer.Option("--instances", metavar="N", help="Run N copies at once. Faults hit the first.")
     ] = "1",
     at: Annotated[
-        list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this fault point. Repeatable.")
+        list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this point of --list. Repeatable.")
     ] = None,
     first: Annotated[bool, typer.Option("--first", help="Stop at the first confirmed failure.")] = False,
     only_lists: Annotated[bool, typer.Option("--list", help="Print the fault points without trying them.")] = False,
@@ -114,7 +114,7 @@ def explore(
     """Inject a fault at each type of request that your program sends.
 
     Each run has a unique name in $BROKERDEMO_RUN, and a free port in $BROKERDEMO_PORT.
-    A program that uses ZooKeeper gets that address as {zookeeper} and in $ZOOKEEPER_CONNECT.
+    The program gets ZooKeeper's address as {zookeeper} and in $ZOOKEEPER_CONNECT.
     """
     from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
 

@@ -38,7 +38,9 @@ Certificates = Annotated[bool | None, command_line_option("certificates")]
 Set = Annotated[list[str] | None, command_line_option("set")]
 FeedFrom = Annotated[
     str,
-    typer.Option("--feed-from", metavar="PATH", help="Feed the lines of a file ({n} counts), or a folder's files."),
+    typer.Option(
+        "--feed-from", metavar="PATH", help="Feed a file's lines or a folder's files. {n} in them becomes a counter."
+    ),
 ]
 FeedCommand = Annotated[
     str, typer.Option("--feed-command", metavar="COMMAND", help="Command that delivers the record on its stdin.")
