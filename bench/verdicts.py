@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 ROOT = Path(__file__).resolve().parent.parent
 VERDICTS = {0: "passed", 10: "failed"}
 ABOUT_WAITS_AND_REPEATS = (
-    "session.timeout.ms", "socket.timeout.ms", "request.timeout.ms", "enable.sparse.connections=false",
+    "session.timeout.ms", "socket.timeout.ms", "request.timeout.ms",
     "transaction.timeout.ms", "reconnect.backoff.max.ms", "auto.commit.interval.ms", "enable.idempotence=true",
 )  # fmt: skip
 EARLY_COMMIT = "commit an offset only after"

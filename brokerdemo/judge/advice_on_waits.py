@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.reads import Member
 from brokerdemo.judge.records import AT_ONCE_NS
@@ -16,15 +16,8 @@ from brokerdemo.plurals import plural
 
 SILENCE_NS = NS_PER_S
 """Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
-IDLE_SCAN_NS = 300 * NS_PER_MS
-"""A reconnection that takes longer than this is attributed to librdkafka's search for a broker once a second.
-
-An ordinary retry would have come sooner.
-"""
 _SILENT_FAULTS = ("pause", "cut")
 """The faults that leave a broker's connections open."""
-_SETUP_REQUESTS = ("ApiVersions", "Metadata", "InitProducerId")
-"""The requests that a client sends to any broker, so they do not show which brokers it works with."""
 
 Event = Mapping[str, Any]
 
@@ -137,9 +130,6 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
         cause = _waited_for_silent_broker(failover, events)
     elif wait.verb != "write":
         return  # a consumer may have been busy
-    elif history.library(wait.client_id).name == "librdkafka" and _had_one_connection(failover, requests):
-        why = f"its only connection was to broker {failover.fault['broker']}"
-        cause = Advice("enable.sparse.connections=false", f"{why}, and librdkafka looks for another once a second")
     else:
         cause = _kept_stale_metadata(failover, requests) or _reconnected_late(failover, requests, events)
     if cause is not None:
@@ -237,22 +227,3 @@ def _reconnected_late(failover: _Failover, requests: Sequence[LogEntry], events:
     if min(contacts_ns, default=failover.end_ns) - failover.begin_ns <= SILENCE_NS:
         return None
     return Advice("reconnect.backoff.max.ms", f"it had not reconnected since broker {leader} was down")
-
-
-def _had_one_connection(failover: _Failover, requests: Sequence[LogEntry]) -> bool:
-    """Return whether a client used only the failed broker, and was then silent until it opened a new connection.
-
-    Example: librdkafka writes only to broker 1, which is killed. Its next request is ApiVersions, with which every
-    connection begins, to broker 2 after 800 ms.
-    """
-    if failover.delay_ns <= IDLE_SCAN_NS:
-        return False
-    failed_broker, failed_ns = failover.fault["broker"], failover.fault["t_ns"]
-    used = {entry.broker for entry in requests if entry.t_ns < failed_ns and entry.api not in _SETUP_REQUESTS}
-    if used != {failed_broker}:
-        return False
-    following = next((entry for entry in requests if entry.t_ns > failed_ns and entry.broker != failed_broker), None)
-    if following is None or following.api != "ApiVersions":
-        return False
-    # The connection itself must be late. If it came promptly, the delay arose afterwards and has another cause.
-    return following.t_ns - failover.begin_ns > IDLE_SCAN_NS

@@ -17,7 +17,7 @@ from brokerdemo.judge.routine import Routine
 from brokerdemo.judge.waits import Waits
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.request_log_entry import ConnectionId, LogEntry, PartitionResult, RequestId
+from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, RequestId
 from brokerdemo.topic_partition import TopicPartition
 
 
@@ -55,8 +55,6 @@ class ProgramHistory:
         """When each deleted topic was last deleted."""
         self._withheld: set[RequestId] = set()
         """The requests that have taken effect while a fault was holding back their response."""
-        self._dead_connections: set[ConnectionId] = set()
-        """The connections of the killed program."""
 
     # --- requests
 
@@ -69,11 +67,9 @@ class ProgramHistory:
         if is_internal_client(entry.client_id):
             self.fed.add(entry)
             return
-        connection = entry.connection
-        if entry.api == "ApiVersions":  # a new process may have been given the port of a dead one
-            self._dead_connections.discard(connection)
         # Only fetches are dropped. A write or a commit of a killed program takes effect all the same.
-        if entry.fetched and connection in self._dead_connections and entry.t_ns > self.killed_ns:
+        # The connection cannot show whose fetch it is, because a new process may get the port of the dead one.
+        if entry.fetched and entry.arrived_ns <= self.killed_ns < entry.t_ns:
             return  # the client was dead, so it never received this response
         self.requests.append(entry)
         self.clients[entry.client_id].add(entry)
@@ -157,7 +153,6 @@ class ProgramHistory:
     def killed(self, now_ns: int) -> None:
         """Record that the program was killed. The brokers may still respond to its last requests after that."""
         self.killed_ns = now_ns
-        self._dead_connections = {entry.connection for entry in self.requests}
         self.routine.killed(now_ns)
         self.progress.killed()
         self.writes.forget_unsettled(now_ns)

@@ -37,6 +37,7 @@ class Clients:
         return self.now_ms * NS_PER_MS
 
     def ask(self, api, *, broker=1, took_ms=0, connection="a", client_id="app", **fields):
+        assert api != "ApiVersions", "brokers do not log it"
         asked_ns = self.now_ns
         self.now_ms += 1 + took_ms
         self._requests += "produced" not in fields

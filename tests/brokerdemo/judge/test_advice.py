@@ -480,7 +480,7 @@ def test_the_backoff_is_blamed_if_the_new_leader_had_been_down_and_was_not_conta
 ):
     made_ms = failover(clients, "kill", {"broker": 2, "kind": kind})
     clients.now_ms += 1
-    clients.ask("ApiVersions", broker=2 if connects else 3)
+    clients.ask("Metadata", broker=2 if connects else 3)
     arrives(clients, made_ms, after_ms)
     assert clients.settings == settings
 
@@ -512,25 +512,6 @@ def test_stale_metadata_is_blamed_only_for_the_time_after_the_first_rejection(cl
 
 
 @pytest.mark.parametrize(
-    ("api", "connects_ms", "is_blamed"),
-    [
-        ("ApiVersions", 800, True),
-        ("Metadata", 800, True),
-        ("InitProducerId", 800, True),
-        ("Fetch", 800, False),
-        ("Metadata", 100, False),
-    ],
-)
-def test_sparse_connections_are_blamed_if_only_the_failed_broker_was_in_use(clients, api, connects_ms, is_blamed):
-    clients.software = "librdkafka 2.16"
-    clients.ask(api, broker=3)
-    made_ms = failover(clients, "kill")
-    clients.now_ms += connects_ms
-    clients.ask("ApiVersions", broker=2)
-    assert ("its only connection was to broker 1" in arrives(clients, made_ms, 900)) is is_blamed
-
-
-@pytest.mark.parametrize(
     ("event", "change"),
     [
         pytest.param(0, {"broker": 3}, id="another broker has failed"),
@@ -556,15 +537,10 @@ def test_a_consumer_that_is_late_after_a_failover_is_advised_only_if_its_broker_
     assert clients.settings == settings
 
 
-@pytest.mark.parametrize(
-    ("waited_ms", "connects", "settings"),
-    [(5000, False, ["reconnect.backoff.max.ms"]), (600, True, ["enable.sparse.connections=false"]), (200, True, [])],
-)
-def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, waited_ms, connects, settings):
+@pytest.mark.parametrize(("waited_ms", "settings"), [(5000, ["reconnect.backoff.max.ms"]), (600, [])])
+def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, waited_ms, settings):
     clients.software = "librdkafka 2.16"
     begin_ns = failover(clients, "kill", {"broker": 2, "kind": "kill"}) * NS_PER_MS
-    if connects:
-        clients.ask("ApiVersions", broker=3, took_ms=500)
     wait = Wait("write", TopicPartition("invoices", 0), begin_ns, begin_ns + waited_ms * NS_PER_MS, False, "app")
     found = advise(Findings(Activity(longest_wait=wait)), clients.history, clients.events)
     assert [one.setting for one in found] == settings

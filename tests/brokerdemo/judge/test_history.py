@@ -362,13 +362,12 @@ def test_the_input_is_committed_only_in_all_partitions_and_an_aborted_write_need
     assert not program.history.has_committed({ORDERS: 1, TopicPartition("orders", 1): 1})
 
 
-@pytest.mark.parametrize(("broker", "connects", "is_read"), [(1, False, False), (2, False, True), (1, True, True)])
-def test_a_new_process_may_get_the_port_of_the_killed_one(broker, connects, is_read):
+@pytest.mark.parametrize(("killed_after_ms", "is_read"), [(100, False), (-100, True)])
+def test_a_new_process_may_get_the_port_of_the_killed_one(killed_after_ms, is_read):
     clients = Clients()
     clients.read(0, 4)
-    clients.history.killed(clients.now_ns)
-    if connects:
-        clients.ask("ApiVersions", connection="billing")
+    clients.now_ms += 1000
+    clients.history.killed(clients.now_ns + killed_after_ms * NS_PER_MS)
     fetched = {"topic": "orders", "partition": 0, "error": 0, "offset": 4, "next_offset": 8}
-    clients.ask("Fetch", broker=broker, connection="billing", fetched=[fetched])
+    clients.ask("Fetch", took_ms=500, connection="billing", fetched=[fetched])
     assert clients.history.waits.activity.read == (8 if is_read else 4)

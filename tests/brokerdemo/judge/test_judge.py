@@ -567,21 +567,14 @@ def late_write(producer, after_ms, *requests):
     [
         ("pause", "", 5000, ["request.timeout.ms"]),
         ("cut", "librdkafka 2.16", 5000, ["socket.timeout.ms"]),
-        ("kill", "librdkafka 2.16", 900, ["enable.sparse.connections=false"]),
-        ("kill", "librdkafka 2.16", 100, []),
+        ("kill", "librdkafka 2.16", 900, []),
         ("kill", "", 5000, []),
     ],
 )
 def test_a_late_failover(producer, kind, software, after_ms, settings):
     producer.software = software
     producer.fail_over(kind)
-    assert late_write(producer, after_ms, "ApiVersions", "Metadata") == settings
-
-
-def test_sparse_connections_are_not_blamed_if_there_was_another_connection(producer):
-    producer.software = "librdkafka 2.16"
-    producer.fail_over()
-    assert late_write(producer, 900, "Metadata") == []
+    assert late_write(producer, after_ms, "Metadata") == settings
 
 
 def test_a_client_that_keeps_writing_to_the_old_leader(producer):

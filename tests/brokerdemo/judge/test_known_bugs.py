@@ -273,7 +273,7 @@ def test_a_hang_excuses_a_failed_test_only_if_the_test_has_waited_for_a_working_
 )
 def test_a_library_is_recognised_by_its_name_or_its_request_versions(clients, software, client_id, requests, library):
     clients.software = software
-    for api, version in (requests or {"ApiVersions": 3}).items():
+    for api, version in (requests or {"Heartbeat": 3}).items():
         clients.ask(api, version=version, client_id=client_id)
     assert clients.history.library(client_id) == library
 
