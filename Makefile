@@ -102,18 +102,18 @@ test-long-%: $(STAMP)  ## run one of those parts
 	@$(COMPILE)
 	$(PYTEST) -n $(LONG_WORKERS) --maxschedchunk 1 -m long $(LONG.$*)
 
-simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once for each of the SEEDS
+simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once for each of SEEDS=1-200
 	@$(COMPILE)
 	@$(BIN)/python -m tests.simulation $(SEEDS)
 
 # A test that is skipped halfway may leave a socket open or a thread failing, so only `make test` reports those.
 unit: $(STAMP)  ## run all tests that start no process, with fewer random examples
-	HISTORIES=$${HISTORIES:-0:2} $(PYTEST) -n $(call cores_plus,0) --dist worksteal -q -rfE --hypothesis-profile unit \
+	HISTORIES=$${HISTORIES:-0:1} $(PYTEST) -n $(call cores_plus,0) --dist worksteal -q -rfE --hypothesis-profile unit \
 	  -p tests.no_processes -p no:unraisableexception -p no:threadexception
 
 # Measuring slows every process, so a test that asserts a time may fail. The report is written all the same.
 coverage: export COVERAGE_ROOT := $(CURDIR)
-coverage: $(STAMP)  ## map the lines and branches that the TESTS reach, in all processes, to build/coverage
+coverage: $(STAMP)  ## map the lines and branches that all tests or TESTS=PATH reach, in build/coverage
 	@$(COMPILE)
 	@rm -rf build/coverage
 	-env -u PYTHONDONTWRITEBYTECODE PYTHONPATH="$(CURDIR)/tests/coverage_hook" \

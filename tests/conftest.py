@@ -20,7 +20,7 @@ from brokerdemo.pytest_plugin.fixtures import Clusters
 # Any example can be slow on a loaded machine, so Hypothesis must not judge time. pytest-timeout catches hangs.
 settings.register_profile("brokerdemo", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.load_profile("brokerdemo")
-settings.register_profile("unit", settings.get_profile("brokerdemo"), max_examples=10)
+settings.register_profile("unit", settings.get_profile("brokerdemo"), max_examples=5)
 
 # Variables that a developer or a CI system may have set, and that must not affect the tests or their subprocesses.
 IGNORED_VARIABLES = ("NO_COLOR", "FORCE_COLOR", "PY_COLORS", "PYTEST_ADDOPTS", "COORDINATION_CONNECT")

@@ -17,10 +17,11 @@ from coordination.wire import opcodes, requests
 from coordination.wire.records import OPEN_ACL, Acl, ConnectResponse
 from coordination.wire.replies import error_reply, event, frame, reply
 from coordination.wire.server_connection import WORDS
+from tests.example_counts import at_most
 from tests.fuzz import targets
 from tests.fuzz.targets import FILE_TARGETS
 
-EXAMPLES = settings(max_examples=50, deadline=None)
+EXAMPLES = settings(max_examples=at_most(50), deadline=None)
 
 PATHS = st.sampled_from(
     ["/a", "/a/b", "/a/b/c", "/", "", "/zookeeper", "a", "//", "/a/", "/a/\0", "/zookeeper/quota/a"]
@@ -120,7 +121,7 @@ def test_machine(data: bytes) -> None:
     targets.machine(data)
 
 
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=at_most(25), deadline=None)
 @given(ANY)
 def test_memory_is_bounded_by_what_was_sent(data: bytes) -> None:
     """A wrong length or count inside 300 bytes must not allocate megabytes."""
@@ -187,7 +188,7 @@ SEEDS: dict[str, list[bytes]] = {
 
 @pytest.mark.parametrize("target", sorted(FILE_TARGETS))
 def test_bad_input_raises_only_the_documented_error(target: str) -> None:
-    @settings(max_examples=25, deadline=None)
+    @settings(max_examples=at_most(25), deadline=None)
     @given(st.binary(max_size=200) | nearly_right(st.sampled_from(SEEDS[target])))
     def anything(data: bytes) -> None:
         FILE_TARGETS[target](data)

@@ -17,6 +17,7 @@ from brokerdemo.external import brokers, observer
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.reconciler import CommandTimedOut
 from tests.brokerdemo.external.drill import Drill
+from tests.example_counts import at_most
 
 WORKING = ["blocks", "returns early", "background", "late"]
 BROKEN = ["fails", "acts and fails", "times out", "does nothing", "hits another", "hits both"]
@@ -170,7 +171,7 @@ def check(plan):
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("examples", [15, pytest.param(600, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [at_most(15), pytest.param(600, marks=pytest.mark.long)])
 def test_a_drill_keeps_its_invariants(examples):
     settings(max_examples=examples, deadline=None)(given(PLANS)(check))()
 

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Reference
+from tests.example_counts import at_most
 
 AMOUNTS = (17, 230, 45, 17, 990)
 STAMPS = {
@@ -104,7 +105,7 @@ def verdict(rng, shape, records):
     return "failed" if found.missing or found.changed else "passed" if reference.method and not found.doubt else "doubt"
 
 
-@settings(max_examples=60, derandomize=True, deadline=None)
+@settings(max_examples=at_most(60), derandomize=True, deadline=None)
 @given(shapes, st.sampled_from(["", "written again"]), st.integers(0, 999))
 @example(Shape("total of each batch", 3, True, True, "time", True), "", 7)
 def test_regrouped_and_repeated_batches_never_fail(shape, fault, seed):
@@ -116,7 +117,7 @@ def test_regrouped_and_repeated_batches_never_fail(shape, fault, seed):
     )
 
 
-@settings(max_examples=60, derandomize=True, deadline=None)
+@settings(max_examples=at_most(60), derandomize=True, deadline=None)
 @given(shapes, st.sampled_from(["lost", "applied twice", "state lost"]), st.integers(0, 999))
 @example(Shape("total", 12, True, True, "time", True), "applied twice", 0)
 @example(Shape("total", 3, True, False, "duration", False), "state lost", 0)

@@ -17,6 +17,7 @@ from coordination.processors.session_tracker import (
 from coordination.wire import opcodes, requests
 from coordination.wire.records import OPEN_ACL, ConnectResponse
 from coordination.wire.replies import WatcherEvent
+from tests.example_counts import at_most
 
 from .conftest import Machine, create, xids
 
@@ -144,7 +145,7 @@ def test_passwords_are_zookeepers() -> None:
     assert password_of(0x1000026A63600CA).hex() == "f47edb9cf79666a0d719e5971479fccf"
 
 
-@settings(max_examples=50)
+@settings(max_examples=at_most(50))
 @given(
     st.lists(st.tuples(st.integers(1, 400), st.integers(0, 3), st.booleans()), max_size=40),
     st.lists(st.integers(50, 500), min_size=4, max_size=4),

@@ -11,6 +11,7 @@ from coordination.processors.watch_manager import ONE_SHOT, PERSISTENT, RECURSIV
 from coordination.tree.data_tree import Change
 from coordination.wire.opcodes import EVENT_DELETED
 from coordination.wire.records import OPEN_ACL
+from tests.example_counts import at_most
 
 
 def test_a_one_shot_watch_fires_once() -> None:
@@ -61,7 +62,7 @@ STEPS = st.one_of(
 )
 
 
-@settings(max_examples=50)
+@settings(max_examples=at_most(50))
 @given(st.lists(STEPS, max_size=30))
 def test_against_a_plain_set(steps: list[tuple[str, str, int, int]]) -> None:
     """Compare the watch table with a simple model: a set of (path, watcher, mode)."""

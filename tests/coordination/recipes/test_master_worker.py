@@ -6,12 +6,13 @@ from hypothesis import strategies as st
 import coordination
 from coordination.recipes.master_worker import MasterWorker, assign
 from tests.coordination.recipes.steps import read_until
+from tests.example_counts import at_most
 
 names = st.lists(st.sampled_from("abcdefghijkl"), unique=True)
 
 
 @given(names, st.lists(st.sampled_from("uvwxyz"), unique=True, min_size=1), st.lists(st.sampled_from("uvwxyz")))
-@settings(max_examples=40)
+@settings(max_examples=at_most(40))
 def test_assignments_are_complete_even_and_sticky(tasks: list[str], workers: list[str], joined: list[str]) -> None:
     before = assign(tasks, workers, {})
     assert sorted(task for mine in before.values() for task in mine) == sorted(tasks)

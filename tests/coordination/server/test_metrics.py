@@ -17,9 +17,10 @@ from coordination.server.group_commit import LogWriter
 from coordination.storage import MemoryLog
 from coordination.testing import apache
 from coordination.testing.server import member_command
+from tests.example_counts import at_most
 
 
-@settings(max_examples=50)
+@settings(max_examples=at_most(50))
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), max_size=50), st.floats(0.01, 1.0))
 def test_a_histogram_agrees_with_the_list_of_values(runs: list[tuple[int, int]], share: float) -> None:
     summary = Histogram()

@@ -11,6 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from coordination.storage import TxnLog
 from tests.coordination.storage.conftest import payload
+from tests.example_counts import at_most
 
 pytestmark = pytest.mark.usefixtures("no_syncs")
 
@@ -105,5 +106,5 @@ class LogMachine(RuleBasedStateMachine):
             shutil.rmtree(self.directory)
 
 
-LogMachine.TestCase.settings = settings(max_examples=25, stateful_step_count=25, deadline=None)
+LogMachine.TestCase.settings = settings(max_examples=at_most(25), stateful_step_count=25, deadline=None)
 TestLogModel = LogMachine.TestCase

@@ -27,6 +27,7 @@ from coordination.tree.txn import CloseSessionTxn, CreateTxn, DeleteTxn, SetAclT
 from coordination.wire import opcodes
 from coordination.wire.records import OPEN_ACL, READ_ACL, Acl
 from tests.coordination.storage.conftest import overwrite
+from tests.example_counts import at_most
 
 pytestmark = pytest.mark.usefixtures("no_syncs")
 
@@ -176,7 +177,7 @@ def test_snappy(tmp_path: Path) -> None:
     sessions=st.dictionaries(st.integers(-(1 << 63), (1 << 63) - 1), st.integers(0, 1 << 30), max_size=5),
     slice_nodes=st.integers(1, 7),
 )
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=at_most(25), deadline=None)
 def test_arbitrary_znodes_round_trip(
     tmp_path_factory: pytest.TempPathFactory,
     nodes: list[SnapshotNode],
@@ -361,7 +362,7 @@ def test_an_unchanging_tree_round_trips(tmp_path: Path) -> None:
 @given(
     st.lists(st.integers(0, 1 << 16), max_size=40), st.lists(st.lists(st.integers(0, 1 << 16), max_size=6), max_size=12)
 )
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=at_most(80), deadline=None)
 def test_a_fuzzy_snapshot_and_the_log_give_the_tree(
     tmp_path_factory: Any, before: list[int], meanwhile: list[list[int]]
 ) -> None:

@@ -26,6 +26,7 @@ from coordination.wire import opcodes
 from coordination.wire.opcodes import EVENT_DELETED
 from coordination.wire.records import OPEN_ACL, STAT, Acl, Stat
 from coordination.wire.requests import CheckVersion, Create, Delete, Multi, SetData, WriteOperation
+from tests.example_counts import at_most
 
 from .conftest import Server
 
@@ -230,7 +231,7 @@ class TreeAgainstADict(RuleBasedStateMachine):
             model[path].mzxid = zxid
 
 
-TreeAgainstADict.TestCase.settings = settings(max_examples=40, stateful_step_count=30, deadline=None)
+TreeAgainstADict.TestCase.settings = settings(max_examples=at_most(40), stateful_step_count=30, deadline=None)
 TestTreeAgainstADict = TreeAgainstADict.TestCase
 
 

@@ -16,6 +16,7 @@ from coordination.wire import opcodes, requests
 from coordination.wire.records import OPEN_ACL, STAT_BYTES, get_stat
 from coordination.wire.requests import Create, Delete, Multi, SetData
 from tests.coordination.processors.conftest import Machine
+from tests.example_counts import at_most
 
 from .conftest import Server
 
@@ -66,7 +67,7 @@ def test_quota_data_is_encoded(numbers: dict[str, int], data: bytes) -> None:
     assert encode(numbers) == data
 
 
-@settings(max_examples=50)
+@settings(max_examples=at_most(50))
 @given(
     st.dictionaries(
         st.sampled_from(["count", "bytes", "countHardLimit", "byteHardLimit", "x"]), st.integers(-1, 1 << 62)
@@ -231,7 +232,7 @@ PATHS = ["/a", "/a/b", "/a/b/c", "/a/d", "/e"]
 STEPS = st.lists(st.tuples(st.sampled_from("cds"), st.sampled_from(PATHS), st.binary(max_size=4)), max_size=30)
 
 
-@settings(max_examples=50)
+@settings(max_examples=at_most(50))
 @given(STEPS, st.integers(0, 30), st.sampled_from(["/a", "/a/b"]))
 def test_usage_is_always_that_of_the_subtree(steps: list[tuple[str, str, bytes]], when: int, limited: str) -> None:
     """The stored usage also matches the subtree after a snapshot has been written and loaded."""

@@ -18,6 +18,7 @@ from coordination.zab.leader_election import (
 )
 from coordination.zab.membership import parse_configuration
 from coordination.zab.packets import SIGNATURE, ForwardedRequest, Packet, PacketReader, encode
+from tests.example_counts import at_most
 
 PACKETS = {
     "FOLLOWERINFO": (
@@ -100,7 +101,7 @@ def snapshot(znodes: int) -> bytes:
     return sessions + acls + nodes + b"\0\0\0\1/"
 
 
-@settings(max_examples=50)
+@settings(max_examples=at_most(50))
 @given(st.data())
 def test_packets_are_decoded_however_the_stream_is_split(data: st.DataObject) -> None:
     wanted = [packet for packet, _ in PACKETS.values()]
