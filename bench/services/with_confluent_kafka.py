@@ -1,6 +1,8 @@
 """The billing service with confluent-kafka (librdkafka)."""
 
+import os
 import sys
+import threading
 import time
 import uuid
 from contextlib import suppress
@@ -22,6 +24,8 @@ PRODUCER: dict[str, dict[str, Any]] = {
     "transactions": {"transactional.id": "billing"},
     "transactions_per_instance": {"transactional.id": str(uuid.uuid4()), "transaction.timeout.ms": 20_000},
 }
+STALLED_AFTER_S = 25
+"""Longer than any outage and the reconnection after it."""
 COMMON: dict[str, Any] = {"bootstrap.servers": BOOTSTRAP, "log_level": 0}
 GROUP: dict[str, Any] = {"group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False}
 PROTOCOL: dict[str, Any] = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
@@ -67,13 +71,23 @@ def retried(call: Any, *arguments: object) -> None:
                 raise
 
 
+def send_offsets() -> None:
+    """Add the offsets to the transaction, or restart the service if librdkafka hangs in that, as 2.16 rarely does."""
+    watchdog = threading.Timer(STALLED_AFTER_S, os.execv, [sys.executable, sys.orig_argv])
+    watchdog.start()
+    try:
+        positions = consumer.position(consumer.assignment())
+        retried(producer.send_offsets_to_transaction, positions, consumer.consumer_group_metadata())
+    finally:
+        watchdog.cancel()
+
+
 def bill_in_transaction() -> None:
     producer.begin_transaction()
     try:
         for order in pending:
             producer.produce("invoices", invoice(order.value()), order.key())
-        positions = consumer.position(consumer.assignment())
-        retried(producer.send_offsets_to_transaction, positions, consumer.consumer_group_metadata())
+        send_offsets()
         retried(producer.commit_transaction)
     except KafkaException as error:
         if not error.args[0].txn_requires_abort():
