@@ -112,12 +112,13 @@ unit: $(STAMP)  ## run all tests that start no process, with fewer random exampl
 	  -p tests.no_processes -p no:unraisableexception -p no:threadexception
 
 # Measuring slows every process, so a test that asserts a time may fail. The report is written all the same.
+# A timeout uses a signal, because the usual method ends the worker, which loses its data.
 coverage: export COVERAGE_ROOT := $(CURDIR)
 coverage: $(STAMP)  ## map the lines and branches that all tests or TESTS=PATH reach, in build/coverage
 	@$(COMPILE)
 	@rm -rf build/coverage
 	-env -u PYTHONDONTWRITEBYTECODE PYTHONPATH="$(CURDIR)/tests/coverage_hook" \
-	  $(BIN)/coverage run -m pytest -n $(WORKERS) --dist worksteal --timeout 600 $(TESTS)
+	  $(BIN)/coverage run -m pytest -n $(WORKERS) --dist worksteal --timeout 600 --timeout-method signal $(TESTS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 	$(BIN)/coverage html
