@@ -282,6 +282,20 @@ def test_a_foreground_cluster_stops_when_its_output_is_closed(home: Path, cli: C
     assert cli("status --cluster piped").code == 3
 
 
+def test_a_foreground_cluster_reports_a_failover_and_ends_at_ctrl_c(home: Path, cli: Cli) -> None:
+    command = [*BROKERDEMO, "up", "-n", "3", "--name", "watched", "--base-port", "auto"]
+    pipes: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen(command, env=environ_of(home), **pipes) as up:
+        try:
+            assert any("Ctrl-C" in line for line in up.stdout)
+            assert cli("--cluster watched kill master --no-wait").code == 0
+            assert any("SERVING" in line for line in up.stdout)
+        finally:
+            up.send_signal(signal.SIGINT)
+        assert "Traceback" not in up.stdout.read()
+    assert cli("status --cluster watched").code == 3
+
+
 def test_a_detached_cluster_survives_closed_output_until_down(home: Path, cli: Cli) -> None:
     up_into_head(home, "-d", 1)
     pid = cli("--cluster piped status --json").json["brokers"][0]["pid"]

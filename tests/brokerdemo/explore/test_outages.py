@@ -12,8 +12,8 @@ from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exp
 from brokerdemo.explore import report
 from brokerdemo.explore.description import described
 from brokerdemo.explore.evidence import evidence_of, refusals_in_outage
-from brokerdemo.explore.failure_details import advice
-from brokerdemo.explore.outcomes import Results
+from brokerdemo.explore.failure_details import advice, details, outage_warning
+from brokerdemo.explore.outcomes import Results, Status
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.run_states import Step
@@ -80,6 +80,25 @@ def test_input_that_the_program_refuses_after_the_death_is_noticed(feed_needs_pr
     kafka.input.offers.refuse("it is still starting", kafka.history.strike.t_ns - 1)
     kafka.input.offers.refuse("503", kafka.history.strike.t_ns + 1)
     assert [refusal.output for refusal in refusals_in_outage(service.run)] == refusals
+
+
+def test_the_warning_about_refused_input_has_its_time_and_output():
+    run = faulty(OUTAGE).run
+    run.kafka.baseline = replace(run.baseline, feed_needs_program=True)
+    run.kafka.input.offers.refuse("503 Unavailable", run.kafka.history.strike.t_ns + 3 * 10**9)
+    survived = Results().outcome(run.point, Evidence(is_triggered=True, is_finished=True, is_compared=True), run, "")
+    outcome = replace(survived, status=Status.WARNING)
+    assert outage_warning(outcome).reaction == "rejects input"
+    when, output, hint, *_ = details(outcome)
+    assert when.endswith("it failed 1 time, first 3.0 s after the death of a broker")
+    assert output.endswith("503 Unavailable")
+    assert hint.endswith("as in flush(30)")
+
+
+def test_the_warning_about_a_stall_says_so():
+    run = faulty(OUTAGE).run
+    outcome = Results().outcome(run.point, Evidence(is_triggered=True, is_finished=False, is_compared=True), run, "")
+    assert outage_warning(outcome).reaction == "stalls"
 
 
 @pytest.mark.parametrize(("has_exited", "settings"), [(False, ["delivery.timeout.ms"]), (True, [])])

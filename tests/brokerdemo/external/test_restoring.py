@@ -130,6 +130,16 @@ async def test_a_broker_that_has_died_during_its_pause_is_started(drill, autojum
     await drill.leaves_it_healthy()
 
 
+async def test_a_pause_ends_by_itself_after_the_time_that_was_asked_for(drill, autojump_clock):
+    await drill.begin()
+    began_s = trio.current_time()
+    await drill("pause", 2, for_ms=15_000)
+    await trio.sleep_until(began_s + 13)
+    assert drill.ran == ["pause 2"]
+    await trio.sleep_until(began_s + 18)
+    assert drill.ran == ["pause 2", "resume 2"]
+
+
 async def test_a_restart_keeps_a_broker_down_for_the_time_that_was_asked_for(drill, autojump_clock):
     await drill.begin(stop="stop {broker}")
     (stop,) = (await drill("restart", 1, down_for_ms=10_000))["stops"]

@@ -293,8 +293,8 @@ def write(brokers, client="shop"):
     producer.flush()
     return offsets[0]
 
-@pytest.mark.explore(at="Produce#1:after:kill_client")
-def test_a_killed_service_is_restarted(brokers):
+@pytest.mark.explore(at=["Produce#1:after:kill_client", "Produce#1:before:stop_client"])
+def test_a_killed_or_stopped_service_is_restarted(brokers):
     runs["service"] += 1
     service = brokers.service(["sh", "-c", "echo started; exec sleep 600"])
     brokers.until(lambda: service.output)

@@ -34,3 +34,17 @@ def test_polling_is_folded_and_an_expiry_is_not_misdated(zookeeper) -> None:
         "expire session 1",
         "learns that it expired earlier",
     ]
+
+
+def test_a_failed_multi_shows_the_error_of_its_operation(zookeeper) -> None:
+    client = KazooClient(zookeeper.hosts)
+    client.start()
+    try:
+        with client.transaction() as multi:
+            multi.create("/a")
+            multi.delete("/b")
+    finally:
+        client.stop()
+        client.close()
+    injector = zookeeper._require_injector()
+    assert "create /a + delete /b -> NoNode" in [row.text for row in injector.recent.messages(injector.chroot)]
