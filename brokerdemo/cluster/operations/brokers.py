@@ -198,7 +198,7 @@ class _Restart:
             waiting.remove(started)
 
         async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as brokers:
-            running = {broker.broker_id for broker in brokers if broker.alive and not broker.doomed}
+            running = {broker.broker_id for broker in brokers if broker.alive and not broker.killed}
             if running:
                 self.stop = self.context.stops.begin("restart", sorted(running), self.asked_ns, self.stop)
             # A client that disconnects now must not leave the brokers stopped. It only ends their downtime early.

@@ -178,6 +178,11 @@ class Process:
         """True once a terminating signal has been sent to the process."""
         return self.child is not None and self.child.doomed
 
+    @property
+    def killed(self) -> bool:
+        """True once SIGKILL has been sent to a process that was not already shutting down."""
+        return self.child is not None and self.child.doomed and not self.child.asked_to_stop
+
 
 class MessageSocket:
     """Carries JSON lines and file descriptors (SCM_RIGHTS) between the supervisor and the zygote.
