@@ -81,7 +81,7 @@ def explore(
         str, typer.Option("--instances", metavar="N", help="Run N copies at once. Faults hit the first.")
     ] = "1",
     at: Annotated[
-        list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this point of --list. Repeatable.")
+        list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this point (see --list). Repeatable.")
     ] = None,
     first: Annotated[bool, typer.Option("--first", help="Stop at the first confirmed failure.")] = False,
     only_lists: Annotated[bool, typer.Option("--list", help="Print the fault points without trying them.")] = False,

@@ -39,7 +39,7 @@ Set = Annotated[list[str] | None, command_line_option("set")]
 FeedFrom = Annotated[
     str,
     typer.Option(
-        "--feed-from", metavar="PATH", help="Feed a file's lines or a folder's files. {n} in them becomes a counter."
+        "--feed-from", metavar="PATH", help="Feed a file's lines, in which {n} is a counter, or a folder's files."
     ),
 ]
 FeedCommand = Annotated[

@@ -377,7 +377,7 @@ class Execution:
             return
         await self._stop_second()
         self._kafka.read_requests()
-        # `killed` treats all connections as dead, which is wrong while other instances are still running.
+        # `killed` discards all waiting fetches, which is wrong while other instances are still running.
         if run.plan.instances == 1:
             run.kafka.history.killed(time.monotonic_ns())
         await self._wait_for_failover()  # the outage would end the restarted process too
