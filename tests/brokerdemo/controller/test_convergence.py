@@ -14,6 +14,7 @@ import pytest
 import trio
 
 from brokerdemo import znodes
+from brokerdemo.cluster.operations import drain
 from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.errors import KafkaError
@@ -116,3 +117,28 @@ def test_a_history_replays_in_another_process() -> None:
 @pytest.mark.parametrize("seed", range(1000))
 def test_the_cluster_converges_in_a_thousand_histories(seed: int) -> None:
     test_the_cluster_converges(seed)
+
+
+async def test_a_drain_waits_for_brokers_that_go_down_just_after_its_mark(autojump_clock, nursery, monkeypatch) -> None:
+    cluster = AdministeredCluster(CheckedZooKeeper(random.Random(0)), nursery)
+    for _ in range(3):
+        await cluster.add()
+    cluster.create_topic(3, 2)
+    await trio.sleep(SETTLE_S)
+    mark = drain._mark
+
+    async def restart_later() -> None:
+        await trio.sleep(2)
+        await cluster.restart_all()
+
+    async def mark_and_kill(*arguments) -> None:
+        await mark(*arguments)
+        if cluster.server.children(znodes.DRAINING):
+            for broker in list(cluster.running):
+                await cluster.kill(broker, 0)
+            nursery.start_soon(restart_later)
+
+    monkeypatch.setattr(drain, "_mark", mark_and_kill)
+    await cluster.drain()
+    assert len(cluster.members) == 2
+    await check_convergence(cluster)
