@@ -25,7 +25,7 @@ PRODUCER: dict[str, dict[str, Any]] = {
     "transactions_per_instance": {"transactional.id": str(uuid.uuid4()), "transaction.timeout.ms": 20_000},
 }
 STALLED_AFTER_S = 25
-"""Longer than any outage and the reconnection after it."""
+"""How long sending the offsets may take. It exceeds certify's outages and the reconnection after them."""
 COMMON: dict[str, Any] = {"bootstrap.servers": BOOTSTRAP, "log_level": 0}
 GROUP: dict[str, Any] = {"group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False}
 PROTOCOL: dict[str, Any] = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500}

@@ -124,11 +124,11 @@ async def test_a_drain_waits_for_brokers_that_go_down_just_after_its_mark(autoju
     for _ in range(3):
         await cluster.add()
     cluster.create_topic(3, 2)
-    await trio.sleep(SETTLE_S)
+    await check_convergence(cluster)
     mark = drain._mark
 
     async def restart_later() -> None:
-        await trio.sleep(2)
+        await trio.sleep(2)  # the downtime, on the simulated clock
         await cluster.restart_all()
 
     async def mark_and_kill(*arguments) -> None:
