@@ -20,6 +20,7 @@ place to start reading.
     faults.py, operations.py what goes wrong, and what an operator does meanwhile
     unclean_election.py      the operation that gives up records on purpose, in a tenth of the seeds
     degradation.py           the phase in which one fault lasts, in a quarter of the seeds
+    rare_cases.py            situations that are provoked at the end, in a fifth of the seeds
     impairments.py           the faults that brokers and servers share
     burst.py, moments.py     which of them a seed chooses, and the moments at which it aims them
     stored_state.py          the committed znodes, against which the brokers are checked

@@ -32,6 +32,7 @@ from .faults import Faults
 from .moments import Moments
 from .operations import Operations
 from .parameters import Parameters
+from .rare_cases import RARE_CASES
 from .situations import Situations
 from .system.kernel import Load, kernel
 from .unclean_election import elect_outdated_broker
@@ -85,6 +86,9 @@ class History:
             await self._expect("the cluster recovers", self._problems_of_cluster)
         await self._check_records()
         await self._check_quiet()
+        if self._cluster.parameters.has_rare_case:
+            await self._random.choice(RARE_CASES)(self._cluster)
+            await self._expect("the logs settle", self._problems_of_logs)
 
     async def _inject_faults(self) -> None:
         kernel.load = self._cluster.parameters.load
@@ -116,9 +120,7 @@ class History:
         await self._expect("the clients finish", self._problems_of_clients)
         for process in (*workload.producers, *workload.members.values()):
             process.kill()
-        await self._expect(
-            "the logs settle", lambda: chain(self._problems_of_cluster(), recovery.problems_of_logs(cluster))
-        )
+        await self._expect("the logs settle", self._problems_of_logs)
         with trio.move_on_after(RECOVER_WITHIN_S):
             await check_records(cluster, self._ledger, workload)
             for group, where in self._workload.subscriptions():
@@ -141,6 +143,9 @@ class History:
 
     def _problems_of_cluster(self) -> Iterator[str]:
         return chain(recovery.problems_of_znodes(self._cluster), recovery.problems_of_brokers(self._cluster))
+
+    def _problems_of_logs(self) -> Iterator[str]:
+        return chain(self._problems_of_cluster(), recovery.problems_of_logs(self._cluster))
 
     def _problems_of_clients(self) -> Iterator[str]:
         for producer in self._workload.producers:

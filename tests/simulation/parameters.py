@@ -94,6 +94,7 @@ class Parameters:
     """The fault that lasts in the last phase, if the history has that phase."""
     like_kafka: bool
     """Whether the brokers take no shortcuts, and serve while they are fenced."""
+    has_rare_case: bool
 
     @classmethod
     def draw(cls, rng: random.Random) -> "Parameters":
@@ -138,6 +139,7 @@ class Parameters:
             has_unclean_election=rng.random() < 0.1,
             degradation=rng.choice(DEGRADATIONS) if rng.random() < DEGRADED_SHARE else None,
             like_kafka=rng.random() < LIKE_KAFKA_SHARE,
+            has_rare_case=rng.random() < 0.2,
         )
 
     def syncs_every_record(self, topic: str) -> bool:
