@@ -7,12 +7,13 @@ command can repair what it is waiting for.
 
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 
 import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.cluster.cluster_state import ClusterState
+from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import wait_for_state
@@ -49,7 +50,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
     timeout, state = Timeout(within_ms), await context.coordination.read()
     is_marked, reported = False, ""
     held: list[TopicPartition] = []
-    live_at_mark: set[int] = set()
+    live_at_mark: dict[int, Registration] = {}
     prober_replicas_min = _prober_replicas_min(state, ids)
 
     async def check(state: ClusterState) -> str:
@@ -57,13 +58,14 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
         held = _held(state, ids)
         if not is_marked:
             if not ids <= state.draining.brokers:
-                _check_possible(state, ids, live_at_mark := set(state.racks))
+                _check_possible(state, ids)
+                live_at_mark = state.workers
                 with suppress(ClusterError):  # from here on, a drain outlasts an outage of the coordination service
                     await _mark(context, state, ids)
                 return f"the mark in {znodes.DRAINING}"
             # Check again, because a topic may have been created in between. A broker that has gone down since the mark
             # is awaited instead, because the controller may already be moving replicas.
-            _check_possible(state, ids, {*state.racks, *live_at_mark} - state.draining.brokers)
+            _check_possible(replace(state, workers=live_at_mark | state.workers), ids)
             is_marked = True
             if held:
                 request.step("moving", plural(len(held), "replica"))
@@ -94,10 +96,10 @@ def _held(state: ClusterState, ids: frozenset[int]) -> list[TopicPartition]:
     return [key for key, partition in state.partitions.items() if not ids.isdisjoint(partition.replicas)]
 
 
-def _check_possible(state: ClusterState, ids: frozenset[int], receivers: set[int]) -> None:
-    """Raise ClusterError (CONFLICT) if too few of the `receivers` of replicas would be left."""
+def _check_possible(state: ClusterState, ids: frozenset[int]) -> None:
+    """Raise ClusterError (CONFLICT) if too few live brokers would be left."""
     targets = state.targets | _fewer_prober_replicas(state, ids)
-    if obstacle := drain_obstacle(targets, state.unplaced, receivers - ids, ids):
+    if obstacle := drain_obstacle(targets, state.unplaced, state.racks.keys() - ids, ids):
         raise ClusterError(Code.CONFLICT, obstacle, "no replica was moved and no broker was stopped", "brokerdemo add")
 
 

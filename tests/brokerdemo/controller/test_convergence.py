@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 import trio
 
+import coordination
 from brokerdemo import znodes
 from brokerdemo.cluster.operations import drain
 from brokerdemo.errors import ClusterError
-from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
 from brokerdemo.kafka.errors import KafkaError
 from tests.brokerdemo.histories import seeds
 from tests.simulation.system.trio_process import run_with_seed
@@ -124,6 +125,8 @@ async def test_a_drain_waits_for_brokers_that_go_down_just_after_its_mark(autoju
     for _ in range(3):
         await cluster.add()
     cluster.create_topic(3, 2)
+    probed = znodes.Topic("probed", {}, znodes.TopicRequest(1, 3))  # the drain must lower its replication factor
+    cluster.server.apply(0, [coordination.Create(znodes.topic_path(PROBER_TOPIC), probed.encode())])
     await check_convergence(cluster)
     mark = drain._mark
 
