@@ -64,8 +64,9 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
                     await _mark(context, state, ids)
                 return f"the mark in {znodes.DRAINING}"
             # Check again, because a topic may have been created in between. A broker that has gone down since the mark
-            # is awaited instead, because the controller may already be moving replicas.
-            _check_possible(replace(state, workers=live_at_mark | state.workers), ids)
+            # is awaited unless it was removed, because the controller may already be moving replicas.
+            members = {broker: one for broker, one in live_at_mark.items() if broker in context.brokers.by_id}
+            _check_possible(replace(state, workers=members | state.workers), ids)
             is_marked = True
             if held:
                 request.step("moving", plural(len(held), "replica"))

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -16,7 +17,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.cluster.operations import drain
-from brokerdemo.errors import ClusterError
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
 from brokerdemo.kafka.errors import KafkaError
 from tests.brokerdemo.histories import seeds
@@ -145,3 +146,23 @@ async def test_a_drain_waits_for_brokers_that_go_down_just_after_its_mark(autoju
     await cluster.drain()
     assert len(cluster.members) == 2
     await check_convergence(cluster)
+
+
+async def test_a_drain_does_not_wait_for_a_broker_that_is_removed_meanwhile(autojump_clock, nursery, monkeypatch):
+    cluster = AdministeredCluster(CheckedZooKeeper(random.Random(0)), nursery)
+    for _ in range(3):
+        await cluster.add()
+    cluster.create_topic(3, 2)
+    await check_convergence(cluster)
+    mark = drain._mark
+
+    async def remove_and_mark(*arguments) -> None:
+        del cluster.members[2]
+        await cluster.kill(2, 0)
+        await mark(*arguments)
+
+    monkeypatch.setattr(drain, "_mark", remove_and_mark)
+    with pytest.raises(ClusterError) as raised:
+        async with drain.drained(cluster.supervisor, frozenset([3]), 60_000, Mock()):
+            pass
+    assert raised.value.code == Code.CONFLICT
