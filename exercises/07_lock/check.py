@@ -133,7 +133,10 @@ async def check(trial: Any) -> dict[str, object]:
             else:
                 buyers.resume(victim)
                 await buyers.until(lambda victim=victim: victim not in shop.selling, "stuck")
-        last = trial.rng.choice(BUYERS)
+        # Pause a buyer that holds the lock. Otherwise the restarted one may always find it free, and set no watch.
+        shop.victim, shop.fault = "", "slow"
+        await buyers.until(lambda: shop.victim, "stuck")
+        last = trial.rng.choice([buyer for buyer in BUYERS if buyer != shop.victim])
         await buyers.strike(last, "killed")
         shop.selling.pop(last, None)
         if await buyers.abandon_before_watch(last):

@@ -122,6 +122,15 @@ def test_a_lock_that_misses_a_release_is_told_so_even_if_it_sets_its_watch_late(
 
 
 @pytest.mark.long
+def test_a_lock_that_misses_a_release_is_told_so_even_if_it_is_rarely_contended(tmp_path: Path) -> None:
+    answer = (LOCK.directory / "wrong" / "waits_for_an_event.py").read_text()
+    idle_answer = answer.replace("while True:", "await trio.sleep(1)\n    while True:")
+    (file := tmp_path / "lock.py").write_text("import trio\n" + idle_answer)
+    verdict = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
+    assert verdict.name == "missed_release", verdict.sentence
+
+
+@pytest.mark.long
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("number", range(1, 16))
 def test_every_sample_answer_gets_its_verdict(number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
