@@ -59,7 +59,7 @@ class BillingService:
                 if not self._producer:
                     await self._init_producer()
                 await member.poll()
-                for number in member.partitions:
+                for number in self._partitions_in_turn():
                     await self._process(number)
             except KafkaError as error:
                 is_forgotten = member.ledger.lost_coordinator_records_s[self._client.name] > self._initialized_s
@@ -71,6 +71,17 @@ class BillingService:
                 member.positions = {}
                 await self._recover()
             await member.think()
+
+    def _partitions_in_turn(self) -> list[int]:
+        """Return the assigned partitions, shuffled in a degraded cluster.
+
+        This client sends no heartbeat during a call, so behind slow links it may lose its membership in every second
+        transaction. In a fixed order, it would then never finish one for its second partition.
+        """
+        numbers = list(self._member.partitions)
+        if self._member.ledger.is_degraded:
+            kernel.random.shuffle(numbers)
+        return numbers
 
     async def _choose_protocol(self) -> None:
         """Use the version of the transaction protocol that a broker reports in ApiVersions.
