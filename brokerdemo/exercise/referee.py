@@ -321,7 +321,9 @@ class Programs:
 @asynccontextmanager
 async def running(trial: Trial, names: Iterable[str], world: object) -> AsyncIterator[Programs]:
     """Start a coordination server and one process for each name, and stop all of them after the block."""
-    with serve(options=["--4lw", "mntr"]) as server, tempfile.TemporaryDirectory(prefix="exercise-") as folder:
+    # A shorter session of a program's own could expire during a pause, while the history still counts it as live.
+    options = ["--4lw", "mntr", "--min-session-timeout", str(EXPIRING_TIMEOUT_MAX_MS)]
+    with serve(options=options) as server, tempfile.TemporaryDirectory(prefix="exercise-") as folder:
         async with trio.open_nursery() as nursery:
             programs = Programs(trial, world, server.connect, Path(folder), nursery)
             try:

@@ -136,7 +136,7 @@ async def check(trial: Any) -> dict[str, object]:
         # Pause a buyer that holds the lock. Otherwise the restarted one may always find it free, and set no watch.
         shop.victim, shop.fault = "", "slow"
         await buyers.until(lambda: shop.victim, "stuck")
-        del shop.selling[shop.victim]  # it never resumes, and a short session of its own may expire by itself
+        del shop.selling[shop.victim]  # it never resumes
         last = trial.rng.choice([buyer for buyer in BUYERS if buyer != shop.victim])
         await buyers.strike(last, "killed")
         shop.selling.pop(last, None)

@@ -113,21 +113,42 @@ def test_a_copier_that_never_commits_is_told_so(tmp_path: Path, monkeypatch: pyt
 
 
 @pytest.mark.long
-def test_a_lock_that_misses_a_release_is_told_so_even_if_it_sets_its_watch_late(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("statement", "delay_s"),
+    [
+        pytest.param("async with", 0.05, id="sets its watch late"),
+        pytest.param("while True:", 1, id="is rarely contended"),
+    ],
+)
+def test_a_slow_lock_that_misses_a_release_is_told_so(statement: str, delay_s: float, tmp_path: Path) -> None:
     answer = (LOCK.directory / "wrong" / "waits_for_an_event.py").read_text()
-    slow_answer = answer.replace("async with", "await trio.sleep(0.05)  # as on a busy machine\n            async with")
+    slow_answer = re.sub(rf"( +){statement}", rf"\1await trio.sleep({delay_s})\n\g<0>", answer)
+    assert slow_answer != answer
     (file := tmp_path / "lock.py").write_text("import trio\n" + slow_answer)
     verdict = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
     assert verdict.name == "missed_release", verdict.sentence
 
 
-@pytest.mark.long
-def test_a_lock_that_misses_a_release_is_told_so_even_if_it_is_rarely_contended(tmp_path: Path) -> None:
-    answer = (LOCK.directory / "wrong" / "waits_for_an_event.py").read_text()
-    idle_answer = answer.replace("while True:", "await trio.sleep(1)\n    while True:")
-    (file := tmp_path / "lock.py").write_text("import trio\n" + idle_answer)
+POLLING_LOCK = """
+import trio
+import coordination
+
+async def exclusively(zk, buy):
+    async with coordination.connect(zk.hosts, session_timeout_ms=150) as own:  # less than the shortest pause
+        while True:
+            try:
+                _path, stat = await own.create2("/lock", ephemeral=True)
+                break
+            except coordination.NodeExistsError:
+                await trio.sleep(0.02)
+        await buy(token=stat.czxid)
+"""
+
+
+def test_a_polling_lock_with_a_short_session_of_its_own_passes(tmp_path: Path) -> None:
+    (file := tmp_path / "lock.py").write_text(POLLING_LOCK)
     verdict = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
-    assert verdict.name == "missed_release", verdict.sentence
+    assert verdict.passed, verdict.sentence
 
 
 @pytest.mark.long
