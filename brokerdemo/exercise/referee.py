@@ -226,11 +226,20 @@ class Programs:
 
     async def metric(self, name: str) -> int:
         """Return the metric `zk_<name>` from the coordination server's four letter word `mntr`."""
+        lines = await self._four_letter_word(b"mntr")
+        return int(next(line.split("\t")[1] for line in lines if line.startswith(f"zk_{name}\t")))
+
+    async def has_timed_out(self, name: str) -> bool:
+        """Ask the server whether it has expired a session of a process by itself, which the history cannot show."""
+        sessions = set(self.history.sessions_of(name))
+        lines = await self._four_letter_word(b"dump")
+        return any(f"\t{session:#x}" not in lines for session in sessions & self.history.sessions.keys())
+
+    async def _four_letter_word(self, word: bytes) -> list[str]:
         host, _, port = self.hosts.rpartition(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
-            await stream.send_all(b"mntr")
-            answer = b"".join([data async for data in stream]).decode()
-        return int(next(line.split("\t")[1] for line in answer.splitlines() if line.startswith(f"zk_{name}\t")))
+            await stream.send_all(word)
+            return b"".join([data async for data in stream]).decode().splitlines()
 
     def _wake(self) -> None:
         self._changed.set()
@@ -321,9 +330,7 @@ class Programs:
 @asynccontextmanager
 async def running(trial: Trial, names: Iterable[str], world: object) -> AsyncIterator[Programs]:
     """Start a coordination server and one process for each name, and stop all of them after the block."""
-    # A shorter session of a program's own could expire during a pause, while the history still counts it as live.
-    options = ["--4lw", "mntr", "--min-session-timeout", str(EXPIRING_TIMEOUT_MAX_MS)]
-    with serve(options=options) as server, tempfile.TemporaryDirectory(prefix="exercise-") as folder:
+    with serve(options=["--4lw", "mntr,dump"]) as server, tempfile.TemporaryDirectory(prefix="exercise-") as folder:
         async with trio.open_nursery() as nursery:
             programs = Programs(trial, world, server.connect, Path(folder), nursery)
             try:

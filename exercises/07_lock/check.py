@@ -55,6 +55,9 @@ class Shop:
         return bool(self._programs.history.sessions_of(buyer))
 
     async def look(self, buyer: str) -> int:
+        victim = self.victim
+        if victim in self.selling and self._has_session(victim) and await self._programs.has_timed_out(victim):
+            await self._programs.expire(victim)  # it chose a session timeout that is shorter than its pause
         for other in self.selling:
             if self._has_session(buyer) and self._has_session(other):
                 self._programs.history.begin_excerpt(other)
@@ -136,7 +139,6 @@ async def check(trial: Any) -> dict[str, object]:
         # Pause a buyer that holds the lock. Otherwise the restarted one may always find it free, and set no watch.
         shop.victim, shop.fault = "", "slow"
         await buyers.until(lambda: shop.victim, "stuck")
-        del shop.selling[shop.victim]  # it never resumes
         last = trial.rng.choice([buyer for buyer in BUYERS if buyer != shop.victim])
         await buyers.strike(last, "killed")
         shop.selling.pop(last, None)

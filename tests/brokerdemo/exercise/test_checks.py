@@ -134,7 +134,7 @@ import trio
 import coordination
 
 async def exclusively(zk, buy):
-    async with coordination.connect(zk.hosts, session_timeout_ms=150) as own:  # less than the shortest pause
+    async with coordination.connect(zk.hosts, session_timeout_ms=2_000) as own:  # expires during the last pause
         while True:
             try:
                 _path, stat = await own.create2("/lock", ephemeral=True)
