@@ -53,6 +53,11 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
         for one in uncommitted
         if (end := _acked_end(apis.channel.ack_table, one)) > one.partition.high_watermark
     }
+    lagging = {
+        partition_name(*one.where): one.partition.lagging_followers()
+        for one in uncommitted
+        if one.partition.role is Role.LEADER
+    }
     groups = {
         group.group_id: _group_of(broker, apis.groups, shard, group)
         for shard in apis.groups.shards
@@ -62,7 +67,7 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
     return {
         "logs": {
             "broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs, "stable": stable, "waiting": waiting,
-            "acked": acked,
+            "acked": acked, "lagging": lagging,
         },
         "groups": groups if apis.may_serve() else None,
         "log_starts": log_starts,

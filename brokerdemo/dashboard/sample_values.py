@@ -3,6 +3,7 @@
     log TOPIC/P N         [start, end, high watermark, epochs]   the replica on broker N; `start` may be None
     truncated TOPIC/P N   [from, to]                             the offsets that it has just removed
     stable TOPIC/P N      an offset                              its last stable offset, while a transaction is open
+    lagging TOPIC/P N     broker ids                             the followers for whose fetch its high watermark waits
     writes TOPIC/P N      {waiting, acked, only_here}            of its records above the high watermark: how many wait
                                                                  for their acknowledgement, how many have it, and how
                                                                  many of the latter no other replica has
@@ -102,6 +103,7 @@ class SampleValues:
         for logs in sample["logs"]:
             new |= {f"log {name} {logs['broker']}": log for name, log in logs["partitions"].items()}
             new |= {f"stable {name} {logs['broker']}": offset for name, offset in logs.get("stable", {}).items()}
+            new |= {f"lagging {name} {logs['broker']}": ids for name, ids in logs.get("lagging", {}).items()}
         new |= _writes_of(sample["logs"])
         self._keep_exact_values(new, sample, t_ns)
         new |= {f"group {name}": self._with_letters(name, group) for name, group in sorted(sample["groups"].items())}

@@ -101,8 +101,10 @@ class Traffic:
                 offset, since_ns = log[END], now_ns
             self._awaited[name, partition["epoch"]] = _AwaitedOffset(offset, since_ns)
             if now_ns - since_ns >= WATERMARK_WAITS_NS:
-                # A replica without a sample is not blamed.
-                behind = (b for b in sorted(partition["isr"]) if (values.get(f"log {name} {b}") or log)[END] < offset)
+                # A follower may have the records while its next fetch is delayed, which only the leader knows.
+                lagging = values.get(f"lagging {name} {partition['leader']}", ())
+                ends = {b: (values.get(f"log {name} {b}") or log)[END] for b in sorted(partition["isr"])}
+                behind = (broker for broker, end in ends.items() if end < offset or broker in lagging)
                 waiting.append((t.PartitionsAre((), t.PartitionState.WATERMARK_WAITS, tuple(behind)), name))
         return [condition._replace(subjects=names) for condition, names in grouped(waiting)]
 

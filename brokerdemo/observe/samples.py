@@ -24,6 +24,8 @@ class BrokerLogs(TypedDict):
     """Where writes with `acks=all` await their response: the number of records above the high watermark."""
     acked: NotRequired[dict[str, int]]
     """The offset after the last record that this broker has acknowledged, where that is above the high watermark."""
+    lagging: NotRequired[dict[str, list[int]]]
+    """Where this broker leads and has uncommitted records: the followers for whose fetch the high watermark waits."""
 
 
 class MemberSample(TypedDict):

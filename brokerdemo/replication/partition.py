@@ -256,6 +256,11 @@ class Partition:
         """True while a write with `acks=all` waits for its records to be committed."""
         return bool(self._unacknowledged)
 
+    def lagging_followers(self) -> list[int]:
+        """Return the leader's in-sync followers whose latest fetch offset is not above the high watermark."""
+        ahead = {broker for broker, remote in self._remotes.items() if remote.log_end_offset > self.high_watermark}
+        return sorted(set(self.maximal_isr) - ahead - {self.broker_id})
+
     # --- the leader's log and its followers
 
     def appended(self, log_end_offset: int) -> None:

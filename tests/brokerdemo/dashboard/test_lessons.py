@@ -67,6 +67,7 @@ def test_the_live_values_follow_the_logs_and_the_clients(start):
     poll_until(lambda title: title == "The high watermark of demo/0 waits for broker 2." and rate())
     (_, end, watermark, _), (_, follower_end, _, _) = (view.values[f"log demo/0 {broker}"] for broker in (1, 2))
     assert end > follower_end >= watermark
+    assert view.values["lagging demo/0 1"] == [2]
     cluster.call("traffic", action="start", target="all")
     poll_until(lambda _: rate() == 0)
     poll_until(lambda _: view.values["producer demo-producer"].get("backlog", {}).get("demo/0", 0) > 30)

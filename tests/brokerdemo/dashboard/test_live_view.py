@@ -45,6 +45,13 @@ def test_a_slow_follower_holds_up_the_high_watermark_and_then_leaves_and_joins()
     assert [page.title(ms, [5_000] * 3, 5_000) for ms in (5_100, 12_000)] == ["Broker 2 joins the ISR of t/0.", SERVED]
 
 
+@pytest.mark.parametrize(("of_leader", "who"), [({"lagging": [2]}, "broker 2"), ({}, "the ISR")])
+def test_the_leader_names_a_follower_that_has_the_record_but_has_not_fetched_again(of_leader, who):
+    page = Page()
+    titles = [page.title(ms, (6, 6, 6), 5, **of_leader) for ms in (0, 2_000)]
+    assert titles == [SERVED, f"The high watermark of t/0 waits for {who}."]
+
+
 @pytest.mark.parametrize(("gone_ms", "has_expired"), [(10_100, True), (8_000, False)])
 def test_a_silent_consumer_loses_its_partitions(gone_ms, has_expired):
     page, silent = Page(), member("x", "t/0", expires_ms=10_000)
