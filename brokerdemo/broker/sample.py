@@ -18,7 +18,7 @@ from brokerdemo.observe.samples import EPOCHS_MAX
 from brokerdemo.replication.partition import Role
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.samples import BrokerSample, GroupSample, LogSample
+    from brokerdemo.observe.samples import BrokerLogs, BrokerSample, GroupSample, LogSample
 
 OVERDUE_SHARE: Final = 0.4
 OVERDUE_MS: Final = 7_000
@@ -34,8 +34,25 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
         for one in replicas
         if one.log.log_start_offset and one.partition.role is Role.LEADER
     }
-    if logs_max is not None:
-        replicas = _first(replicas, logs_max)
+    sampled = replicas if logs_max is None else _first(replicas, logs_max)
+    groups = {
+        group.group_id: _group_of(broker, apis.groups, shard, group)
+        for shard in apis.groups.shards
+        if shard.loaded
+        for group in shard.groups.values()
+    }
+    return {
+        "logs": _logs_of(broker, sampled, apis.channel.ack_table),
+        "groups": groups if apis.may_serve() else None,
+        "log_starts": log_starts,
+        "unanswered": apis.producer_activity.unanswered(),
+        "writes": apis.producer_activity.collect(),
+        "connected": apis.producer_activity.connected(),
+        "client_ids": [one for one in set(apis.client_ids.values()) if one and not is_internal_client(one)],
+    }
+
+
+def _logs_of(broker: int, replicas: list[Replica], ack_table: AckTableWriter) -> "BrokerLogs":
     logs = {partition_name(*replica.where): _log_of(replica) for replica in replicas}
     stable = {
         partition_name(*one.where): offset
@@ -51,30 +68,16 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
     acked = {
         partition_name(*one.where): end
         for one in uncommitted
-        if (end := _acked_end(apis.channel.ack_table, one)) > one.partition.high_watermark
+        if (end := _acked_end(ack_table, one)) > one.partition.high_watermark
     }
     lagging = {
         partition_name(*one.where): one.partition.lagging_followers()
         for one in uncommitted
         if one.partition.role is Role.LEADER
     }
-    groups = {
-        group.group_id: _group_of(broker, apis.groups, shard, group)
-        for shard in apis.groups.shards
-        if shard.loaded
-        for group in shard.groups.values()
-    }
     return {
-        "logs": {
-            "broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs, "stable": stable, "waiting": waiting,
-            "acked": acked, "lagging": lagging,
-        },
-        "groups": groups if apis.may_serve() else None,
-        "log_starts": log_starts,
-        "unanswered": apis.producer_activity.unanswered(),
-        "writes": apis.producer_activity.collect(),
-        "connected": apis.producer_activity.connected(),
-        "client_ids": [one for one in set(apis.client_ids.values()) if one and not is_internal_client(one)],
+        "broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs, "stable": stable, "waiting": waiting,
+        "acked": acked, "lagging": lagging,
     }  # fmt: skip
 
 

@@ -25,7 +25,7 @@ class BrokerLogs(TypedDict):
     acked: NotRequired[dict[str, int]]
     """The offset after the last record that this broker has acknowledged, where that is above the high watermark."""
     lagging: NotRequired[dict[str, list[int]]]
-    """Where this broker leads and has uncommitted records: the followers for whose fetch the high watermark waits."""
+    """The followers that the high watermark waits for. Only a leader with uncommitted records reports them."""
 
 
 class MemberSample(TypedDict):
