@@ -230,8 +230,8 @@ class Programs:
         return int(next(line.split("\t")[1] for line in lines if line.startswith(f"zk_{name}\t")))
 
     async def has_timed_out(self, name: str) -> bool:
-        """Ask the server whether a session of the process has timed out. The history does not record that."""
-        sessions = set(self.history.sessions_of(name))
+        """Ask the server whether a session in which the process created ephemeral znodes has timed out."""
+        sessions = {call.session for call in self.history.calls[name] if any(one.ephemeral for one in call.operations)}
         lines = await self._four_letter_word(b"dump")
         return any(f"\t{session:#x}" not in lines for session in sessions & self.history.sessions.keys())
 

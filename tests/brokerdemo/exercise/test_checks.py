@@ -151,6 +151,34 @@ def test_a_polling_lock_with_a_short_session_of_its_own_passes(tmp_path: Path) -
     assert verdict.passed, verdict.sentence
 
 
+STEALING_LOCK = """
+import trio
+import coordination
+
+async def exclusively(zk, buy):
+    async with coordination.connect(zk.hosts, session_timeout_ms=150):  # expires, but does not own the lock
+        first_seen = {}
+        while True:
+            try:
+                _path, stat = await zk.create2("/lock", ephemeral=True)
+                break
+            except coordination.NodeExistsError:
+                holder, now = await zk.exists("/lock"), trio.current_time()
+                if holder and now - first_seen.setdefault(holder.czxid, now) > 1:
+                    await zk.delete("/lock")
+                await trio.sleep(0.05)
+        if await buy(token=stat.czxid):
+            await zk.delete("/lock")
+"""
+
+
+@pytest.mark.long
+def test_the_expiry_of_an_unrelated_session_does_not_excuse_a_stolen_lock(tmp_path: Path) -> None:
+    (file := tmp_path / "lock.py").write_text(STEALING_LOCK)
+    verdict = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
+    assert verdict.name == "together", verdict.sentence
+
+
 @pytest.mark.long
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("number", range(1, 16))
