@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -233,6 +233,7 @@ def _ended(cluster: Cluster) -> Iterator[None]:
             child.process.wait()
 
 
+@asynccontextmanager
 async def _cluster(connect: str) -> AsyncIterator[Cluster]:
     chroot = f"/test-{uuid4().hex[:8]}"
     async with coordination.connect(connect, session_timeout_ms=10_000) as outside:
@@ -254,12 +255,12 @@ async def _cluster(connect: str) -> AsyncIterator[Cluster]:
 @pytest.fixture
 async def cluster(shared: Any) -> AsyncIterator[Cluster]:
     """A cluster with no brokers yet, on the shared coordination server."""
-    async for made in _cluster(shared.connect):
+    async with _cluster(shared.connect) as made:
         yield made
 
 
 @pytest.fixture
 async def own_cluster(own: Any) -> AsyncIterator[Cluster]:
     """A cluster with no brokers yet, on a private coordination server."""
-    async for made in _cluster(own.connect):
+    async with _cluster(own.connect) as made:
         yield made
