@@ -117,7 +117,7 @@ coverage: export COVERAGE_ROOT := $(CURDIR)
 coverage: $(STAMP)  ## map the lines and branches that all tests or TESTS=PATH reach, in build/coverage
 	@$(COMPILE)
 	@rm -rf build/coverage
-	-env -u PYTHONDONTWRITEBYTECODE PYTHONPATH="$(CURDIR)/tests/coverage_hook" \
+	-env -u PYTHONDONTWRITEBYTECODE \
 	  $(BIN)/coverage run -m pytest -n $(WORKERS) --dist worksteal --timeout 600 --timeout-method signal $(TESTS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report

@@ -1,4 +1,4 @@
-"""Keeps the coverage of a cluster's processes when they are killed. `make coverage` puts this folder in PYTHONPATH.
+"""Keeps the coverage of a cluster's processes when they are killed.
 
 coverage.py saves its data when a process exits, but most brokers of the tests end with SIGKILL: in a fault, or when
 their cluster is removed. So the supervisor sends another signal instead, whose handler saves the data and then kills
@@ -22,7 +22,7 @@ def _save_and_die(_number: int, _frame: object) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-def _replace_sigkill() -> None:
+def replace_sigkill() -> None:
     """Patch a zygote or a fork server before its first fork. Its children inherit the handler and the patch."""
     is_zygote = "brokerdemo.cluster.processes.zygote" in sys.modules and "pytest" not in sys.modules
     if not is_zygote or "coverage" not in sys.modules or signal.getsignal(SAVE_AND_DIE) is _save_and_die:
@@ -41,6 +41,3 @@ def _replace_sigkill() -> None:
 
     Child.send = send_or_replace
     signal.signal(SAVE_AND_DIE, _save_and_die)
-
-
-os.register_at_fork(before=_replace_sigkill)

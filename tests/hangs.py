@@ -1,0 +1,91 @@
+"""A pytest plugin that reports a hang with the stacks of the test and of the processes that it has started.
+
+A hang ends in one of three ways: pytest-timeout ends the test, the timeout of a subprocess expires, or the test fails
+at a deadline of its own. Each way takes the stacks before anything kills the processes.
+
+The processes are found by an inherited variable, because a detached cluster is no descendant of the test. That includes
+those of shared fixtures, but none of another xdist worker.
+"""
+
+import faulthandler
+import os
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+import pytest
+import pytest_timeout
+
+from tests.subprocess_hooks import stack_dump
+
+HANG_S = 20
+"""A timeout or a failure after less time is not treated as a hang."""
+RESPONSE_S = 3
+"""How long a process gets to write its stacks."""
+
+_FILE = pytest.StashKey[Path]()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _stacks_on_timeouts(pytestconfig, tmp_path_factory):
+    path = pytestconfig.stash[_FILE] = tmp_path_factory.getbasetemp() / "stacks"
+    communicate = subprocess.Popen.communicate
+
+    def communicate_or_add_stacks(*args, **kwargs):
+        try:
+            return communicate(*args, **kwargs)
+        except subprocess.TimeoutExpired as error:
+            if error.timeout >= HANG_S:
+                error.add_note(all_stacks(path))
+            raise
+
+    def print_stacks(_terminal):
+        print(f"\nTimeout: {os.environ.get('PYTEST_CURRENT_TEST')}\n{all_stacks(path)}", file=sys.stderr)
+
+    search_path = [os.environ.get("PYTHONPATH"), os.path.dirname(stack_dump.__file__)]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", os.pathsep.join(filter(None, search_path)))
+        patch.setenv(stack_dump.FILE_VARIABLE, str(path))
+        patch.setattr(subprocess.Popen, "communicate", communicate_or_add_stacks)
+        patch.setattr(pytest_timeout, "dump_stacks", print_stacks)  # it prints to stdout, which xdist discards
+        yield
+
+
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_runtest_makereport(item, call):
+    report = yield
+    if report.failed and call.duration >= HANG_S and _FILE in item.config.stash:
+        report.sections.append(("stacks", all_stacks(item.config.stash[_FILE])))
+    return report
+
+
+def all_stacks(path):
+    """Return the stacks of this process, and of all that write theirs to `path`."""
+    with path.open("a", buffering=1) as file:
+        file.truncate(0)
+        file.write(f"=== process {os.getpid()}: the test\n")
+        faulthandler.dump_traceback(file)
+        stack_dump.write_tasks(file.fileno())
+        for process in psutil.process_iter():
+            with suppress(psutil.Error):
+                if process.environ().get(stack_dump.FILE_VARIABLE) == str(path):
+                    _append_stacks(process, path, file)
+    return path.read_text(errors="replace").replace(stack_dump.END, "")
+
+
+def _append_stacks(process, path, file):
+    """Write a heading for a process, and wait until the process has written its stacks, if it can."""
+    open_files = {opened.fd: opened.path for opened in process.open_files()}
+    command = " ".join(" ".join(process.cmdline()).split())
+    file.write(f"\n=== process {process.pid} ({process.status()}): {command[:200]}\n")
+    if log := open_files.get(2):
+        file.write(f"Its stderr is {log}\n")  # this tells the forked processes of a cluster apart
+    if str(path) not in open_files.values() or process.status() == psutil.STATUS_STOPPED:
+        return
+    process.send_signal(stack_dump.SIGNAL)
+    deadline = time.monotonic() + RESPONSE_S
+    while not path.read_bytes().endswith(stack_dump.END.encode()) and time.monotonic() < deadline:
+        time.sleep(0.01)
