@@ -21,11 +21,11 @@ PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 # `make test` runs one scenario for each kind of fault, and `make test-long` runs all.
 SCENARIOS := config_change full_disk isolate_leader_from_coordination kill_coordination_leader kill_leader_under_load \
   kill_master lost_disk pause_leader_under_load power_cut reassign_while_killing slow_follower
-# The arguments that `make coverage` gives to pytest.
+# The paths that `make test`, its variants and `make coverage` give to pytest.
 TESTS ?= tests $(SCENARIOS:%=scenarios/%.py)
 
-.PHONY: up help test test-long long-real long-simulated long-parts simulate unit coverage check format examples bench \
-  docs reference pictures peers dist clean
+.PHONY: up help test test-rest test-all test-long long-real long-simulated long-parts simulate unit coverage check \
+  format examples bench docs reference pictures peers dist clean
 
 up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
@@ -34,10 +34,17 @@ up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 help:  ## list these targets
 	@awk -F ':.*  [#]# ' 'NF == 2 { sub("%", "PART", $$1); printf "%-16s%s\n", $$1, $$2 }' Makefile
 
-test: $(STAMP)  ## run the suite: unit tests, real processes, and then the scenarios, which assert times
-	@$(COMPILE)
-	$(PYTEST) -n $(WORKERS) --dist worksteal
-	$(PYTEST) -n 2 $(SCENARIOS:%=scenarios/%.py)
+# Run those of TESTS that match a marker expression. tests/tiers.py explains the markers.
+run_tests = $(COMPILE) && $(PYTEST) -q -n $(WORKERS) --dist worksteal -m '($(1)) and not long and not peers' $(TESTS)
+
+test: $(STAMP)  ## run all tests that start no process, and a tour of the product with real processes
+	@$(call run_tests,tour or not processes)
+
+test-rest: $(STAMP)  ## run the other tests with real processes
+	@$(call run_tests,processes and not tour)
+
+test-all: $(STAMP)  ## run the tests of both, as CI does
+	@$(call run_tests,processes or not processes)
 
 test-long: $(STAMP)  ## run the checks that are too slow for every commit
 	@$(MAKE) --no-print-directory --keep-going -j2 long-real long-simulated
@@ -106,10 +113,9 @@ simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once 
 	@$(COMPILE)
 	@$(BIN)/python -m tests.simulation $(SEEDS)
 
-# A test that is skipped halfway may leave a socket open or a thread failing, so only `make test` reports those.
-unit: $(STAMP)  ## run all tests that start no process, with fewer random examples
-	HISTORIES=$${HISTORIES:-0:1} $(PYTEST) -n $(call cores_plus,0) --dist worksteal -q -rfE --hypothesis-profile unit \
-	  -p tests.no_processes -p no:unraisableexception -p no:threadexception
+unit: export HISTORIES ?= 0:1
+unit: $(STAMP)  ## run only the tests that start no process, with fewer random examples
+	@$(call run_tests,not processes) --hypothesis-profile unit
 
 # Measuring slows every process, so a test that asserts a time may fail. The report is written all the same.
 # A timeout uses a signal, because the usual method ends the worker, which loses its data.

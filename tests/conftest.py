@@ -17,7 +17,7 @@ from brokerdemo.__main__ import main
 from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.pytest_plugin.fixtures import Clusters
 
-pytest_plugins = ["tests.hangs"]
+pytest_plugins = ["tests.hangs", "tests.tiers"]
 
 # Any example can be slow on a loaded machine, so Hypothesis must not judge time. pytest-timeout catches hangs.
 settings.register_profile("brokerdemo", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)

@@ -11,6 +11,8 @@ from coordination.cli import main
 from coordination.tools.shell import zkcli_texts
 from coordination.tools.shell.shell import split_line
 
+pytestmark = pytest.mark.processes
+
 NAMES = ["my data", "bob's (old) data", 'a "$b" `c` \\ *; d\'s']
 
 

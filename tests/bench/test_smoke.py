@@ -114,6 +114,7 @@ def test_scale(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert picture.read_text().count("<polyline") >= 4
 
 
+@pytest.mark.processes
 def test_the_generator_notices_errors() -> None:
     """The generator counts bytes instead of decoding replies, so a reply of the wrong length must fail the run."""
     wrong = load.Workload("get", load.reads().requests, (100,))

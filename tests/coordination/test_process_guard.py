@@ -3,6 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.processes
+
 FORKS_DURING_A_WRITE = """
 import os, select, signal, subprocess, threading
 from coordination.process_guard import ProcessGuard

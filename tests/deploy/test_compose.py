@@ -72,6 +72,7 @@ def test_a_server_of_the_ensemble(name: str) -> None:
     assert "srvr" in environment["ZOO_4LW_COMMANDS_WHITELIST"].split(",")
 
 
+@pytest.mark.processes
 def test_our_servers_take_the_place_of_apaches(tmp_path: Path) -> None:
     """Run the service's script up to the start of the server, and parse the configuration that it has written."""
     ours = yaml.safe_load((ROOT / "docker-compose.coordination.yml").read_text())["services"]
@@ -87,6 +88,7 @@ def test_our_servers_take_the_place_of_apaches(tmp_path: Path) -> None:
     assert (config.host, config.port) == ("0.0.0.0", 2181)
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("name", BROKERS)
 def test_a_broker(name: str) -> None:
     service, settings = SERVICES[name], settings_of(name)

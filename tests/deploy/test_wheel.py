@@ -60,6 +60,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return site
 
 
+@pytest.mark.processes
 def test_the_installed_wheel_is_complete_and_survives_a_kill(installed: Path, tmp_path: Path) -> None:
     needed = [path for package in PACKAGES for path in files_in(package) if "__pycache__" not in path.parts]
     assert [path for path in needed if not (installed / path).exists()] == []

@@ -15,6 +15,8 @@ from coordination.testing.raw_client import RawClient, create
 from coordination.testing.server import serve
 from coordination.wire.requests import GetData
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.mark.long
 def test_the_repair_command_of_the_message_works(tmp_path: Path) -> None:

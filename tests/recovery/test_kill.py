@@ -43,7 +43,7 @@ NO_NODE = -101
 
 # The kills are split over several tests, so that none is long and each still restarts on the same directory.
 KILLS_EACH = 4 if KILLS <= 20 else 25
-pytestmark = pytest.mark.timeout(30 + KILLS_EACH * 12)
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(30 + KILLS_EACH * 12)]
 
 
 class Session:

@@ -11,6 +11,8 @@ from coordination.testing.server import Server, serve
 from coordination.tools import log_scan
 from coordination.wire.requests import GetData, SetData
 
+pytestmark = pytest.mark.processes
+
 NODE_EXISTS = -110
 
 

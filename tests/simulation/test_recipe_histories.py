@@ -6,6 +6,8 @@ from tests.simulation.__main__ import RECIPES
 from tests.simulation.recipes.breakages import BREAKAGES
 from tests.simulation.seed_runs import find_breakage, run_passing, simulate
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.mark.timeout(600)  # it is CPU-bound, so a busy machine slows it down
 def test_some_seeds_pass_and_one_replays_exactly() -> None:

@@ -10,6 +10,7 @@ from tests.simulation.__main__ import BREAKAGES, BROKERS, SERVERS, breakages, ki
 from tests.simulation.seed_runs import ROOT, find_breakage, run_passing, simulate
 
 
+@pytest.mark.processes
 @pytest.mark.timeout(600)  # it is CPU-bound, so a busy machine slows it down; each seed has its own limit of CPU time
 @pytest.mark.parametrize("kind", [BROKERS, SERVERS])
 def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it(kind: str) -> None:

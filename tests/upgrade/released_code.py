@@ -14,7 +14,7 @@ PATIENCE_S = 60
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Path:
     source = tmp_path_factory.mktemp("released") / "source"
     try:
         check_out(request.param, source)

@@ -8,6 +8,8 @@ from brokerdemo import znodes
 from brokerdemo.migrations import make_parents
 from coordination.storage.errors import NewerFormatError
 
+pytestmark = pytest.mark.processes
+
 
 async def test_the_parents_of_later_releases_are_added(zk: Any) -> None:
     released = ("/workers", "/topics", "/config", "/config/brokers", "/config/topics", "/admin", "/admin/delete_topics")

@@ -31,6 +31,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Any) -> It
     run("down", "--all", "--force")
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     "stored", [pytest.param(name, marks=() if name in QUICK else pytest.mark.long) for name in ARCHIVES]
 )

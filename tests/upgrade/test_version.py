@@ -9,6 +9,8 @@ from packaging.version import Version
 
 from brokerdemo import version
 
+pytestmark = pytest.mark.processes
+
 ROOT = Path(__file__).resolve().parents[2]
 
 

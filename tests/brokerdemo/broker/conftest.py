@@ -203,14 +203,14 @@ SERVERS = ["ours", pytest.param("apache", marks=pytest.mark.peers)]
 
 
 @pytest.fixture(scope="session", params=SERVERS)
-def shared(request: pytest.FixtureRequest) -> Iterator[Any]:
+def shared(request: pytest.FixtureRequest, starts_processes: None) -> Iterator[Any]:
     """A coordination server shared by all tests that do not stop it."""
     with _start(request.param, None) as running:
         yield running
 
 
 @pytest.fixture(params=SERVERS)
-def own(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
+def own(request: pytest.FixtureRequest, tmp_path: Path, starts_processes: None) -> Iterator[Any]:
     """A private coordination server with persistent data, which the test may kill and restart."""
     with _start(request.param, tmp_path / "data") as running:
         yield running

@@ -102,6 +102,7 @@ async def test_the_events_of_a_batch_are_sent_together() -> None:
     assert sends == [list(range(10)), [10]]
 
 
+@pytest.mark.processes
 def test_a_burst_of_events_is_logged_with_one_write_and_in_the_usual_format() -> None:
     program = """
         import io, sys

@@ -54,6 +54,7 @@ def test_a_careful_program_survives(careful: Path) -> None:
     assert "billing ended" in (Path(found["directory"]) / "output-second-instance.txt").read_text()
 
 
+@pytest.mark.processes
 @pytest.mark.usefixtures("careful")
 def test_acks_1_is_caught_in_a_service_that_reads_and_writes() -> None:
     (service,) = (service for service in verdicts.CORPUS if str(service) == "aiokafka/acks_1")
@@ -78,6 +79,7 @@ def test_a_static_member_that_seeks_to_the_end_and_quits_on_errors_fails_for_bot
     assert "a service must keep running" in quit_["notes"][0]
 
 
+@pytest.mark.processes
 def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path, run_command) -> None:
     careful.write_text(careful.read_text().replace("print(message.value())", "sys.exit('not JSON')"))
     code, found = certify(careful, "--topic", "invoices", "--expect", "invoices=orders", run=run_command)
@@ -89,6 +91,7 @@ def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path, 
     assert "not JSON" in "".join(crashed["notes"])
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("check", "code"), [pytest.param("true", 0, marks=pytest.mark.long), ("echo 'a row is missing'; false", 10)]
 )
@@ -159,6 +162,7 @@ for number in itertools.count():
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("style", "options", "code", "line"),
     [

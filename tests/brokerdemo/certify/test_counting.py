@@ -46,6 +46,7 @@ def test_the_one_line_passes_a_healthy_service_with_kafkas_timing(certify):
     assert result.faults["rolling_restart"].inputs > 3 * 5 * 20, "each broker is down for 5 s"
 
 
+@pytest.mark.processes
 def test_a_dropped_output_fails_the_test_with_its_record_the_last_lines_and_advice(certify, tmp_path, monkeypatch):
     monkeypatch.setattr("brokerdemo.certify.faults.OUTAGE_MS", 8000)  # for two timeouts, each up to 1 s late
     text = failure(certify, "drops", reads="orders", within="10s", **OUTAGE)
@@ -58,6 +59,7 @@ def test_a_dropped_output_fails_the_test_with_its_record_the_last_lines_and_advi
     assert "delivery.timeout.ms" in text
 
 
+@pytest.mark.processes
 def test_a_rejected_input_needs_no_output_and_the_check_gets_the_others(certify):
     answers, checked = {}, []
 
@@ -82,12 +84,14 @@ def test_the_inputs_that_come_during_a_drain_are_counted_too(certify):
     assert "never got an output" in failure(certify, "retries sheds", reads="orders", within="20s", **OUTAGE)
 
 
+@pytest.mark.processes
 def test_a_late_retry_is_no_loss_without_a_feed_either(run_command):
     done = run_command("certify", f"{SHOP} invents retries", "--topic=invoices:1", "--fault=output_outage")
     assert done.returncode == 0, done.stdout
     assert "verdict  passed; records that it never sent cannot be seen" in done.stdout
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     "form",
     [
@@ -104,6 +108,7 @@ def test_once_fails_a_duplicate_output(run_command, form):
     assert (done.returncode, fault["duplicates"], fault["gone"]) == (10, 1, 0)
 
 
+@pytest.mark.processes
 def test_a_feed_command_reaches_the_port_of_the_service(run_command):
     feed = """bash -c 'exec 3<>/dev/tcp/127.0.0.1/$BROKERDEMO_PORT; cat >&3; [ "$(cat <&3)" = ok ]'"""
     options = ["--writes=invoices", "--feed-command", feed, "--fault=output_outage", "--json"]
@@ -147,6 +152,7 @@ def test_a_sink_is_judged_by_its_check(certify):
     assert text.startswith("FAILED: the check failed")
 
 
+@pytest.mark.processes
 def test_a_service_that_does_not_start_fails_the_test(certify):
     with pytest.raises(pytest.fail.Exception, match=r"(?s)not judged: .* exit code 1 .*no database.*records="):
         certify("echo no database; false", reads="orders", writes="invoices")

@@ -51,6 +51,7 @@ def test_a_low_open_file_limit_is_reported_with_the_fix(limited: Limited) -> Non
     assert "ulimit -n 168" in checked.out
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("module", ["brokerdemo", "coordination"])
 def test_windows_gets_a_one_line_error(module: str) -> None:
     """The check must run before importing any module that Windows lacks."""
@@ -132,6 +133,7 @@ def test_a_stopped_supervisor_is_reported_and_can_be_killed(sh: Sh, cli: Cli) ->
     assert state_dir.running() == []
 
 
+@pytest.mark.processes
 def test_an_unwritable_home_is_reported(sh: Sh, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     ran = sh(f"BROKERDEMO_HOME={tmp_path}/file {UP}")
@@ -140,11 +142,13 @@ def test_an_unwritable_home_is_reported(sh: Sh, tmp_path: Path) -> None:
     assert "export BROKERDEMO_HOME=" in ran.err
 
 
+@pytest.mark.processes
 def test_a_host_name_that_is_invalid_in_a_certificate_is_a_usage_error(sh: Sh) -> None:
     ran = sh(f"{UP} --tls --advertise kafka_1")
     assert (ran.code, "a certificate cannot have the name kafka_1" in ran.err) == (2, True), ran.err
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("line", "code"), [("status --check", 6), ("kill 2 --within 1ms", 5), ("events -f", 0), ("status --colour", 2)]
 )
@@ -179,6 +183,7 @@ def test_child_interpreters_do_not_import_from_the_working_directory() -> None:
     assert [path for path in sources if unsafe.search(path.read_text())] == []
 
 
+@pytest.mark.processes
 def test_names_are_escaped_where_the_output_is_ascii(fake: Fake, sh: Sh) -> None:
     brokers = [{**STATUS["brokers"][0], "rack": "Köln"}]
     fake.answers["status"] = lambda request: STATUS | {"brokers": brokers}

@@ -20,6 +20,7 @@ from brokerdemo.kafka import request_faults
 from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake, Rejection, in_a_process
 
 
+@pytest.mark.processes
 def test_simple_commands_import_nothing_heavy(fake: Fake, home: Path) -> None:
     """Imports dominate the run time of these commands."""
     for line in (["status"], ["kill", "2"], ["events"], ["config", "get"]):
@@ -133,12 +134,14 @@ def test_colour(line: str, environ: dict[str, str], coloured: bool, fake: Fake, 
     assert ("\x1b[" in cli(line, **environ).out) == coloured
 
 
+@pytest.mark.processes
 def test_ascii(fake: Fake, cli: Cli, home: Path) -> None:
     assert cli("kill 2 --ascii").out.isascii()
     kill = [sys.executable, "-m", "brokerdemo", "kill", "2"]
     assert in_a_process(home, kill, PYTHONIOENCODING="ascii").out.isascii()
 
 
+@pytest.mark.processes
 def test_a_closed_pipe_is_no_error(fake: Fake, home: Path) -> None:
     read_end, write_end = os.pipe()
     os.close(read_end)
@@ -155,6 +158,7 @@ def test_a_closed_pipe_is_no_error(fake: Fake, home: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.processes
 def test_a_dashboard_without_its_libraries_says_how_to_get_them(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
     for line in ("dashboard", "up --dashboard"):
@@ -174,6 +178,7 @@ def test_a_dashboard_in_the_foreground_says_how_to_end_it(cli: Cli, monkeypatch:
     assert "Ctrl-C stops the dashboard; the cluster keeps running." in ran.err
 
 
+@pytest.mark.processes
 def test_a_cluster_is_up_even_if_its_dashboard_is_not(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(name: str) -> str:
         raise ClusterError(Code.BUG, "the dashboard did not start", "read dashboard.log")
@@ -187,11 +192,13 @@ def test_a_cluster_is_up_even_if_its_dashboard_is_not(cli: Cli, monkeypatch: pyt
     assert "warning: the dashboard did not start: read dashboard.log" in ran.err
 
 
+@pytest.mark.processes
 def test_an_unsafe_cluster_warns_in_the_background_too(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launcher, "start", lambda options: iter([{"result": {"cluster": "default", "brokers": []}}]))
     assert "warning: --unsafe no-fence" in cli("up -d --unsafe no-fence --json").err
 
 
+@pytest.mark.processes
 def test_up_starts_many_brokers_in_a_script_without_asking(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     def start(options: Any) -> Any:
         yield {"ok": True, "result": {"brokers": [{"host": "h", "port": port} for port in options.ids]}}
@@ -387,6 +394,7 @@ def test_an_invalid_number_is_corrected_in_the_suggested_command(
     assert ran.err.endswith(f"try: brokerdemo {advice}\n")
 
 
+@pytest.mark.processes
 def test_a_rejected_up_discards_its_early_zygote(cli: Cli) -> None:
     assert cli("up -n none").code == 2
     assert launcher._early is None

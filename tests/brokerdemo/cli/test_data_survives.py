@@ -13,6 +13,8 @@ import pytest
 from brokerdemo.cluster import state_dir
 from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
 
+pytestmark = pytest.mark.processes
+
 UP = "up -d --base-port auto --load 0 --session-timeout 3s"
 Shell = Callable[..., Ran]
 

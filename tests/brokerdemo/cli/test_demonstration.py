@@ -14,6 +14,8 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from tests.brokerdemo.cli.conftest import environ_of, stop_all_clusters
 
+pytestmark = pytest.mark.processes
+
 WITHIN_S = 25  # shorter than the clients' request timeout, which would hide that they do not follow a failover
 
 

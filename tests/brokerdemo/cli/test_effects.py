@@ -14,6 +14,8 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
 
+pytestmark = pytest.mark.processes
+
 Shell = Callable[..., Ran]
 
 

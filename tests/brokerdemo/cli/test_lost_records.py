@@ -7,6 +7,8 @@ import pytest
 
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.fixture(autouse=True)
 def no_cluster_is_left(home: Path) -> Iterator[None]:

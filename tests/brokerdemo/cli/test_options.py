@@ -220,6 +220,7 @@ def test_dashboard_options_reach_the_web_server(
     assert served == {"until_down": until_down, "shared_host": shared_host}
 
 
+@pytest.mark.processes
 def test_run_reports_a_failed_command_to_the_given_directory(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fresh_cluster, "fresh_cluster", lambda options: nullcontext(options.name))
     monkeypatch.setattr(ShellFixture, "begin_run", lambda self: {})

@@ -14,6 +14,8 @@ import pytest
 
 from tests.brokerdemo.cli.conftest import Cli, Ran, environ_of, in_a_process, stop_all_clusters
 
+pytestmark = pytest.mark.processes
+
 Run = Callable[..., Ran]
 BROKERDEMO = (sys.executable, "-m", "brokerdemo")
 

@@ -15,6 +15,8 @@ from brokerdemo.cluster.processes.security_files import read_client_settings
 from tests.brokerdemo.cli.lecture import Lecture, no_cluster_is_left  # noqa: F401 (fixture)
 from tests.brokerdemo.cli.witness_producers import Writer
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.fixture
 def run(cli):

@@ -61,6 +61,7 @@ def commit_order(bootstrap: str) -> None:
     consumer.close()
 
 
+@pytest.mark.processes
 def test_a_suite_gets_verdicts_isolation_and_a_report(cli: Cli, other_address: str) -> None:
     def brokerdemo(line: str, code: int = 0) -> Ran:
         ran = cli(line, BROKERDEMO_CLUSTER=name)
@@ -147,6 +148,7 @@ def test_a_successful_run_leaves_nothing_and_reset_spares_kept_data(cli: Cli) ->
     assert not Path("brokers-report").exists()
 
 
+@pytest.mark.processes
 def test_mistakes_are_reported_before_a_cluster_starts(cli: Cli) -> None:
     assert cli("run -- no-such-runner").code == 127
     kept = state_dir.layout("kept").broker_dir(1) / "data"
@@ -193,6 +195,7 @@ sys.exit(7)
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("servers", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_the_coordination_service_runs_without_brokers(servers: int) -> None:
     Path("ask.py").write_text(ASK_FOR_MODE)
@@ -206,11 +209,13 @@ def test_the_coordination_service_runs_without_brokers(servers: int) -> None:
     assert done.stdout.endswith("False\n")
 
 
+@pytest.mark.processes
 def test_the_command_coordination_finds_the_server_of_a_run() -> None:
     done = subprocess.run([*RUN[:4], "-n", "0", "coordination", "4lw", "ruok"], capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (0, "imok\n"), done.stderr
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("options", ["--topic orders", "--like-kafka", "--base-port 2181 --coordination 3"])
 def test_an_option_that_needs_brokers_is_rejected_without_them(options: str, cli: Cli) -> None:
     ran = cli(f"run -n 0 {options} -- true")

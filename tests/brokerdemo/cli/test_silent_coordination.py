@@ -64,6 +64,7 @@ def test_every_command_ends(servers: int, paused: str, cli: Cli, home: Path) -> 
     assert codes | {line: exit_code(line) for line in IN_ORDER} == READING | REFUSED | IN_ORDER
 
 
+@pytest.mark.processes
 def test_a_command_waits_for_a_pause_only_if_it_has_a_timer(cli: Cli) -> None:
     assert cli("up -d -n 1 --load 0 --base-port auto --session-timeout 20s").code == 0
     assert cli("pause coordination --for 2s --no-wait").code == 0
@@ -82,6 +83,7 @@ def test_a_broker_that_is_removed_during_the_silence_is_not_shown_as_live(cli: C
     assert 2 not in [partition["leader"] for partition in status["topics"][0]["partitions"]]
 
 
+@pytest.mark.processes
 def test_pause_coordination_says_that_no_partition_takes_writes(cli: Cli) -> None:
     assert cli("up -d -n 1 --load 0 --base-port auto --topic demo:2:1").code == 0
     paused = cli("pause coordination")
@@ -90,6 +92,7 @@ def test_pause_coordination_says_that_no_partition_takes_writes(cli: Cli) -> Non
     assert "DETECTED" not in paused.err
 
 
+@pytest.mark.processes
 def test_a_reassignment_waits_for_a_broker_whose_pause_has_a_timer(cli: Cli, tmp_path: Path) -> None:
     assert cli("up -d -n 3 --load 0 --base-port auto --topic demo:1:2").code == 0
     (spare,) = {1, 2, 3} - set(cli("status --json").json["topics"][0]["partitions"][0]["replicas"])

@@ -40,6 +40,7 @@ UP = "up -n 1 --base-port auto --load 0 --topic t:1:1"
 # --- the foreground of `up`
 
 
+@pytest.mark.processes
 def test_up_asks_before_it_starts_many_brokers(terminal: Callable[[str], Terminal]) -> None:
     window = terminal("up -n 51 --base-port auto")
     window.until("Start them? [y/N]")
@@ -48,6 +49,7 @@ def test_up_asks_before_it_starts_many_brokers(terminal: Callable[[str], Termina
     assert "up -n 51 --base-port auto --yes" in window.shown
 
 
+@pytest.mark.processes
 def test_ctrl_c_stops_the_cluster_gracefully(terminal: Callable[[str], Terminal]) -> None:
     window = terminal(UP)
     assert "\x1b[" in window.until("Ctrl-C (twice: kill)")  # the output is coloured on a terminal

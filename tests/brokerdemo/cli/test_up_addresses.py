@@ -9,6 +9,8 @@ import pytest
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cluster.ports import are_free
 
+pytestmark = pytest.mark.processes
+
 UP = "up -d -n 1 --load 0 --topic none --json"
 
 

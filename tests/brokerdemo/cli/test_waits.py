@@ -12,6 +12,8 @@ from brokerdemo.observe.statements import answers
 from tests.brokerdemo.cli.lecture import no_cluster_is_left  # noqa: F401 (fixture)
 from tests.brokerdemo.cli.witness_producers import PATTERNS, Writer
 
+pytestmark = pytest.mark.processes
+
 LATE_S = 0.5
 """How much later than the broker a producer may see an acknowledgement, on a busy machine."""
 LONG = [

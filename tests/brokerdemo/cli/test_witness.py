@@ -42,6 +42,7 @@ def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
     assert CHECKS.keys() == {*get_args(Statement), *PartitionState} - {PartitionsAre}
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     "commands",
     [

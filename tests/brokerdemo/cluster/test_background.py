@@ -31,6 +31,7 @@ async def test_an_error_in_one_task_is_logged_and_the_others_continue(capsys: py
     assert "PermissionError: /admin is read-only" in capsys.readouterr().err
 
 
+@pytest.mark.processes
 def test_a_zygote_that_dies_while_a_broker_starts_ends_the_cluster(up: Up) -> None:
     cluster = up(brokers=1, topics=())
     processes = cluster.processes()

@@ -15,6 +15,8 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.znodes import Topic, TopicRequest
 from tests.brokerdemo.cluster.conftest import Cluster, Up
 
+pytestmark = pytest.mark.processes
+
 
 def test_add_then_drain_the_first_ones(up: Up) -> None:
     cluster = up(brokers=2)

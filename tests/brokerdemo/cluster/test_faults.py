@@ -8,6 +8,8 @@ import pytest
 from brokerdemo.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Cluster, Up, check_stages, cluster_in, states
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

@@ -6,6 +6,8 @@ import pytest
 
 from tests.brokerdemo.cluster.conftest import cluster_in
 
+pytestmark = pytest.mark.processes
+
 LONG_MS = 600_000
 
 

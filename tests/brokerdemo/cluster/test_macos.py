@@ -12,6 +12,8 @@ import pytest
 from brokerdemo.errors import ClusterError
 from tests.brokerdemo.cluster.conftest import Cluster, Up, cluster_in, wait_gone
 
+pytestmark = pytest.mark.processes
+
 SIMULATION = Path(__file__).parents[2] / "macos"
 RESET = struct.pack("ii", 1, 0)
 

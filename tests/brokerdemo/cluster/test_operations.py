@@ -25,6 +25,8 @@ from tests.brokerdemo.cluster.conftest import (
 )
 from tests.brokerdemo.observe.json_types import EVENT_TYPES, has_type
 
+pytestmark = pytest.mark.processes
+
 IMMEDIATE_LEADER_RETURN = {"leader.imbalance.check.interval.seconds": "0"}
 """Returns leadership to a restarted broker at once, so that the next test need not wait for it."""
 

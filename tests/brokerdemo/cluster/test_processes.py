@@ -23,6 +23,7 @@ from tests.brokerdemo.cluster.ports import are_free
 needs_proc = pytest.mark.skipif(not HAS_PROC, reason="only /proc tells when a process started, and who has a port")
 
 
+@pytest.mark.processes
 @needs_proc
 def test_a_killed_supervisor_leaves_no_orphan_and_the_next_start_cleans_up(up: Up) -> None:
     cluster = up(brokers=2, topics=())
@@ -56,6 +57,7 @@ def test_a_killed_supervisor_leaves_no_orphan_and_the_next_start_cleans_up(up: U
             process.wait()
 
 
+@pytest.mark.processes
 def test_zygote_killed_with_a_paused_broker_leaves_no_orphan(up: Up) -> None:
     cluster = up(brokers=2, topics=())
     cluster.call("pause", targets=1)
@@ -65,6 +67,7 @@ def test_zygote_killed_with_a_paused_broker_leaves_no_orphan(up: Up) -> None:
     assert not cluster.place.socket_path.exists()
 
 
+@pytest.mark.processes
 @needs_proc
 def test_a_busy_port_names_its_owner(up: Up) -> None:
     with socket.socket() as taken:
@@ -110,6 +113,7 @@ def test_an_aborted_start_stops_all_processes(home: object, is_ready: bool) -> N
     assert wait_gone(left) == {}
 
 
+@pytest.mark.processes
 def test_a_fork_server_starts_clusters_that_outlive_it_and_waits_for_an_aborted_start(home: object) -> None:
     forks = ForkServer()
     aborted = launcher.start(UpOptions(name="aborted", base_port=0, brokers=1), forks.fork)
@@ -125,6 +129,7 @@ def test_a_fork_server_starts_clusters_that_outlive_it_and_waits_for_an_aborted_
     assert wait_gone(left) == {}
 
 
+@pytest.mark.processes
 @needs_proc
 def test_a_start_fails_with_an_error_if_the_fork_server_has_died(home: object) -> None:
     forks = ForkServer()
@@ -167,6 +172,7 @@ start("variable")
 """
 
 
+@pytest.mark.processes
 @needs_proc
 def test_forked_clusters_get_the_current_state_of_their_caller_and_end_with_it(tmp_path) -> None:
     done = subprocess.run([sys.executable, "-c", CALLER], cwd=tmp_path, capture_output=True, text=True, check=False)
@@ -174,6 +180,7 @@ def test_forked_clusters_get_the_current_state_of_their_caller_and_end_with_it(t
     assert wait_gone({p["name"]: (p["pid"], p["start_time"]) for p in json.loads(done.stdout)}) == {}
 
 
+@pytest.mark.processes
 def test_down_keeps_the_data_on_request_and_stops_paused_brokers_gracefully(up: Up) -> None:
     first = up(brokers=2)
     first.call("topics_create", name="orders", partitions=2, rf=2)
@@ -201,6 +208,7 @@ def test_down_keeps_the_data_on_request_and_stops_paused_brokers_gracefully(up: 
     assert not cluster.place.coordination_dir.exists()
 
 
+@pytest.mark.processes
 def test_sigterm_to_the_supervisor_stops_the_cluster(up: Up) -> None:
     cluster = up(brokers=1, topics=())
     processes = cluster.processes()

@@ -13,6 +13,8 @@ from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import children_of, wait_gone
 
+pytestmark = pytest.mark.processes
+
 DEMO = (TopicSpec(name="demo", partitions=2, rf=3),)
 
 

@@ -17,6 +17,8 @@ from brokerdemo.errors import ClusterError, Code
 from coordination.testing.server import Server, serve
 from tests.brokerdemo.cluster.conftest import Up
 
+pytestmark = pytest.mark.processes
+
 LONG_TIMEOUT_MS = 20_000
 
 

@@ -160,6 +160,7 @@ def fails_at_once(cluster, verb, **arguments):
     return caught.value
 
 
+@pytest.mark.processes
 def test_no_command_waits_for_what_cannot_happen_and_its_hint_works(up):
     cluster = up(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
     began_s = time.monotonic()
@@ -188,6 +189,7 @@ def test_a_restart_does_not_wait_for_a_dead_broker_that_has_the_records(up):
     assert "broker 2 is still dead: brokerdemo restart dead" in brokerdemo("heal").stderr
 
 
+@pytest.mark.processes
 def test_a_move_to_a_paused_broker_can_be_cancelled(up):
     cluster = up(topics=(TopicSpec(name="t", partitions=1, rf=1),), session_timeout_ms=1500)
     assert move("t", [1]).returncode == 0

@@ -16,7 +16,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
+def browser(starts_processes: None) -> Iterator[Any]:
     playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
     chromium = shutil.which("chromium")
     if chromium is None:

@@ -15,6 +15,8 @@ from brokerdemo.observe import waterfall
 from brokerdemo.observe.timeline import timeline_of
 from tests.brokerdemo.cluster.conftest import home, up  # noqa: F401 (fixtures)
 
+pytestmark = pytest.mark.processes
+
 LONG_TIMEOUT_MS = 20_000
 
 

@@ -16,6 +16,8 @@ from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import CUT, Dashboard
 from tests.brokerdemo.dashboard.pages import serious
 
+pytestmark = pytest.mark.processes
+
 SHARED_HOST = "" if sys.platform == "darwin" else "127.0.0.2"  # macOS has only one loopback address
 
 

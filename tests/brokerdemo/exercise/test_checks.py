@@ -27,6 +27,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Run) -> Ru
     return partial(run_command, "exercise")
 
 
+@pytest.mark.processes
 def test_a_student_predicts_fails_and_passes(run: Run, tmp_path: Path) -> None:
     begun = run("14", stdin="x\na\n")
     assert "controller.py is in this folder" in begun.stderr
@@ -58,6 +59,7 @@ def test_a_failed_check_draws_what_happened(run: Run, tmp_path: Path) -> None:
     assert "its session expires" in (tmp_path / "lock.check.html").read_text()
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     "answer",
     [
@@ -145,6 +147,7 @@ async def exclusively(zk, buy):
 """
 
 
+@pytest.mark.processes
 def test_a_polling_lock_with_a_short_session_of_its_own_passes(tmp_path: Path) -> None:
     (file := tmp_path / "lock.py").write_text(POLLING_LOCK)
     verdict = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
@@ -277,6 +280,7 @@ def test_a_folder_of_submissions_is_marked(run: Run, tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.processes
 def test_a_long_line_of_output_is_cut_and_a_missing_await_is_explained(run: Run, tmp_path: Path) -> None:
     program = "import trio\ndef choose(replicas, isr, live):\n    trio.sleep(1)\n    print('x' * 100_000, end='')\n"
     (tmp_path / "controller.py").write_text(program)

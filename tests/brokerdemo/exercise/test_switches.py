@@ -46,6 +46,7 @@ def test_without_fencing_a_broker_does_not_notice_a_pause() -> None:
         assert fence.fenced != is_off
 
 
+@pytest.mark.processes
 def test_two_leaders_without_fencing_lose_records_only_with_acks_1(up, run_command) -> None:  # noqa: F811
     up(topics=(TopicSpec(name="demo", partitions=1, rf=3),), unsafe="no-fence", load_per_s=0)
     has_lost = {}

@@ -63,6 +63,7 @@ def execute(tmp_path, monkeypatch):
 SHOW = "echo $BROKERDEMO_RUN $BROKERDEMO_PORT $BROKERDEMO_DESTINATION {destination} >> log"
 
 
+@pytest.mark.processes
 async def test_all_commands_share_the_name_and_the_port_and_only_the_program_gets_the_proxy(execute):
     options = {"setup": SHOW, "feed_command": SHOW, "check": SHOW, "destination": ("127.0.0.1", 1)}
     setup, feed, program, check = (line.split() for line in await execute(SHOW, OFFERED[:1], **options))
@@ -72,12 +73,14 @@ async def test_all_commands_share_the_name_and_the_port_and_only_the_program_get
     assert {*(await execute(SHOW))[0].split()}.isdisjoint(program)
 
 
+@pytest.mark.processes
 async def test_variables_of_the_user_and_a_literal_placeholder_stay_as_they_are(execute, monkeypatch):
     for name in ("RUN", "PORT", "DESTINATION"):
         monkeypatch.setenv(f"BROKERDEMO_{name}", name.lower())
     assert await execute(SHOW) == ["run port destination {destination}"]
 
 
+@pytest.mark.processes
 async def test_the_setup_and_the_feed_command_get_copies_of_the_files_that_they_name(execute, tmp_path):
     for name in ("first.txt", "second.txt"):
         (tmp_path / name).write_text(f"{name}\n")
@@ -86,6 +89,7 @@ async def test_the_setup_and_the_feed_command_get_copies_of_the_files_that_they_
     assert ((tmp_path / "first.txt").exists(), (tmp_path / "second.txt").exists()) == (True, True)
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("setup", "lines"), [("", ["old", "100001"]), (": > app.log", ["100001"])])
 async def test_the_program_and_the_check_read_the_file_that_the_feed_command_writes(execute, tmp_path, setup, lines):
     (tmp_path / "app.log").write_text("old\n")
@@ -94,12 +98,14 @@ async def test_the_program_and_the_check_read_the_file_that_the_feed_command_wri
     assert (tmp_path / "app.log").read_text() == "old\n"
 
 
+@pytest.mark.processes
 async def test_a_failed_check_does_not_hide_the_module_that_the_program_has_missed(execute, tmp_path):
     (tmp_path / "shop.py").touch()
     await execute("""printf "No module named 'sh%s'" op | tee log""", check="echo no rows; false", origin=tmp_path)
     assert execute.run.missed_file == "shop.py"
 
 
+@pytest.mark.processes
 async def test_a_record_is_offered_until_it_is_accepted(execute):
     feed = Feed(((b"anna", b"order {n}"),))
     offer = "cat >> log; test -e up"
@@ -108,6 +114,7 @@ async def test_a_record_is_offered_until_it_is_accepted(execute):
     assert (set(lines[:-1]), len(lines) > 2, lines[-1]) == ({"anna:order 100001"}, True, "anna:order 100002")
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("options", "code", "text"),
     [
@@ -127,6 +134,7 @@ async def test_a_command_that_cannot_do_its_work_is_an_error(execute, monkeypatc
     assert (cause(raised.value).code, text in str(cause(raised.value))) == (code, True)
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("has_kept_them", "failures"), [(True, ["stuck"]), (False, ["lost"])])
 async def test_a_restart_shows_whether_an_idle_source_has_lost_its_missing_records(tmp_path, has_kept_them, failures):
     clean, _ = learned(Service, ship, has_setup=True)

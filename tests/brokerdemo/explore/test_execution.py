@@ -22,6 +22,8 @@ from tests.brokerdemo.explore.scripted_kafka import ScriptedKafka
 from tests.brokerdemo.explore.simulated_service import ORDERS, healthy
 from tests.brokerdemo.judge.clients import TRANSACTION
 
+pytestmark = pytest.mark.processes
+
 PROGRAM = """
 import os, signal, sys
 from kazoo.client import KazooClient

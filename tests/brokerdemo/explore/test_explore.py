@@ -21,7 +21,7 @@ COMMAND = [
 # The long delay lets the commit overtake the held request on a busy machine, too.
 POINT = "Produce#1:before:kill_client=2s"
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(autouse=True)

@@ -167,6 +167,7 @@ while True:
 LIKE_KAFKA = ["--like-kafka", "--session-timeout", "4s", "--set", "group.initial.rebalance.delay.ms=0"]
 
 
+@pytest.mark.processes
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("style", "options", "code", "status"),

@@ -80,6 +80,7 @@ def test_the_program_gets_the_originals(origin, command, expected):
     assert [word.replace(str(origin), "~") for word in words] == expected.split()
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("command", "written"),
     [
@@ -114,11 +115,13 @@ def test_a_setup_reads_the_project_and_writes_only_to_its_working_directory(orig
     assert {path: path.read_bytes() for path in origin.parent.rglob("*") if path.is_file()} == before
 
 
+@pytest.mark.processes
 def test_each_call_of_a_feed_command_writes_to_the_same_file(origin, run):
     assert run("", "printf ! | tee -a shop.db", times=3) == {"shop.db": "rows!!!"}
     assert (origin / "shop.db").read_text() == "rows"
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("setup", "feed", "program", "seen"),
     [
@@ -144,10 +147,12 @@ def test_all_commands_get_the_same_file_for_one_name(origin, run, setup, feed, p
     assert contents(origin.parent) == before
 
 
+@pytest.mark.processes
 def test_a_shared_file_stays_in_the_working_directory_as_evidence(run):
     assert run(": > app.cfg", program="printf new >> app.cfg") == {"app.cfg": "new"}
 
 
+@pytest.mark.processes
 def test_sqlite_reads_the_rows_in_the_write_ahead_log_of_a_copy(origin, run, monkeypatch):
     monkeypatch.setattr(run_files, "NEIGHBOUR_BYTES_MAX", 1)
     count = "import sys, sqlite3; print(*sqlite3.connect(sys.argv[1]).execute('select * from t'))"
@@ -172,6 +177,7 @@ def test_a_name_that_cannot_be_shared_with_a_command_in_the_project_is_reported(
     assert files.split_names() == ["app.cfg"]
 
 
+@pytest.mark.processes
 def test_a_command_that_begins_with_cd_runs_in_the_project(origin, run):
     assert run("cd . && rm shop.db") == {}
     assert not (origin / "shop.db").exists()

@@ -157,6 +157,7 @@ def explore(tmp_path):
     return explore
 
 
+@pytest.mark.processes
 @pytest.mark.timeout(300)
 def test_the_bug_of_the_manual_is_found_and_a_users_own_address_is_kept(explore):
     source = f"import os\nassert os.environ['ZOOKEEPER_CONNECT'] == 'mine'\n{MASTER}"

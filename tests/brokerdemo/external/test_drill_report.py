@@ -125,6 +125,7 @@ def test_other_commands_are_shown_as_they_were_typed(command):
     assert ExternalOptions(bootstrap="a:1", kill=command + " {broker}").command("kill", 2) == command + " 2"
 
 
+@pytest.mark.processes
 async def test_a_command_gets_its_secret_and_its_error_does_not():
     options = ExternalOptions(bootstrap="a:1", kill="TOKEN=hunter22; echo bad $TOKEN ${#TOKEN} >&2; exit {broker}")
     with pytest.raises(ClusterError) as caught:
@@ -133,6 +134,7 @@ async def test_a_command_gets_its_secret_and_its_error_does_not():
     assert "hunter22" not in str(caught.value) + repr(options)
 
 
+@pytest.mark.processes
 async def test_the_end_of_a_commands_background_processes_is_seen(tmp_path):
     await trio.run_process(["mkfifo", tmp_path / "2"])
     options = ExternalOptions(bootstrap="a:1", stop=f"cat {tmp_path}/{{broker}} &", kill="true {broker}")

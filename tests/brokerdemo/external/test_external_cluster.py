@@ -69,12 +69,14 @@ def scenario_run(elsewhere):
     return SimpleNamespace(code=code, report=json.loads(output.getvalue()), before=before, after=client.call("status"))
 
 
+@pytest.mark.processes
 def test_a_scenario_passes_on_its_external_thresholds(scenario_run):
     assert scenario_run.code == 0, scenario_run.report
     assert scenario_run.report["status"] == "passed"
     assert {row["metric"] for row in scenario_run.report["thresholds"]} == {"writable_ms", "acked_lost", "duplicates"}
 
 
+@pytest.mark.processes
 def test_a_threshold_for_our_own_timing_is_measured_and_not_judged(scenario_run):
     (skipped,) = scenario_run.report["skipped_thresholds"]
     assert skipped["expr"] == "min<500"
@@ -83,10 +85,12 @@ def test_a_threshold_for_our_own_timing_is_measured_and_not_judged(scenario_run)
     assert f"measured {skipped['value']:.1f}".removesuffix(".0") in junit
 
 
+@pytest.mark.processes
 def test_the_report_names_the_settings_that_were_not_applied(scenario_run):
     assert scenario_run.report["environment"]["not_applied"] == ["brokers=5 (it has 3)"]
 
 
+@pytest.mark.processes
 def test_the_report_has_the_recovery_from_the_fault(scenario_run):
     (fault,) = scenario_run.report["runs"][0]["faults"]
     assert fault["recovered"]
@@ -95,6 +99,7 @@ def test_the_report_has_the_recovery_from_the_fault(scenario_run):
     assert "kill_leader_under_load" in Path(scenario_run.report["directory"], "report.html").read_text()
 
 
+@pytest.mark.processes
 def test_a_scenario_leaves_the_topics_and_leaders_that_it_found(scenario_run):
     def leaders(status):
         return {topic["name"]: [row["leader"] for row in topic["partitions"]] for topic in status["topics"]}
@@ -104,6 +109,7 @@ def test_a_scenario_leaves_the_topics_and_leaders_that_it_found(scenario_run):
     assert scenario_run.after["internal_topics"] == [], "the prober's topic must be deleted"
 
 
+@pytest.mark.processes
 def test_a_rolling_restart_with_a_controlled_shutdown(elsewhere, capfd):
     _, options = elsewhere
     code, found = run(capfd, options | {"stop": options["kill"] + " -s TERM --no-wait &"}, "rolling_restart")
@@ -118,6 +124,7 @@ def test_a_rolling_restart_with_a_controlled_shutdown(elsewhere, capfd):
     assert "VERIFIED AFTER THE RUN" in page
 
 
+@pytest.mark.processes
 def test_a_dry_run_foresees_what_a_shared_run_refuses(elsewhere, capsys):
     client, options = elsewhere
     options = options | {"restart": "TOKEN=hunter22 false {broker}"}
@@ -145,6 +152,7 @@ def test_beside_a_colleague(brokers):
 """
 
 
+@pytest.mark.processes
 def test_pytest_on_a_shared_cluster_neither_blocks_nor_deletes_other_topics(elsewhere, tmp_path):
     client, options = elsewhere
     (tmp_path / "pyproject.toml").write_text("")
@@ -207,6 +215,7 @@ async def test_a_bootstrap_address_without_a_broker_is_reported(
             await cluster.arrive(brokers=1, away=1)
 
 
+@pytest.mark.processes
 def test_unmet_requirements_are_reported_before_the_first_fault(
     elsewhere: tuple[ControlClient, dict[str, str]], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
@@ -246,6 +255,7 @@ def drill(tmp_path, options, ending):
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
+@pytest.mark.processes
 def test_a_run_is_judged_on_its_own_topics_with_their_own_min_isr(elsewhere, tmp_path):
     client, options = elsewhere
     client.call("topics_create", name="scratch", partitions=3, rf=1)
@@ -259,6 +269,7 @@ def test_a_run_is_judged_on_its_own_topics_with_their_own_min_isr(elsewhere, tmp
     assert "; but stopping broker" in done.stdout.splitlines()[-1]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("ending", "code"),
     [
@@ -280,6 +291,7 @@ def test_a_broker_that_stays_dead_is_reported_with_its_command(elsewhere, tmp_pa
     assert ("interrupted; restoring the cluster\nrunning the restart command" in done.stdout) == (code == 130)
 
 
+@pytest.mark.processes
 def test_commands_during_a_run_and_the_settings_of_others(elsewhere, capsys):
     client, options = elsewhere
     with supervised(ExternalOptions(**options), Needs(), "outside", 0):
@@ -302,6 +314,7 @@ def test_commands_during_a_run_and_the_settings_of_others(elsewhere, capsys):
     assert client.call("config_get", scope="topic:demo")["config"] == {"retention.ms": "3600000"}
 
 
+@pytest.mark.processes
 async def test_polls_leave_out_the_topics_of_others_if_they_are_many(elsewhere, nursery, monkeypatch):
     client, options = elsewhere
     monkeypatch.setattr(observer, "FEW_PARTITIONS", 0)
@@ -377,6 +390,7 @@ def test_the_tests_of_a_user(elsewhere: tuple[ControlClient, dict[str, str]], tm
     assert [broker["state"] for broker in left["brokers"]] == ["live"] * 3
 
 
+@pytest.mark.processes
 def test_the_error_names_a_command_that_hangs_or_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(commands, "COMMAND_WITHIN_S", 0.2)
     options = ExternalOptions(bootstrap="a:1", kill="sleep 100; echo {broker}", restart="echo no {broker} >&2; exit 3")
@@ -389,6 +403,7 @@ def test_the_error_names_a_command_that_hangs_or_fails(monkeypatch: pytest.Monke
 SHOP = f"{sys.executable} {Path(__file__).parents[1] / 'certify' / 'shop.py'} {{bootstrap}}"
 
 
+@pytest.mark.processes
 def test_certify_counts_outputs_in_topics_of_its_own_and_lists_what_it_skips(elsewhere, run_command):
     client, options = elsewhere
     command = ["certify", SHOP, "--writes=invoices", *as_words(options)]

@@ -60,6 +60,7 @@ def test_the_files_of_a_failed_scenario_are_well_formed() -> None:
     assert str(failure.text).endswith("is not in sync\nbroker 2")
 
 
+@pytest.mark.processes
 def test_a_line_of_a_log_is_one_line(tmp_path: Path) -> None:
     script = (
         "import sys; from brokerdemo.observe import logs\n"

@@ -23,6 +23,8 @@ from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from brokerdemo.pytest_plugin.fixtures import Clusters
 from tests.brokerdemo.scenario.pytest_in_project import run
 
+pytestmark = pytest.mark.processes
+
 SHAPE = {"n": 2, "session_timeout": "6s", "topics": {"orders": (2, 2)}}
 
 

@@ -76,6 +76,7 @@ socket.socket.connect = connect
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("plugin", "advice"),
     [(OLD_PLUGGY, "pip install -U pytest pluggy"), (GEVENT, "brokerdemo run --"), (PYTEST_SOCKET, "--allow-hosts")],
@@ -98,6 +99,7 @@ def test_the_control_socket_is_in_the_home_if_tmp_is_read_only(monkeypatch: pyte
         state_dir.layout()
 
 
+@pytest.mark.processes
 def test_the_zookeeper_fixture_survives_acls_writers_and_leaked_clients() -> None:
     def connect(zookeeper: ZooKeeper, **options: object) -> KazooClient:
         client = KazooClient(zookeeper.hosts, **options)

@@ -1,6 +1,10 @@
 """A client id cannot send control sequences to the terminal, or forge a line, through the report of a failed test."""
 
+import pytest
+
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+pytestmark = pytest.mark.processes
 
 TESTS = r"""
 import pytest

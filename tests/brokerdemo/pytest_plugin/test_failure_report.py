@@ -9,6 +9,8 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
+pytestmark = pytest.mark.processes
+
 FAILS = """
 import pytest
 from confluent_kafka import Consumer, Producer

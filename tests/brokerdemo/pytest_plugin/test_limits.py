@@ -2,7 +2,11 @@
 
 import re
 
+import pytest
+
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+pytestmark = pytest.mark.processes
 
 WAITS = """
 import asyncio, time

@@ -106,6 +106,7 @@ def test_kill(brokers):
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("options", "signal", "is_like_kafka"),
     [
@@ -165,6 +166,7 @@ def test_reported(brokers):
 """
 
 
+@pytest.mark.processes
 def test_a_failed_scenario_and_a_failed_cleanup_fail_their_tests(project: Path) -> None:
     (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")
     (project / "scenarios").mkdir()
@@ -194,6 +196,7 @@ runner.run = lambda _, options: stop("the scenario", options.external)
 """
 
 
+@pytest.mark.processes
 def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios(project: Path) -> None:
     """The project's conftest.py replaces the code that would connect to the cluster."""
     (project / "pyproject.toml").write_text("")
@@ -223,6 +226,7 @@ explore_marker._explore = lambda item, marker: pytest.exit(f"{item.name} is expl
 """
 
 
+@pytest.mark.processes
 def test_brokers_explore_explores_each_test_that_uses_a_cluster(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "conftest.py").write_text(EXPLORE_CONFTEST)
@@ -231,6 +235,7 @@ def test_brokers_explore_explores_each_test_that_uses_a_cluster(project: Path) -
     assert ("1 passed" in out, "test_shop is explored" in out) == (True, True), out
 
 
+@pytest.mark.processes
 def test_the_zookeeper_option_selects_the_server_of_the_fixture(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     with zookeeper_server() as server:
@@ -268,6 +273,7 @@ def test_setup_fails(brokers):
 """
 
 
+@pytest.mark.processes
 def test_any_test_can_be_explored_and_the_marker_has_a_setup_and_accepted_points(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_shop.py").write_text(EXPLORED)
@@ -350,6 +356,7 @@ def test_wrong_argument(brokers):
 """
 
 
+@pytest.mark.processes
 def test_the_arguments_of_the_explore_marker_take_effect_and_a_test_fails_without_evidence(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_arguments.py").write_text(EXPLORE_ARGUMENTS)

@@ -1,6 +1,10 @@
 """Tests our fixtures beside those of another plugin."""
 
+import pytest
+
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+pytestmark = pytest.mark.processes
 
 
 def test_an_earlier_plugin_keeps_its_own_certify_fixture(project):

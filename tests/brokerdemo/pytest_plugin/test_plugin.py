@@ -11,6 +11,8 @@ import pytest
 from brokerdemo.cluster import state_dir
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
+pytestmark = pytest.mark.processes
+
 ROOT = Path(__file__).parents[3]
 
 USER_TESTS = """

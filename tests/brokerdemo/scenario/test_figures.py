@@ -6,6 +6,8 @@ import pytest
 
 from brokerdemo.scenario import runner, scenario
 
+pytestmark = pytest.mark.processes
+
 
 def test_restarts_and_settings_are_timed_from_their_request_to_their_event(tmp_path, monkeypatch):
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))

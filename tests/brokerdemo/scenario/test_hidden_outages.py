@@ -49,6 +49,7 @@ async def never_waits(cluster):
     await trio.sleep(0.3)
 
 
+@pytest.mark.processes
 def test_the_outages_of_a_run_are_measured_without_a_load_or_a_wait(tmp_path, monkeypatch):
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
     result = runner.run(never_waits, runner.RunOptions())

@@ -85,6 +85,7 @@ def no_cluster_left() -> bool:
     return {*state_dir.running(), *state_dir.known()} <= {SHARED}
 
 
+@pytest.mark.processes
 def test_a_passed_run_writes_all_results_and_its_seed_reproduces_it(home: Path, call: Call) -> None:
     body = """\
 cluster.metric('roll', cluster.random.randrange(10**9) * 10 + cluster.controller)
@@ -127,6 +128,7 @@ async with cluster.watch():  # fails unless the runner has enabled the request l
     assert [one["values"]["roll"] for one in again["runs"]] == [second]
 
 
+@pytest.mark.processes
 def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> None:
     file = write(
         home, "slow", "fault = await cluster.kill(1)\nawait cluster.recovered(fault)\nawait cluster.restart(1)",
@@ -150,6 +152,7 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
     assert "does not meet max<0.001" in str(failure.get("message"))
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("body", "thresholds", "code", "verdict"),
     [
@@ -179,6 +182,7 @@ def test_the_last_line_is_the_verdict(
     assert verdict in out.splitlines()[-1]
 
 
+@pytest.mark.processes
 def test_the_verdict_says_that_writes_failed_for_longer_than_recovery_ms(
     home: Path, call: Call, shared: Shared
 ) -> None:
@@ -190,6 +194,7 @@ def test_the_verdict_says_that_writes_failed_for_longer_than_recovery_ms(
     assert "to limit the time, write `max<1000`" in out
 
 
+@pytest.mark.processes
 def test_a_scenario_may_record_a_newer_built_in_metric_itself(home: Path, call: Call, shared: Shared) -> None:
     body = """\
 fault = await cluster.kill('random,!controller')
@@ -202,6 +207,7 @@ cluster.metric('replicated_ms', 7)"""
     assert code == 0, out
 
 
+@pytest.mark.processes
 def test_each_restart_of_a_running_broker_has_a_writable_ms(home: Path, call: Call, shared: Shared) -> None:
     body = """\
 await cluster.create_topic("single", partitions=1, rf=1)
@@ -213,6 +219,7 @@ await cluster.delete_topic("single")"""
     assert metrics["rejoin_ms"]["max"] <= metrics["writable_ms"]["max"] + 50, "its only replica was away until then"
 
 
+@pytest.mark.processes
 def test_the_example_of_the_manual_passes(home: Path, call: Call) -> None:
     page = (Path(__file__).resolve().parents[3] / "docs" / "scenarios.md").read_text()
     (home / "scenarios").mkdir()
@@ -221,6 +228,7 @@ def test_the_example_of_the_manual_passes(home: Path, call: Call) -> None:
     assert (code, out.splitlines()[-1]) == (0, "PASSED  lose_leader: 1 run, 4 thresholds met"), out
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("name", ["result.json", "junit.xml", "events.ndjson", "report.html"])
 def test_out_replaces_earlier_results_but_no_other_file(name: str, home: Path, call: Call, shared: Shared) -> None:
     words = (*shared, str(write(home, "fine", "pass")), "--out", ".")
@@ -232,6 +240,7 @@ def test_out_replaces_earlier_results_but_no_other_file(name: str, home: Path, c
     assert f"{name} was not written by a scenario" in err
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("settings", [{"min.insync.replica": "2"}, {"min.insync.replicas": "two"}])
 def test_a_rejected_setting_is_11(settings: dict[str, str], home: Path, call: Call, shared: Shared) -> None:
     code, out, _ = call(*shared, str(write(home, "typo", "pass", f"{SMALL}, settings={settings}")), "--repeat", "2")
@@ -240,6 +249,7 @@ def test_a_rejected_setting_is_11(settings: dict[str, str], home: Path, call: Ca
     assert ControlClient.find(SHARED).call("config_get")["config"] == {}
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("rate_per_s", [0, 7])
 def test_a_running_cluster_gets_its_settings_and_load_back(
     rate_per_s: int, home: Path, call: Call, shared: Shared
@@ -263,6 +273,7 @@ assert False, 'as planned'"""
         client.call("config_set", scope="cluster", settings={"num.partitions": None})
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("clean", "code"), [(False, 0), (True, 10)])
 def test_the_records_of_a_stopped_load_are_read_back_at_the_end(clean: bool, code: int, home: Path, call: Call) -> None:
     """The second load writes the same values at the same offsets as the first."""
@@ -272,6 +283,7 @@ def test_the_records_of_a_stopped_load_are_read_back_at_the_end(clean: bool, cod
     assert (ran, json.loads(out)["thresholds"][0]["value"] > 0) == (code, clean)
 
 
+@pytest.mark.processes
 def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: Shared) -> None:
     file = write(home, "fine", "pass")
     code, out, _ = call(*shared, str(file), "--threshold", "leader_moves:count>0")
@@ -288,6 +300,7 @@ def test_an_invalid_threshold_is_rejected_before_any_run(flag: str, home: Path, 
     assert "run 1" not in out
 
 
+@pytest.mark.processes
 def test_a_failed_assertion_is_10_and_says_where(home: Path, call: Call, shared: Shared) -> None:
     file = write(home, "wrong", "assert cluster.controller == 99, 'not 99'")
     code, out, _ = call(*shared, str(file))
@@ -296,6 +309,7 @@ def test_a_failed_assertion_is_10_and_says_where(home: Path, call: Call, shared:
     assert "wrong.py:6  assert cluster.controller == 99" in out
 
 
+@pytest.mark.processes
 def test_a_timeout_shows_the_unmet_condition_and_the_last_events(home: Path, call: Call, shared: Shared) -> None:
     body = "await cluster.kill(1)\nawait cluster.steady(within='1500ms')"
     code, out, _ = call(*shared, str(write(home, "never", body)))
@@ -304,6 +318,7 @@ def test_a_timeout_shows_the_unmet_condition_and_the_last_events(home: Path, cal
     assert re.search(r"last \d+ events:\n +\d+  \S", out)
 
 
+@pytest.mark.processes
 def test_a_scenario_that_hangs_is_stopped_and_healed(home: Path, call: Call, shared: Shared) -> None:
     file = write(
         home, "hangs", "import trio\nawait cluster.pause(1)\nawait trio.sleep_forever()", SMALL + ", timeout='1s'"
@@ -314,6 +329,7 @@ def test_a_scenario_that_hangs_is_stopped_and_healed(home: Path, call: Call, sha
     assert [row["state"] for row in ControlClient.find(SHARED).call("status")["brokers"]] == ["live", "live"]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("body", "arguments", "says"),
     [
@@ -346,6 +362,7 @@ def test_a_file_that_cannot_be_loaded_is_11(home: Path, call: Call) -> None:
     assert call("missing.py")[0] == 3
 
 
+@pytest.mark.processes
 def test_self_test_proves_that_the_gate_can_fail(home: Path, call: Call, shared: Shared) -> None:
     file = write(
         home,
@@ -358,12 +375,14 @@ def test_self_test_proves_that_the_gate_can_fail(home: Path, call: Call, shared:
     assert "self-test passed: 1 impossible thresholds gave exit code 10" in out
 
 
+@pytest.mark.processes
 def test_self_test_fails_if_the_gate_is_never_reached(home: Path, call: Call, shared: Shared) -> None:
     file = write(home, "gate", "1 / 0", SMALL + ", thresholds={'leader_moves': 'count==0'}")
     code, out, _ = call(*shared, str(file), "--self-test")
     assert (code, "self-test FAILED" in out) == (11, True)
 
 
+@pytest.mark.processes
 def test_the_worst_of_several_scenarios_decides(home: Path, call: Call, shared: Shared) -> None:
     files = [str(write(home, name, f"assert {name == 'good'}")) for name in ("bad", "good")]
     code, out, _ = call(*shared, *files, "--junit", "j.xml", "--out", "out")
@@ -372,6 +391,7 @@ def test_the_worst_of_several_scenarios_decides(home: Path, call: Call, shared: 
     assert sorted(path.parent.name for path in home.glob("out/*/result.json")) == ["bad", "good"]
 
 
+@pytest.mark.processes
 def test_an_interrupted_scenario_has_failed_and_is_healed(home: Path, call: Call, shared: Shared) -> None:
     file = write(home, "stopped", "await cluster.pause(1)\nraise KeyboardInterrupt")
     assert call(*shared, str(file), "--out", "out")[0] == 130
@@ -379,6 +399,7 @@ def test_an_interrupted_scenario_has_failed_and_is_healed(home: Path, call: Call
     assert [row["state"] for row in ControlClient.find(SHARED).call("status")["brokers"]] == ["live", "live"]
 
 
+@pytest.mark.processes
 def test_only_a_heal_before_the_move_gets_a_warning(home: Path, call: Call) -> None:
     body = """\
 early = await cluster.kill('follower:t/0')
@@ -391,6 +412,7 @@ await cluster.heal()"""
     assert [("`heal` ended" in one, "(f1)" in one) for one in result["warnings"]] == [(True, True)]
 
 
+@pytest.mark.processes
 def test_a_run_fails_if_the_running_cluster_cannot_be_restored(home: Path, call: Call, shared: Shared) -> None:
     body = """\
 async def refuse(journal): raise AssertionError('no answer')
@@ -399,6 +421,7 @@ cluster._undo = refuse"""
     assert (code, "could not be restored: no answer" in out) == (11, True)
 
 
+@pytest.mark.processes
 def test_a_cluster_that_is_not_steady_runs_no_scenario(
     home: Path, call: Call, shared: Shared, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -410,6 +433,7 @@ def test_a_cluster_that_is_not_steady_runs_no_scenario(
     assert (code, "steady state before" in out) == (11, True)
 
 
+@pytest.mark.processes
 def test_a_failed_run_keeps_the_logs_of_its_cluster(home: Path, call: Call) -> None:
     assert call(str(write(home, "wrong", "assert False", "brokers=1, topics={}")), "--out", "out")[0] == 10
     assert (len(list(home.glob("out/logs-run1/**/*.log"))) > 0, no_cluster_left()) == (True, True)

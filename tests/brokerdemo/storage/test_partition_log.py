@@ -365,6 +365,7 @@ while True:
 """
 
 
+@pytest.mark.processes
 def test_acknowledged_records_survive_kill_9(tmp_path: Path) -> None:
     """A real appending process is killed at a random moment. Every record that it acknowledged must survive."""
     acknowledged = -1

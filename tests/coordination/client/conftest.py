@@ -52,14 +52,14 @@ def secure_server(
 
 
 @pytest.fixture(scope="session", params=SERVERS)
-def shared(request: pytest.FixtureRequest) -> Iterator[RunningServer]:
+def shared(request: pytest.FixtureRequest, starts_processes: None) -> Iterator[RunningServer]:
     """A server shared by all tests that do not stop it."""
     with start(request.param, None) as running:
         yield running
 
 
 @pytest.fixture(params=SERVERS)
-def own(request: pytest.FixtureRequest, tmp_path: Any) -> Iterator[RunningServer]:
+def own(request: pytest.FixtureRequest, tmp_path: Any, starts_processes: None) -> Iterator[RunningServer]:
     """A server for one test, which may kill and restart it. Its data survives a restart."""
     with start(request.param, tmp_path / "data") as running:
         yield running

@@ -13,6 +13,8 @@ import coordination
 from coordination import Check, ConnectionState, Create, Delete, Set
 from tests.coordination import forked_server
 
+pytestmark = pytest.mark.processes
+
 
 async def test_create_get_set_and_delete(zk: coordination.Client, root: str) -> None:
     path = f"{root}/a"

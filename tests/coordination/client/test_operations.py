@@ -17,6 +17,8 @@ from coordination.client.exactly_once import RetryPolicy, exactly_once
 from tests.coordination import forked_server
 from tests.coordination.client.conftest import secure_server
 
+pytestmark = pytest.mark.processes
+
 
 async def test_an_unencodable_request_does_not_affect_the_session(zk: coordination.Client, root: str) -> None:
     states = zk.states()

@@ -21,6 +21,7 @@ assert threading.active_count() == 1, threading.enumerate()
 """
 
 
+@pytest.mark.processes
 def test_importing_is_cheap_and_starts_no_thread() -> None:
     ran = subprocess.run([sys.executable, "-c", CHEAP], capture_output=True, text=True, timeout=30, check=False)
     assert ran.stderr == ""

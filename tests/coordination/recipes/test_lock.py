@@ -247,6 +247,7 @@ async def test_renewing_a_lease_moves_the_deadline_of_its_block(zk: coordination
         assert trio.current_effective_deadline() > deadline_s
 
 
+@pytest.mark.processes
 async def test_each_waiter_watches_only_its_predecessor() -> None:
     def watched() -> set[str]:
         return {line for line in ask(server.port, "wchp").splitlines() if line.startswith("/lock/")}

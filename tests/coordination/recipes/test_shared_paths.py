@@ -21,6 +21,8 @@ from coordination.recipes.base import OwnZnode
 from tests.coordination.forked_server import serve
 from tests.coordination.recipes.steps import read_until
 
+pytestmark = pytest.mark.processes
+
 
 async def test_the_server_deletes_the_parents_of_locks_but_not_queues_or_the_chroot(tmp_path: Path) -> None:
     (tmp_path / "props").write_text("znode.container.checkIntervalMs=10")

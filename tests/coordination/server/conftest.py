@@ -119,7 +119,9 @@ def room_for_descriptors() -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def abused(tmp_path_factory: pytest.TempPathFactory, room_for_descriptors: None) -> Iterator[Server]:
+def abused(
+    tmp_path_factory: pytest.TempPathFactory, room_for_descriptors: None, starts_processes: None
+) -> Iterator[Server]:
     """A server without a connection limit, and with a short timeout for connections that have no session."""
     config = tmp_path_factory.mktemp("abused") / "zoo.cfg"
     config.write_text(f"maxClientCnxns=0\nnio.sessionlessCnxnTimeout={SESSIONLESS_MS}\n")

@@ -110,6 +110,7 @@ def fields(value: Any) -> Any:
     return type(value).__name__
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("name", [name for name in RECORDED if name not in ("mntr", "env", "crst", "srst", "orst")])
 def test_fields_are_those_of_zookeepers_admin_server(on: Running, name: str) -> None:
     answer = on.ask(f"/commands/{name}")
@@ -119,6 +120,7 @@ def test_fields_are_those_of_zookeepers_admin_server(on: Running, name: str) -> 
     assert list(answer.json)[-2:] == ["command", "error"] or "error" in answer.json
 
 
+@pytest.mark.processes
 def test_monitor_has_the_values_of_mntr(on: Running) -> None:
     on.use()
     found = on.ask("/commands/monitor").json
@@ -127,6 +129,7 @@ def test_monitor_has_the_values_of_mntr(on: Running) -> None:
     assert found["cnt_fsynctime"] >= 1
 
 
+@pytest.mark.processes
 def test_every_alias_returns_the_primary_name(on: Running) -> None:
     for names in QUERIES:
         for name in names:
@@ -134,11 +137,13 @@ def test_every_alias_returns_the_primary_name(on: Running) -> None:
     assert on.ask("/commands/nosuch").json == {"command": "nosuch", "error": "Unknown command: nosuch"}
 
 
+@pytest.mark.processes
 def test_the_list_has_the_available_commands(on: Running) -> None:
     text = on.ask("/commands").body.decode()
     assert sorted(re.findall(r">(\w+)</a>", text)) == sorted(set(PRIMARY_NAMES.values()))
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("names", ACTIONS)
 def test_actions_need_post_and_the_token(on: Running, names: tuple[str, ...]) -> None:
     for name in names:
@@ -150,6 +155,7 @@ def test_actions_need_post_and_the_token(on: Running, names: tuple[str, ...]) ->
         assert on.ask("/commands/monitor").json["packets_received"] >= before
 
 
+@pytest.mark.processes
 def test_actions_take_effect(on: Running) -> None:
     assert on.act("set_trace_mask?traceMask=5").json == {"tracemask": 5, "command": "set_trace_mask", "error": None}
     for none in ("x", "9223372036854775808", "1_0"):
@@ -160,6 +166,7 @@ def test_actions_take_effect(on: Running) -> None:
     assert on.ask("/commands/cons").json["connections"][0]["packets_received"] <= 1
 
 
+@pytest.mark.processes
 def test_a_snapshot_is_taken_and_streamed(on: Running) -> None:
     answer = on.act("snapshot")
     assert answer.status == 200
@@ -192,6 +199,7 @@ async def test_snapshots_are_rate_limited() -> None:
     assert [(await pages._snapshot(request)).status_code for _ in range(3)] == [500, 429, 429]
 
 
+@pytest.mark.processes
 def test_without_a_token_file_actions_are_rejected_and_an_idle_connection_does_not_delay_shutdown(
     tmp_path: Path,
 ) -> None:
@@ -209,6 +217,7 @@ def test_without_a_token_file_actions_are_rejected_and_an_idle_connection_does_n
         assert "Traceback" not in server.output.read_text()
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("which", ["admin", "metrics"])
 def test_the_host_header_must_name_this_server(on: Running, which: str) -> None:
     port, path = getattr(on, which), "/metrics" if which == "metrics" else "/commands/ruok"
@@ -224,6 +233,7 @@ def test_the_host_header_must_name_this_server(on: Running, which: str) -> None:
         assert on.ask(path, port=port, **headers).status == 421
 
 
+@pytest.mark.processes
 def test_responses_have_security_headers(on: Running) -> None:
     for answer in (on.ask("/commands/ruok"), on.ask("/metrics", port=on.metrics), on.ask("/commands/srst")):
         assert "access-control-allow-origin" not in answer.headers
@@ -233,11 +243,13 @@ def test_responses_have_security_headers(on: Running) -> None:
         assert "frame-ancestors 'none'" in answer.headers["content-security-policy"]
 
 
+@pytest.mark.processes
 def test_an_allowed_host_name_is_accepted(on: Running) -> None:
     for host, status in (("zk.example", 200), ("zk.example:5", 200), ("b.example:99", 200), ("b.example", 421)):
         assert on.ask("/commands/ruok", Host=host).status == status
 
 
+@pytest.mark.processes
 def test_responses_have_no_secrets(on: Running) -> None:
     text = b"".join(on.ask(f"/commands/{name}").body for name in PRIMARY_NAMES)
     assert b"ssl.keyStore.password=***" in text
@@ -246,6 +258,7 @@ def test_responses_have_no_secrets(on: Running) -> None:
     assert TOKEN not in on.server.output.read_text()
 
 
+@pytest.mark.processes
 def test_metrics_are_prometheus_text_under_zookeepers_names(on: Running) -> None:
     on.use()
     answer = on.ask("/metrics", port=on.metrics)
@@ -282,6 +295,7 @@ def test_a_weak_or_readable_token_is_rejected(tmp_path: Path, content: str | Non
         read_token(token)
 
 
+@pytest.mark.processes
 def test_the_server_does_not_start_with_a_rejected_token(tmp_path: Path) -> None:
     options, _ = started(tmp_path, admin__tokenFile=str(tmp_path))
     command = [sys.executable, "-m", "coordination", "serve", "--port", "0", "--in-memory", *options]

@@ -99,12 +99,14 @@ def facts(server: Server, event: str) -> list[dict[str, Any]]:
     return [each for each in found if each["event"] == event]
 
 
+@pytest.mark.processes
 def test_port_unification_accepts_tls_and_plain_clients(server: Server) -> None:
     assert ask(connect(server), b"ruok") == b"imok"
     assert ask(connect(server, client_context()), b"ruok") == b"imok"
     assert facts(server, "serving_tls")[0]["port"] == server.port
 
 
+@pytest.mark.processes
 def test_new_clients_get_new_certificates(server: Server, directory: Path) -> None:
     context = client_context()
 
@@ -124,6 +126,7 @@ def test_new_clients_get_new_certificates(server: Server, directory: Path) -> No
     assert len(facts(server, "tls_reload_failed")) == 1
 
 
+@pytest.mark.processes
 def test_handshakes_in_progress_are_limited(server: Server) -> None:
     held = [connect(server) for _ in range(3)]
     for sock in held:
@@ -142,6 +145,7 @@ def test_handshakes_in_progress_are_limited(server: Server) -> None:
     held.pop().close()
 
 
+@pytest.mark.processes
 def test_changes_are_written_to_the_audit_log(tmp_path: Path) -> None:
     with running(tmp_path, audit_enable="true", log_dir=str(tmp_path / "logs")) as server:
         client = KazooClient(server.connect, timeout=10)
@@ -191,6 +195,7 @@ def test_a_loopback_only_or_unprotected_port_is_logged(
     assert [json.loads(line)["event"] for line in said.getvalue().splitlines()] == events
 
 
+@pytest.mark.processes
 def test_the_secure_port_identifies_clients_by_their_certificates(tmp_path: Path) -> None:
     with running(tmp_path, secureClientPort="0") as server:
         port = facts(server, "serving_tls")[0]["port"]

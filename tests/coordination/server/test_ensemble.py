@@ -15,6 +15,8 @@ from coordination.server.client_listeners import PortTakenError, listen
 from coordination.testing import apache, ephemeral_owner
 from coordination.testing.server import member_command
 
+pytestmark = pytest.mark.processes
+
 TIMEOUT_S = 30.0
 
 

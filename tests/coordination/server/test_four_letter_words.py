@@ -12,6 +12,8 @@ from coordination.testing.raw_client import RawClient
 from coordination.wire import opcodes, requests
 from tests.coordination.forked_server import ForkedServer, serve
 
+pytestmark = pytest.mark.processes
+
 WORDS = [
     "conf",
     "cons",

@@ -26,6 +26,8 @@ from tests.coordination.forked_server import ForkedServer
 
 from .conftest import assert_unharmed, options, plain, rss_bytes, server_log, to_the_end
 
+pytestmark = pytest.mark.processes
+
 QUOTA_EXCEEDED = -125
 
 

@@ -105,6 +105,7 @@ def leader() -> Iterator[dict[str, float]]:
         yield metrics(said[0]["port"])
 
 
+@pytest.mark.processes
 def test_a_member_of_an_ensemble_has_apaches_metrics(leader: dict[str, float]) -> None:
     assert leader.keys() >= OF_LEADERS | OF_MEMBERS
     assert leader["quorum_size"] == 2
@@ -112,6 +113,7 @@ def test_a_member_of_an_ensemble_has_apaches_metrics(leader: dict[str, float]) -
     assert leader["looking_count"] >= leader["election_time_count"] >= leader["leader_unavailable_time_count"] >= 1
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])
 def test_alerts_and_dashboard_use_metrics_that_exist(file: str, leader: dict[str, float]) -> None:
     used = set(_SELECTED.findall((MONITORING / file).read_text())) - {"up"}

@@ -105,6 +105,7 @@ def test_the_doctor_finds_the_directories_of_a_zoo_cfg(tmp_path: Path, capsys: p
     assert "[FAIL] logs" in capsys.readouterr().out
 
 
+@pytest.mark.processes
 def test_systemd_is_told_when_clients_are_served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with (
         tempfile.TemporaryDirectory(dir="/tmp") as directory,

@@ -45,6 +45,7 @@ def connected(server: Server | ForkedServer, timeout_s: float = 10.0, **options:
 # --- through kazoo's API
 
 
+@pytest.mark.processes
 def test_create_read_change_and_delete(zk: KazooClient) -> None:
     assert zk.create("/life", b"1") == "/life"
     with pytest.raises(NodeExistsError):
@@ -60,6 +61,7 @@ def test_create_read_change_and_delete(zk: KazooClient) -> None:
         zk.get("/life")
 
 
+@pytest.mark.processes
 def test_a_transaction(zk: KazooClient) -> None:
     rejected = zk.transaction()
     rejected.create("/t", b"")
@@ -78,6 +80,7 @@ def test_a_transaction(zk: KazooClient) -> None:
     assert results[2] is True
 
 
+@pytest.mark.processes
 def test_a_watch(zk: KazooClient) -> None:
     zk.create("/w", b"")
     heard = threading.Event()
@@ -94,6 +97,7 @@ def test_a_watch(zk: KazooClient) -> None:
     zk.delete("/w")
 
 
+@pytest.mark.processes
 def test_a_large_value_and_many_children(zk: KazooClient) -> None:
     value = os.urandom(900_000)
     zk.create("/large", value)
@@ -110,6 +114,7 @@ def test_a_large_value_and_many_children(zk: KazooClient) -> None:
 # --- sessions
 
 
+@pytest.mark.processes
 def test_a_silent_client_expires_after_its_timeout(server: ForkedServer, zk: KazooClient) -> None:
     """Closing the connection does not end the session; only the timeout does."""
     with RawClient(server.port, 300) as raw:
@@ -121,6 +126,7 @@ def test_a_silent_client_expires_after_its_timeout(server: ForkedServer, zk: Kaz
         assert late.session.timeout_ms == 0
 
 
+@pytest.mark.processes
 def test_another_client_closes_the_session_of_a_dead_one(server: ForkedServer, zk: KazooClient) -> None:
     with RawClient(server.port, 60_000) as victim:
         victim.call(Create(1, 1, "/victim", b"", OPEN_ACL, 1))
@@ -135,6 +141,7 @@ def test_another_client_closes_the_session_of_a_dead_one(server: ForkedServer, z
 # --- durability
 
 
+@pytest.mark.processes
 def test_kill_9_and_sigterm_lose_no_acknowledged_write(tmp_path: Path) -> None:
     with serve(tmp_path) as server:
         client = connected(server)
@@ -170,6 +177,7 @@ def test_a_second_server_on_the_same_data_is_rejected(tmp_path: Path, capsys: py
 # --- signals
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_the_server_cleanly_as_soon_as_it_is_ready(ending: signal.Signals) -> None:
     with serve() as server:

@@ -124,6 +124,7 @@ def test_the_pipe_sink_drops_lines_instead_of_blocking() -> None:
     os.close(writer)
 
 
+@pytest.mark.processes
 def test_a_server_without_a_file_does_not_import_structlog() -> None:
     code = """
 import sys

@@ -35,7 +35,7 @@ from coordination.wire.replies import decode_header, frame
 
 from .conftest import assert_unharmed, create, plain, rss_bytes, server_log
 
-pytestmark = pytest.mark.usefixtures("room_for_descriptors")
+pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("room_for_descriptors")]
 
 # --- the disk
 

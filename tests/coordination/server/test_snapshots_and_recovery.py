@@ -102,6 +102,7 @@ print(json.dumps({"collections": len(looked_at), "most": max(looked_at), "alive"
 """
 
 
+@pytest.mark.processes
 def test_collections_skip_a_large_tree_and_still_free_young_cycles() -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
     said = json.loads(done.stdout)

@@ -22,6 +22,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.processes
 def test_the_error_names_the_holder_and_killing_it_releases_the_lock(tmp_path: Path) -> None:
     holder = subprocess.Popen(
         [sys.executable, "-c", HOLD, str(tmp_path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

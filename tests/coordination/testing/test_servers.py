@@ -42,6 +42,7 @@ def test_missing_maven_is_reported(elsewhere: Path) -> None:
     assert "needs Maven" in (apache.why_unavailable() or "")
 
 
+@pytest.mark.processes
 def test_a_fetch_that_fails_gives_its_reason_and_leaves_nothing(elsewhere: Path) -> None:
     program(elsewhere, "java", "exit 0")
     program(elsewhere, "mvn", "echo '[INFO] trying'; echo '[ERROR] no route to host'; exit 1")
@@ -51,6 +52,7 @@ def test_a_fetch_that_fails_gives_its_reason_and_leaves_nothing(elsewhere: Path)
     assert [path.name for path in apache.cache_dir().iterdir()] == ["lock"]
 
 
+@pytest.mark.processes
 def test_a_fetch_is_done_once(elsewhere: Path, tmp_path: Path) -> None:
     program(elsewhere, "java", "exit 0")
     counted = tmp_path / "how often"
@@ -73,11 +75,13 @@ def test_no_outgoing_connection_can_take_the_port_of_a_server_that_restarts() ->
     assert max(ports) < first_ephemeral_port
 
 
+@pytest.mark.processes
 def test_a_failed_start_includes_the_servers_output() -> None:
     with pytest.raises(ServerDied, match="no-such-option"), server.serve(options=["--no-such-option"]):
         pass
 
 
+@pytest.mark.processes
 def test_stop_works_on_a_paused_process(tmp_path: Path) -> None:
     child = Process([sys.executable, "-c", "import signal; signal.pause()"], tmp_path / "output")
     child.start()
@@ -104,6 +108,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="the test watches a process that is not its child")
 def test_a_server_does_not_outlive_a_parent_that_was_killed() -> None:
     """The server is paused, and was started by a thread that has ended, without Linux's parent-death signal."""

@@ -31,7 +31,7 @@ SESSION = 0x1000
 
 
 @pytest.fixture(scope="session")
-def zk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ForkedServer]:
+def zk(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[ForkedServer]:
     """A server that all tests share. Each test uses its own znodes."""
     properties = tmp_path_factory.mktemp("server") / "props"
     properties.write_text(PROPERTIES)

@@ -20,6 +20,7 @@ from tests.coordination.tools.masking import masked
 from .conftest import LINES, PROPERTIES, Run
 
 
+@pytest.mark.processes
 def test_a_long_script_gives_the_same_output_as_zkcli(tmp_path: Path, run: Run) -> None:
     """The expected output is that of Apache ZooKeeper 3.9.5, which test_real_zookeeper checks."""
     properties = tmp_path / "props"

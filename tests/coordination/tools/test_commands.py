@@ -139,6 +139,7 @@ STARTS = [
 ]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("statement", "unwanted"), STARTS)
 def test_tools_do_not_import_heavy_modules(statement: str, unwanted: tuple[str, ...]) -> None:
     code = f"import sys; {statement}; print([each for each in {unwanted!r} if each in sys.modules])"
@@ -146,6 +147,7 @@ def test_tools_do_not_import_heavy_modules(statement: str, unwanted: tuple[str, 
     assert done.stdout == "[]\n"
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("what", ["log", "snapshot"])
 def test_a_full_disk_is_not_reported_as_corruption(what: str, tmp_path: Path) -> None:
     """Exit code 6 would tell a script that its logs or snapshots are damaged."""
@@ -159,6 +161,7 @@ def test_a_full_disk_is_not_reported_as_corruption(what: str, tmp_path: Path) ->
         assert subprocess.run(command, stdout=full, stderr=subprocess.PIPE, check=False).returncode == 7
 
 
+@pytest.mark.processes
 def test_output_that_cannot_be_written() -> None:
     """A full disk or a closed stdout must not cause a traceback."""
     with open("/dev/full", "w") as full:
@@ -169,6 +172,7 @@ def test_output_that_cannot_be_written() -> None:
     assert (closed.returncode, closed.stderr) == (0, "")
 
 
+@pytest.mark.processes
 def test_top_level_help_lists_every_command() -> None:
     done = subprocess.run([sys.executable, "-m", "coordination", "--help"], capture_output=True, text=True, check=True)
     for name, (_, what) in commands.COMMANDS.items():

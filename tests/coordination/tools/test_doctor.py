@@ -45,6 +45,7 @@ def test_an_empty_directory_is_healthy(run: Run, data: Path) -> None:
     assert levels(run, data) == {}
 
 
+@pytest.mark.processes
 def test_a_directory_in_use(run: Run, data: Path) -> None:
     with forked_server.serve(data):
         found = levels(run, data)

@@ -33,6 +33,7 @@ def trusted(tmp_path: Path) -> Path:
     return tmp_path / "authority.pem"
 
 
+@pytest.mark.processes
 def test_a_session_over_tls(secure: str, trusted: Path) -> None:
     context = ssl.create_default_context(cafile=str(trusted))
     with Client(parse(secure), tls=context).start() as client:
@@ -45,11 +46,13 @@ def test_a_session_over_tls(secure: str, trusted: Path) -> None:
         assert len(client.child_names("/a")) == 200
 
 
+@pytest.mark.processes
 def test_the_shell_over_tls(run: Run, secure: str, trusted: Path) -> None:
     assert run("cli", "-c", secure, "--tls-ca", trusted, "ls", "/zookeeper").out == "[config, quota]\n"
     assert run("4lw", "ruok", secure, "--tls-ca", trusted).out == "imok\n"
 
 
+@pytest.mark.processes
 def test_a_server_that_is_not_trusted(run: Run, secure: str, tmp_path: Path) -> None:
     other = tmp_path / "other.pem"
     trustme.CA().cert_pem.write_to_path(str(other))
@@ -64,6 +67,7 @@ def test_a_missing_ca_file(run: Run) -> None:
     assert "No such file" in ran.err
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("secure", ["need"], indirect=True)
 def test_a_server_that_requires_a_client_certificate(
     run: Run, secure: str, trusted: Path, authority: trustme.CA, tmp_path: Path
@@ -84,6 +88,7 @@ def test_a_server_that_requires_a_client_certificate(
     assert (ran.code, "zookeeper.ssl.trustStore.location" in ran.err) == (2, True)
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("secure", ["need"], indirect=True)
 def test_tls_key_names_a_separate_key_file(
     run: Run, secure: str, trusted: Path, authority: trustme.CA, tmp_path: Path

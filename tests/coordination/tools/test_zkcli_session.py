@@ -89,6 +89,7 @@ def test_closing_ends_the_session(zk: ForkedServer, top: str, client: Client) ->
         other.exists("/")
 
 
+@pytest.mark.processes
 def test_a_restart_keeps_session_identities_and_watches(tmp_path: Path) -> None:
     heard = Heard()
     with forked_server.serve(tmp_path / "data") as running:

@@ -33,6 +33,7 @@ async def started(tmp_path, line, shutdown_s):
     return program
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("line", "exit_code"), [("{}", 3), ("cd . && {} && echo never", 3), ("{} &", 0)])
 async def test_stop_waits_for_the_service_behind_a_shell(tmp_path, line, exit_code):
     program = await started(tmp_path, line, 0.2)
@@ -41,6 +42,7 @@ async def test_stop_waits_for_the_service_behind_a_shell(tmp_path, line, exit_co
     assert (program.last_output(1), program.exit_code) == ("stopped", exit_code)
 
 
+@pytest.mark.processes
 async def test_stop_reports_that_it_had_to_kill(tmp_path):
     program = await started(tmp_path, "cd . && {}", 600)
     assert not await program.stop(0.1)
@@ -60,6 +62,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.processes
 def test_program_and_its_children_end_when_their_owner_is_killed(tmp_path):
     os.mkfifo(tmp_path / "alive")
     with subprocess.Popen([sys.executable, "-c", OWNER], cwd=tmp_path) as owner, open(tmp_path / "alive") as alive:
