@@ -3,6 +3,8 @@
 import os
 import re
 import signal
+import subprocess
+import sys
 import time
 from contextlib import ExitStack
 
@@ -119,9 +121,30 @@ def test_the_prober_the_secure_settings_and_a_cut_follow_new_ports(run, cli):
     assert run("timeline s2 --json").json["is_over"]
 
 
-@pytest.mark.long
-def test_an_interrupted_restart_starts_its_broker_at_once(run):
-    up(run, "-n 2 --load 0")
-    with ControlClient.find().request("restart", targets=2, down_for_ms=600_000):
-        await_event("process_exited", broker=2)
-    await_event("broker_in_sync", broker=2)
+def test_a_cut_link_stays_cut_at_a_new_port(run, cli):
+    """Cut only the follower's requests, because a cut of the responses does not depend on the leader's port."""
+    up(run, "-n 2 --load 0 --topic none --set min.insync.replicas=2")
+    run("cut 1 2 --one-way")
+    run("restart 2 --new-port")
+    partitions = run("topics create orders -p 2 -r 2 --json").json["partitions"]
+    produce = {one["leader"]: f"produce orders -p {one['partition']}" for one in partitions}[2]
+    assert cli(f"{produce} --within 1s", b"paid\n").code == 5, "broker 1 has fetched over the cut link"
+    run("heal")
+    assert cli(produce, b"paid\n").code == 0
+
+
+@pytest.mark.parametrize("moment", ["broker_stopping", "process_exited"])
+def test_an_interrupted_restart_starts_its_broker_at_once(run, moment):
+    controller = up(run, "-n 2 --load 0 --topic demo:2:2")["controller"]["id"]
+    (broker,) = {1, 2} - {controller}
+    if moment == "broker_stopping":
+        run(f"pause {controller} --no-wait")  # the controlled shutdown waits for the controller
+    with subprocess.Popen([sys.executable, "-m", "brokerdemo", "restart", str(broker), "--down-for", "10m"]) as restart:
+        try:
+            since = await_event(moment, broker=broker)["event"]["seq"]
+        finally:
+            restart.send_signal(signal.SIGINT)
+    assert restart.returncode == 130
+    if moment == "broker_stopping":
+        run(f"resume {controller}")
+    ControlClient.find().call("await", event={"event": "broker_in_sync", "broker": broker}, since=since)

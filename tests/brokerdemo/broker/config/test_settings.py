@@ -8,6 +8,7 @@ from uuid import uuid4
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 import coordination
 from brokerdemo import znodes
@@ -102,6 +103,24 @@ async def test_a_broker_setting_wins_over_the_clusters(cluster: Any) -> None:
     timeouts = [cluster.brokers[b].broker._fence._zk.session_timeout_ms for b in (1, 2)]
     assert timeouts == [3000, 2500]
     assert len(cluster.events.all(event="broker_registered")) == 2, "the session lived on"
+
+
+async def test_a_log_setting_of_one_broker_reaches_its_existing_replicas(cluster: Any) -> None:
+    await cluster.up(1, 2)
+    await cluster.topic("t", (1, 2), (2, 1))
+    managers = [cluster.brokers[broker_id].broker.replicas for broker_id in (1, 2)]
+    await cluster.events.until(lambda: all(len(manager.replicas) == 2 for manager in managers))
+    znode, default = znodes.broker_config_path(2), LogSettings().retention_bytes
+
+    async def retention_bytes_at(version: int) -> list[int]:
+        await cluster.events.first(event="config_applied", znode=znode, version=version)
+        await wait_all_tasks_blocked()
+        return [replica.log.settings.retention_bytes for manager in managers for replica in manager.replicas.values()]
+
+    await cluster.zk.create(znode, Config({"log.retention.bytes": "5000"}).encode())
+    assert await retention_bytes_at(0) == [default, default, 5000, 5000]
+    await cluster.zk.delete(znode)
+    assert await retention_bytes_at(-1) == [default] * 4
 
 
 async def test_a_changed_rack_is_written_to_the_registration(cluster: Any) -> None:
