@@ -16,6 +16,7 @@ from brokerdemo.client.admin import connected
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.kafka import errors as our_errors
 from brokerdemo.pytest_plugin.fixtures import Brokers
+from tests.kafka_clients.transient_errors import ask_admin
 
 TOPIC, BROKER = confluent.ResourceType.TOPIC, confluent.ResourceType.BROKER
 WITHIN_S = 30
@@ -128,10 +129,9 @@ def test_deleted_records_do_not_come_back(brokers: Brokers, admin: Admin) -> Non
     (deleted,) = admin.client.delete_records([ConfluentPartition(topic, 0, 4)]).values()
     assert deleted.result(WITHIN_S).low_watermark == 4
     brokers.recovered(brokers.kill(f"leader:{topic}/0"))
-    # A new client finds the new leader. It must stay referenced until the response arrives.
-    later = Admin(brokers)
-    (found,) = later.client.list_offsets({ConfluentPartition(topic, 0): confluent.OffsetSpec.earliest()}).values()
-    assert found.result(WITHIN_S).offset == 4
+    asked = {ConfluentPartition(topic, 0): confluent.OffsetSpec.earliest()}
+    (found,) = ask_admin(brokers.bootstrap, lambda client: client.list_offsets(asked)).values()
+    assert found.offset == 4
 
 
 def test_a_group_outlives_its_last_offset(brokers: Brokers, kafka_python: KafkaAdminClient) -> None:

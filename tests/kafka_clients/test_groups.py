@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.pytest_plugin.fixtures import Brokers
@@ -16,6 +16,7 @@ from tests.kafka_clients.group_setup import PARTITIONS, PAUSE_S, Source, group_i
 
 from .client_process import PATIENCE_S, ClientProcess
 from .members import CLIENTS, HEARTBEAT_MS, SESSION_TIMEOUT_MS
+from .transient_errors import ask, ask_admin
 
 RECORDS_BETWEEN = 16
 
@@ -102,11 +103,9 @@ def test_the_offsets_topic_is_trimmed_on_all_replicas(brokers: Brokers) -> None:
     brokers.configure(f"topic:{OFFSETS_TOPIC}", {"segment.bytes": "16384"})
 
     def first_offset() -> int:
-        # librdkafka keeps a stale leader for a partition that it does not consume, so use a new client each time.
-        asking = Consumer(settings)
-        first: int = asking.get_watermark_offsets(TopicPartition(OFFSETS_TOPIC, 0), timeout=PATIENCE_S)[0]
-        asking.close()
-        return first
+        asked = {TopicPartition(OFFSETS_TOPIC, 0): OffsetSpec.earliest()}
+        (found,) = ask_admin(brokers.bootstrap, lambda admin: admin.list_offsets(asked)).values()
+        return found.offset
 
     deadline = time.monotonic() + PATIENCE_S
     number = 0
@@ -118,7 +117,7 @@ def test_the_offsets_topic_is_trimmed_on_all_replicas(brokers: Brokers) -> None:
         assert time.monotonic() < deadline, f"{number} commits, and the log begins at {first_offsets}"
     brokers.recovered(brokers.kill(f"leader:{OFFSETS_TOPIC}/0"))
     assert first_offset() > 0, "followers delete what their leader has deleted"
-    assert consumer.committed([TopicPartition(topic, 0)], timeout=PATIENCE_S)[0].offset == number
+    assert ask(lambda: consumer.committed([TopicPartition(topic, 0)], timeout=PATIENCE_S))[0].offset == number
     consumer.close()
 
 

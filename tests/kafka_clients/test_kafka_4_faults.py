@@ -1,10 +1,10 @@
 """The request faults of Kafka 4's protocols: version 2 of transactions, and the consumer protocol of groups."""
 
 import json
-from contextlib import closing, suppress
+from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, KafkaException
+from confluent_kafka import Consumer, KafkaError, KafkaException
 
 from brokerdemo.harness.observation.topic_reader import committed_offsets
 from brokerdemo.kafka.api.group_offsets import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
@@ -12,6 +12,7 @@ from brokerdemo.scenario import NotStruck
 from tests.simulation.clients.client import error_of
 
 from .confluent_clients import PATIENCE_S, addresses, consumer, producer, send, stored
+from .transient_errors import ask
 from .v2_producer import V2Producer, exchange
 
 pytestmark = pytest.mark.brokers(n=2, session_timeout="8s", topics={}, kafka_version=4)
@@ -80,11 +81,8 @@ def test_a_stale_member_epoch_comes_with_a_new_group_epoch(brokers, run_command)
             member.commit(order, asynchronous=False)
         assert (group()["epoch"], results(brokers, topic)) == (epoch + 1, ([b"a"], {}))
 
-        def commits():
-            with suppress(KafkaException):  # until the next heartbeat
-                return member.commit(order, asynchronous=False)
-
-        brokers.until(commits, within="60s")
+        # The member learns its new epoch with the next heartbeat.
+        assert ask(lambda: member.commit(order, asynchronous=False), also=[KafkaError.STALE_MEMBER_EPOCH])
 
         # Unlike the Java client, librdkafka does not name the member in OffsetFetch.
         sender = OffsetFetchRequestGroup(group_id=topic, member_id=member.memberid(), member_epoch=epoch + 1, topics=[])

@@ -13,6 +13,7 @@ from confluent_kafka import Producer
 
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.pytest_plugin.fixtures import Brokers
+from tests.kafka_clients.transient_errors import ask
 
 PATIENCE_S = 30
 
@@ -64,7 +65,7 @@ def test_a_client_stays_on_its_published_ports_through_faults(brokers: Brokers, 
         write()
         brokers.restart(leader)
         assert [error and error.name() for error in errors] == ["MSG_SIZE_TOO_LARGE", None]
-        told = producer.list_topics(timeout=PATIENCE_S).brokers.values()
+        told = ask(lambda: producer.list_topics(timeout=PATIENCE_S)).brokers.values()
         assert {f"{broker.host}:{broker.port}" for broker in told} <= set(mapped)
 
     wrong = run_command(

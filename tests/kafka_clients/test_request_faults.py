@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import socket
 import subprocess
 import sys
@@ -24,6 +25,7 @@ from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.request_faults import Point, Rule
 from brokerdemo.scenario import NotStruck
 from tests.kafka_clients.confluent_clients import PATIENCE_S, addresses, consumer, producer, send, stored
+from tests.kafka_clients.transient_errors import ask_admin
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
 
@@ -425,6 +427,17 @@ def test_an_admin_request_that_gets_not_controller_has_no_effect(brokers):
         with brokers.on(request, topic="moved").error("NOT_CONTROLLER"):
             assert call()["moved"].exception().args[0].code() == KafkaError.NOT_CONTROLLER
         call()["moved"].result()  # each of them would fail if it were a repetition
+
+
+def test_a_query_is_repeated_only_after_a_transient_error_and_until_its_deadline(brokers):
+    create = partial(ask_admin, brokers.bootstrap, lambda admin: admin.create_topics([NewTopic("asked", 1)]))
+    with brokers.on("CreateTopics").drop_request(), pytest.raises(KafkaException, match="_TRANSPORT") as failure:
+        create(within_s=0)
+    assert not failure.value.args[0].retriable()
+    with brokers.on("CreateTopics").drop_request():
+        assert create() == {"asked": None}
+    with pytest.raises(KafkaException, match="TOPIC_ALREADY_EXISTS"):
+        create(within_s=math.inf)
 
 
 def test_an_authentication_fault_needs_sasl(brokers):

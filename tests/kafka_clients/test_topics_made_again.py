@@ -1,48 +1,27 @@
 """Committed offsets and transactions of real clients, mainly when a topic is deleted and recreated."""
 
 import time
-from collections.abc import Callable
 from typing import Any
 
 import pytest
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import NewTopic
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.pytest_plugin.fixtures import Brokers
 
 from .client_process import PATIENCE_S
-from .group_setup import PAUSE_S, group_in_partition_0
+from .group_setup import group_in_partition_0
+from .transient_errors import ask, ask_admin
 
 pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
-def accepted(ask: Callable[[], Any]) -> Any:
-    """Return the result of `ask()`, retrying while a broker is cut off or a topic is still being deleted."""
-    deadline = time.monotonic() + PATIENCE_S
-    while True:
-        try:
-            return ask()
-        except KafkaException:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(PAUSE_S)
-
-
 def make_again(brokers: Brokers, topic: str, partitions: int) -> None:
-    """Delete a topic and create it again.
-
-    Each attempt uses a new client. librdkafka keeps waiting for a dead controller as long as it is connected to another
-    broker, and never asks that broker for the current controller.
-    """
-
-    def ask(request: Callable[[AdminClient], Any]) -> None:
-        admin = AdminClient({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
-        request(admin)[topic].result(PATIENCE_S)
-
-    accepted(lambda: ask(lambda admin: admin.delete_topics([topic], request_timeout=3)))
+    """Delete a topic, and create it again as soon as the deletion is complete."""
+    ask_admin(brokers.bootstrap, lambda admin: admin.delete_topics([topic]))
     new = [NewTopic(topic, partitions, 2)]  # one of three brokers may be cut off
-    accepted(lambda: ask(lambda admin: admin.create_topics(new, request_timeout=3)))
+    ask_admin(brokers.bootstrap, lambda admin: admin.create_topics(new), also=[KafkaError.TOPIC_ALREADY_EXISTS])
 
 
 def group_of(brokers: Brokers, topic: str) -> Consumer:
@@ -52,13 +31,15 @@ def group_of(brokers: Brokers, topic: str) -> Consumer:
 
 
 def committed(group: Consumer, topic: str) -> int:
-    (found,) = accepted(lambda: group.committed([TopicPartition(topic, 0)], PATIENCE_S))
+    (found,) = ask(lambda: group.committed([TopicPartition(topic, 0)], PATIENCE_S))
     offset: int = found.offset
     return offset
 
 
 def commit(group: Consumer, topic: str, offset: int) -> None:
-    accepted(lambda: group.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False))
+    """Commit an offset as soon as the coordinator knows the topic."""
+    offsets = [TopicPartition(topic, 0, offset)]
+    ask(lambda: group.commit(offsets=offsets, asynchronous=False), also=[KafkaError.UNKNOWN_TOPIC_OR_PART])
 
 
 @pytest.mark.long

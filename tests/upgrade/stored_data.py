@@ -21,6 +21,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -171,11 +172,13 @@ def _znodes(connect: str) -> Iterator[tuple[str, Any]]:
 def _records(bootstrap: str) -> dict[str, Any]:
     from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, TopicPartition
 
+    from tests.kafka_clients.transient_errors import ask
+
     result: dict[str, Any] = {}
     for isolation in ("read_uncommitted", "read_committed"):
         about = {"enable.partition.eof": True, "enable.auto.commit": False, "isolation.level": isolation}
         consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "shop", "fetch.wait.max.ms": 10, **about})
-        topics = consumer.list_topics(timeout=30).topics
+        topics = ask(partial(consumer.list_topics, timeout=30)).topics
         wanted = [(name, number) for name in topics if not name.startswith("__") for number in topics[name].partitions]
         # A new leader reports the end of a partition too early until its follower has fetched. Seeking to the end waits
         # for that, because the leader rejects ListOffsets meanwhile.
@@ -184,7 +187,7 @@ def _records(bootstrap: str) -> dict[str, Any]:
         if "latest/0" in read:  # compaction may run at any time
             read["latest/0"] = read["latest/0"][-3:]
         result[isolation] = read
-        committed = consumer.committed([TopicPartition("orders", 0), TopicPartition("orders", 1)], 30)
+        committed = ask(partial(consumer.committed, [TopicPartition("orders", 0), TopicPartition("orders", 1)], 30))
         result["committed offsets"] = [each.offset for each in committed]
         consumer.close()
     return result

@@ -9,12 +9,13 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka.admin import NewTopic
 from kazoo.client import KazooClient
 
 from coordination.testing import apache, server
 from coordination.testing.process import Process
+from tests.kafka_clients.transient_errors import ask_admin
 from tests.upgrade.released_code import PATIENCE_S, committed_records, python
 from tests.upgrade.released_code import released as released
 
@@ -72,15 +73,9 @@ def brokers(released: Path, tmp_path: Path) -> Iterator[Brokers]:
 
 
 def create(brokers: Brokers, topic: NewTopic) -> None:
-    for left in reversed(range(12)):
-        # A client that asked before the election would wait a long time to look up the controller again.
-        admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
-        try:
-            admin.create_topics([topic], request_timeout=5)[topic.topic].result()
-            break
-        except KafkaException:
-            if not left:
-                raise
+    """Create a topic as soon as there is a controller that has seen the registrations of all brokers."""
+    unknown_broker = [KafkaError.INVALID_REPLICATION_FACTOR, KafkaError.INVALID_REPLICA_ASSIGNMENT]
+    ask_admin(brokers.bootstrap, lambda admin: admin.create_topics([topic]), also=unknown_broker)
 
 
 def test_rolling_upgrade_of_brokers(brokers: Brokers, released: Path) -> None:

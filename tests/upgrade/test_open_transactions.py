@@ -6,11 +6,13 @@ import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from tests.kafka_clients.transient_errors import ask
 from tests.kafka_clients.v2_producer import V2Producer, transaction_versions
 
 from .released_code import PATIENCE_S, committed_records, python, released  # noqa: F401
@@ -104,7 +106,7 @@ class Workload:
         assert sorted(committed_records(self._bootstrap, len(self._committed))) == sorted(self._committed)
         for name in self._producers:
             consumer = Consumer({"bootstrap.servers": self._bootstrap, "group.id": name})
-            (committed,) = consumer.committed([TopicPartition("orders", 0)], PATIENCE_S)
+            (committed,) = ask(partial(consumer.committed, [TopicPartition("orders", 0)], PATIENCE_S))
             consumer.close()
             assert max(committed.offset, 0) == (self._offset if name.endswith("commits") else 0), name
 

@@ -15,11 +15,12 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicCollection, TopicPartition
-from confluent_kafka.admin import AdminClient, OffsetSpec
+from confluent_kafka.admin import OffsetSpec
 
 from brokerdemo.cli.status import bootstrap
 from tests.brokerdemo.dashboard.conftest import cut_texts, up_with_dashboard
 from tests.brokerdemo.dashboard.pages import serious
+from tests.kafka_clients.transient_errors import ask_admin
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -71,7 +72,6 @@ class Lesson:
     def __init__(self, page, cluster, url, folder):
         self.page, self.cluster, self._folder = page, cluster, folder
         self.servers = bootstrap(self.cluster.call("status")["brokers"])
-        self.admin = AdminClient({"bootstrap.servers": self.servers, "log_level": 0})
         self.acked = self._read = 0
         page.set_viewport_size({"width": 1280, "height": 720})
         page.goto(url)
@@ -155,11 +155,14 @@ class Lesson:
 
     def high_watermarks(self):
         asked = {TopicPartition("demo", number): OffsetSpec.latest() for number in range(PARTITIONS)}
-        return {one.partition: found.result().offset for one, found in self.admin.list_offsets(asked).items()}
+        offsets = ask_admin(self.servers, lambda admin: admin.list_offsets(asked))
+        return {one.partition: found.offset for one, found in offsets.items()}
 
     def agrees_with_the_admin_api(self):
         """Return True if all replicas are in sync, and have the leader and the offsets that a Kafka client gets."""
-        (topic,) = (found.result() for found in self.admin.describe_topics(TopicCollection(["demo"])).values())
+        topic = ask_admin(self.servers, lambda admin: admin.describe_topics(TopicCollection(["demo"])))["demo"]
+        if any(partition.leader is None for partition in topic.partitions):
+            return False
         ends, rows = self.high_watermarks(), self.rows()
         for partition in topic.partitions:
             shown, end = rows[partition.id], ends[partition.id]
@@ -334,7 +337,7 @@ def test_a_consumer_that_dies(protocol, lesson, page):
         asked = [ConsumerGroupTopicPartitions("<b>shop</b>")]
 
         def agrees():
-            (offsets,) = (found.result() for found in lesson.admin.list_consumer_group_offsets(asked).values())
+            (offsets,) = ask_admin(lesson.servers, lambda admin: admin.list_consumer_group_offsets(asked)).values()
             committed = {one.partition: one.offset for one in offsets.topic_partitions}
             return lags() == [end - committed[number] for number, end in sorted(lesson.high_watermarks().items())]
 
@@ -342,7 +345,7 @@ def test_a_consumer_that_dies(protocol, lesson, page):
         assert max(lags()) > 50
         lesson.screenshots("consumer")
         lesson.until(lambda: len(set(owners())) == 1 and not any(lags()))
-        (group,) = (found.result() for found in lesson.admin.describe_consumer_groups(["<b>shop</b>"]).values())
+        (group,) = ask_admin(lesson.servers, lambda admin: admin.describe_consumer_groups(["<b>shop</b>"])).values()
         assert [len(member.assignment.topic_partitions) for member in group.members] == [PARTITIONS]
         assert agrees()
         lesson.says("Consumer . of <b>shop</b> is silent, with a lag of")

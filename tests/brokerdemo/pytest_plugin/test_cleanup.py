@@ -22,6 +22,7 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from brokerdemo.pytest_plugin.fixtures import Clusters
 from tests.brokerdemo.scenario.pytest_in_project import run
+from tests.kafka_clients import transient_errors
 
 pytestmark = pytest.mark.processes
 
@@ -65,14 +66,14 @@ async def broker_config_znodes(hosts):
 def state_of(brokers):
     view, admin = brokers.view(), AdminClient({"bootstrap.servers": brokers.bootstrap})
     consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": "none"})
-    offsets = consumer.get_watermark_offsets(TopicPartition("orders", 0), timeout=20)
+    offsets = transient_errors.ask(lambda: consumer.get_watermark_offsets(TopicPartition("orders", 0), timeout=20))
     consumer.close()
     return {
         "problems": view.not_steady() + [fault["kind"] for fault in view.status["faults"]],
         "brokers": view.brokers,
         "partitions": [name for name, _ in view.partitions()],
         "offsets": offsets,
-        "groups": admin.list_consumer_groups().result().valid,
+        "groups": transient_errors.ask(lambda: admin.list_consumer_groups().result()).valid,
         "settings": [trio.run(brokers.aio.config.get, scope) for scope in ("cluster", "topic:orders")],
         "broker_settings": trio.run(broker_config_znodes, brokers.zookeeper),
         "load": view.status["prober"],
