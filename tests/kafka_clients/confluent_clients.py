@@ -2,10 +2,11 @@
 
 from contextlib import closing
 
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Producer
 
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.observation.topic_reader import committed_records
+from tests.kafka_clients.group_member import GroupMember
 
 PATIENCE_S = 60
 
@@ -32,7 +33,7 @@ def addresses(brokers):
 
 
 def consumer(brokers, topic, **settings):
-    member = Consumer(
+    member = GroupMember(
         {"bootstrap.servers": brokers.bootstrap, "group.id": topic, "auto.offset.reset": "earliest", "log_level": 0}
         | {"enable.auto.commit": False, "heartbeat.interval.ms": 100, "fetch.error.backoff.ms": 50, **settings}
     )

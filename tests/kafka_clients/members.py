@@ -18,14 +18,14 @@ def received(value: bytes | None) -> None:
 
 
 def confluent_kafka(bootstrap: str, topic: str, group: str, protocol: str = "classic") -> None:
-    from confluent_kafka import Consumer
+    from .group_member import GroupMember
 
     classic = {
         "session.timeout.ms": SESSION_TIMEOUT_MS,
         "heartbeat.interval.ms": HEARTBEAT_MS,
         "partition.assignment.strategy": "cooperative-sticky",
     }
-    consumer = Consumer(
+    consumer = GroupMember(
         {
             **(classic if protocol == "classic" else {}),  # with the new protocol, the broker sets these
             "bootstrap.servers": bootstrap,

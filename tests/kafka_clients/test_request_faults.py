@@ -25,6 +25,7 @@ from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.request_faults import Point, Rule
 from brokerdemo.scenario import NotStruck
 from tests.kafka_clients.confluent_clients import PATIENCE_S, addresses, consumer, producer, send, stored
+from tests.kafka_clients.group_member import GroupMember
 from tests.kafka_clients.transient_errors import ask_admin
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
@@ -138,7 +139,8 @@ def test_the_commit_of_an_expelled_member_is_rejected(brokers, protocol):
     topic = brokers.topic("orders", partitions=1)
     send(producer(brokers), topic, b"a")
     settings = {"group.id": topic, "auto.offset.reset": "earliest", "enable.auto.commit": False, "log_level": 0}
-    with closing(Consumer({"bootstrap.servers": brokers.bootstrap, "group.protocol": protocol, **settings})) as member:
+    settings |= {"bootstrap.servers": brokers.bootstrap, "group.protocol": protocol}
+    with closing(GroupMember(settings)) as member:
         member.subscribe([topic])
         assert member.poll(PATIENCE_S).value() == b"a"
         with brokers.on("OffsetCommit", group=topic).expel(), pytest.raises(KafkaException) as failure:
@@ -345,8 +347,6 @@ def test_a_commit_gets_rebalance_in_progress_only_while_a_rebalance_is_completin
                     brokers.until(lambda: member.poll(0) or revoked, within="60s")
         assert [(one.offset, one.error) for one in revoked] == [(1, None)]
         member.subscribe([topic])
-        # librdkafka's close can hang for good in the callback of an assignment that arrives meanwhile.
-        brokers.until(lambda: member.poll(0) is None and member.assignment(), within="60s")
 
 
 def test_an_expired_transaction_is_aborted_and_its_producer_fenced(brokers):

@@ -33,10 +33,12 @@ def fail_now_and_then() -> None:
 
 
 def confluent_kafka(bootstrap: str, name: str, source: str, target: str) -> None:
-    from confluent_kafka import Consumer, KafkaException, Producer
+    from confluent_kafka import KafkaException, Producer
+
+    from .group_member import GroupMember
 
     common = {"bootstrap.servers": bootstrap, "socket.timeout.ms": REQUEST_TIMEOUT_MS, "log_level": 0}
-    consumer = Consumer(
+    consumer = GroupMember(
         {
             **common,
             "group.id": name,

@@ -5,11 +5,12 @@ from contextlib import ExitStack, closing, contextmanager
 from itertools import count
 
 import pytest
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Producer
 
 from brokerdemo.cli.status import bootstrap
 from tests.brokerdemo.dashboard.conftest import up_with_dashboard
 from tests.brokerdemo.dashboard.pages import serious
+from tests.kafka_clients.group_member import GroupMember
 
 expect = pytest.importorskip("playwright.sync_api").expect
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
@@ -31,7 +32,7 @@ def shop(page, *options):
         settings = {"bootstrap.servers": bootstrap(cluster.call("status")["brokers"]), "log_level": 0}
         producer, consumers = Producer({**settings, "client.id": "checkout-service"}), []
         for group, topic in [*GROUPS.items()] * 3:
-            consumers.append(stack.enter_context(closing(Consumer({**settings, "group.id": group}))))
+            consumers.append(stack.enter_context(closing(GroupMember({**settings, "group.id": group}))))
             consumers[-1].subscribe([topic])
 
         def work():
