@@ -93,7 +93,9 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.long
 @pytest.mark.timeout(240)
 def test_the_service_example_fails_a_delivery_timeout_below_kafkas_failover(tmp_path, monkeypatch) -> None:
-    impatient_shop = SHOP.replace('"enable.idempotence": True', '"delivery.timeout.ms": 5000')
+    # librdkafka expires no record during a reconnect backoff.
+    timeouts = '"delivery.timeout.ms": 5000, "reconnect.backoff.max.ms": 500'
+    impatient_shop = SHOP.replace('"enable.idempotence": True', timeouts)
     (tmp_path / "shop").write_text(f"#!{sys.executable}{impatient_shop}")
     (tmp_path / "shop").chmod(0o755)
     (tmp_path / "pytest.ini").write_text("")

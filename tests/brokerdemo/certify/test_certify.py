@@ -152,7 +152,9 @@ IMPATIENT_PRODUCER = """
 import itertools, sys, time
 from confluent_kafka import KafkaException, Producer
 
-producer, errors = Producer({"bootstrap.servers": sys.argv[1], "delivery.timeout.ms": 1500, "log_level": 0}), []
+# librdkafka expires no record during a reconnect backoff.
+timeouts = {"delivery.timeout.ms": 1500, "reconnect.backoff.max.ms": 500}
+producer, errors = Producer({"bootstrap.servers": sys.argv[1], "log_level": 0, **timeouts}), []
 for number in itertools.count():
     producer.produce("orders", b"%d" % number, on_delivery=lambda error, _: error and errors.append(error))
     producer.flush()

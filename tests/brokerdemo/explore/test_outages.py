@@ -152,7 +152,9 @@ import sys
 from confluent_kafka import Consumer, KafkaException, Producer
 
 cluster, errors = {"bootstrap.servers": sys.argv[1], "log_level": 0}, []
-producer = Producer({**cluster, "enable.idempotence": True, "delivery.timeout.ms": 1500})
+# librdkafka expires no record during a reconnect backoff.
+timeouts = {"delivery.timeout.ms": 1500, "reconnect.backoff.max.ms": 500}
+producer = Producer({**cluster, "enable.idempotence": True, **timeouts})
 consumer = Consumer({**cluster, "group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False})
 consumer.subscribe(["orders"])
 while True:
@@ -189,4 +191,4 @@ def test_a_short_delivery_timeout_is_named(style, options, code, status, project
     assert point["status"] == status
     assert bool(point["lost"]) is (style == "ignores")
     assert point["advice"][0]["setting"] == "delivery.timeout.ms"
-    assert ('relay.py", line 15' in done.stderr) is (style == "exits")
+    assert ('relay.py", line 17' in done.stderr) is (style == "exits")
