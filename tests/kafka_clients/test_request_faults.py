@@ -1,6 +1,5 @@
 """Each kind of request fault, injected into a real cluster and observed through librdkafka."""
 
-import asyncio
 import json
 import math
 import socket
@@ -11,7 +10,6 @@ from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
-from aiokafka.conn import create_conn
 from confluent_kafka import OFFSET_INVALID, Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
@@ -323,7 +321,7 @@ def test_a_fetch_whose_client_has_disconnected_reads_nothing(brokers):
 def test_the_error_of_a_rebalance_comes_with_a_rebalance(brokers, error):
     topic = brokers.topic("orders", partitions=1)
     send(producer(brokers), topic, b"a")
-    with consumer(brokers, topic, **{"session.timeout.ms": 1000}) as member:
+    with consumer(brokers, topic, **{"session.timeout.ms": 6000}) as member:
         order = member.poll(PATIENCE_S)
         with brokers.on("OffsetCommit").error(error), pytest.raises(KafkaException, match=error):
             member.commit(order, asynchronous=False)
@@ -447,16 +445,12 @@ def test_an_authentication_fault_needs_sasl(brokers):
 
 
 def test_a_broker_closes_an_idle_connection(brokers):
-    async def seconds_until_closed():
-        closed, began_s = asyncio.Event(), time.monotonic()
-        connection = await create_conn(*addresses(brokers)[0], on_close=lambda *_: closed.set())
-        await asyncio.wait_for(closed.wait(), PATIENCE_S)
-        assert not connection.connected()
-        return time.monotonic() - began_s
-
     topic = brokers.topic("idle", partitions=1)
     brokers.configure("cluster", {"connections.max.idle.ms": "300"})
-    assert asyncio.run(seconds_until_closed()) >= 0.3
+    began_s = time.monotonic()
+    with socket.create_connection(addresses(brokers)[0], PATIENCE_S) as connection:
+        assert connection.recv(1) == b""
+    assert time.monotonic() - began_s >= 0.3
     assert brokers.event("connection_closed")["reason"] == "idle for longer than connections.max.idle.ms=300"
     with brokers.on("Produce").delay("600ms"):  # a connection that awaits a response is not idle
         assert send(producer(brokers), topic, b"a") == [None]

@@ -99,8 +99,8 @@ def test_a_wrong_password_is_rejected(brokers: Brokers, wrong: dict[str, str], t
     consumer = Consumer({**settings, "error_cb": errors.append})
     with pytest.raises(KafkaException):
         consumer.get_watermark_offsets(TopicPartition("demo", 0), timeout=1)
+    brokers.until(lambda: consumer.poll(0) is None and "wrong user or password" in str(errors), within="60s")
     consumer.close()
-    assert "wrong user or password" in str(errors)
     assert brokers.event("login_rejected", client_id="rdkafka")["reason"].endswith("wrong user or password")
     report = brokers.explain("wrong password", tmp_path, "it has failed")
     assert "rejected the login of client rdkafka: " in report

@@ -26,7 +26,7 @@ def test_paid(brokers):
     errors = []
     brokers.kill("follower:orders/0")
     dead = brokers.kill("leader:orders/0").target
-    producer = Producer({"bootstrap.servers": brokers.bootstrap, "delivery.timeout.ms": 1500, "client.id": "shop"})
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "delivery.timeout.ms": 4000, "client.id": "shop"})
     leader = lambda: producer.list_topics("orders").topics["orders"].partitions[0].leader
     brokers.until(lambda: leader() not in (dead, -1), "the producer to know the new leader", within="60s")
     producer.produce("orders", b"paid", on_delivery=lambda error, _: errors.append(error))

@@ -9,14 +9,14 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 pytestmark = pytest.mark.processes
 
 WAITS = """
-import asyncio, time
+import asyncio, functools, time
 import pytest
 
 pytestmark = pytest.mark.brokers(n=1, like_kafka=True)
 
 def after(seconds):
-    due = time.monotonic() + seconds
-    return lambda view: time.monotonic() > due
+    due = functools.cache(lambda: time.monotonic() + seconds)  # counts from the first check
+    return lambda view: time.monotonic() > due()
 
 def test_blocking(brokers):
     brokers.until(after(0.3), within="100ms")
@@ -25,7 +25,7 @@ def test_async(brokers):
     asyncio.run(brokers.aio.until(after(0.3), within="100ms"))
 
 def test_nested(brokers):
-    brokers.replicated(brokers.pause(1, for_="300ms"), within="100ms")
+    brokers.replicated(brokers.pause(1, for_="3s"), within="100ms")
 
 def test_in_time(brokers):
     brokers.until(after(0.1), within="20s")
