@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -133,7 +134,8 @@ def test_each_button_gives_its_command(page: Any, dashboard: Dashboard) -> None:
     page.evaluate("sessionStorage.clear()")
     page.reload()
     page.get_by_role("rowheader", name="demo/0").wait_for()
-    assert (page.get_by_text("Read-only").is_visible(), page.get_by_role("button", name="Kill").count()) == (True, 0)
+    kills = page.get_by_role("button", name=re.compile("Kill"))  # the replay of a fault is named in lower case
+    assert (page.get_by_text("Read-only").is_visible(), kills.count()) == (True, 0)
 
 
 @pytest.mark.long
@@ -152,6 +154,14 @@ def test_a_command_without_a_free_connection_fails_visibly_and_never_happens(pag
     assert sent == ["pause"]
 
 
+@pytest.fixture
+def _restart_broker_2(dashboard: Dashboard) -> Iterator[None]:
+    """Restart broker 2 after the test, because the other tests of the shared cluster expect three live brokers."""
+    yield
+    dashboard.cluster.call("restart", targets="2")
+
+
+@pytest.mark.usefixtures("_restart_broker_2")
 def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard, tmp_path: Path) -> None:
     from playwright.sync_api import expect
 
@@ -192,7 +202,6 @@ def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard
 def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashboard: Dashboard) -> None:
     from playwright.sync_api import expect
 
-    dashboard.cluster.call("restart", targets="2")
     page.emulate_media(reduced_motion="reduce")  # no replay begins by itself
     page.goto(dashboard.url)
     page.get_by_role("button", name="Pause broker 1").click()
