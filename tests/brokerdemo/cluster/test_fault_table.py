@@ -8,6 +8,7 @@ import trio
 
 from brokerdemo.cluster.processes.fault_table import FaultTable, follow, network_rows
 from coordination.faults.sockets import FOREVER, source
+from tests.steady_clock import steady_clock  # noqa: F401 (fixture)
 
 PORTS = {1: [9001], 2: [9002], "coordination": [2181]}
 

@@ -18,6 +18,7 @@ from kazoo.protocol.states import KeeperState
 import coordination
 from coordination.client import kazoo_handler
 from coordination.wire import opcodes
+from tests.steady_clock import real_monotonic, steady_clock  # noqa: F401 (fixture)
 
 PING = struct.pack(">iii", 8, -2, 11)
 TRIES = 5
@@ -59,7 +60,7 @@ def reply(xid: int, error: int = 0, body: bytes = b"", epoch: int = 0) -> bytes:
 
 
 async def test_pings_resume_after_a_lost_connection_has_emptied_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    has_dropped, pinged = False, trio.Event()
+    has_dropped, pinged, submit = False, trio.Event(), kazoo_handler.KazooConnection._submit
 
     async def wait_for_a_ping(stream: trio.SocketStream) -> None:
         await grant(stream, 600)
@@ -69,7 +70,7 @@ async def test_pings_resume_after_a_lost_connection_has_emptied_the_queue(monkey
 
     def drop_before_sending(*_arguments: object) -> None:
         nonlocal has_dropped
-        monkeypatch.undo()
+        monkeypatch.setattr(kazoo_handler.KazooConnection, "_submit", submit)
         has_dropped = True
         raise kazoo_handler.ConnectionDropped
 
@@ -340,8 +341,11 @@ async def test_reconnect_attempts_stay_frequent_however_long_the_outage(monkeypa
     ("closes", "timeout_ms", "error"),
     [(True, 60_000, coordination.BadArgumentsError), (False, 4500, coordination.ConnectionLossError)],
 )
-async def test_a_blocked_write_ends_before_the_session_expires(closes: bool, timeout_ms: int, error: type) -> None:
+async def test_a_blocked_write_ends_before_the_session_expires(
+    closes: bool, timeout_ms: int, error: type, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The server stops reading in the middle of a request. It either closes its side or stays silent."""
+    monkeypatch.setattr(time, "monotonic", real_monotonic)  # the kernel times the blocked write
 
     async def stop_reading(stream: trio.SocketStream) -> None:
         await grant(stream, timeout_ms)

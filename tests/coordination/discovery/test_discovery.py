@@ -16,6 +16,7 @@ from coordination.discovery import (
     StickyStrategy,
 )
 from coordination.recipes import Kind
+from tests.steady_clock import steady_clock  # noqa: F401 (fixture)
 
 
 async def test_instances_appear_change_and_vanish(

@@ -24,6 +24,7 @@ from coordination.recipes import (
 )
 from tests.coordination.recipes.conftest import Link
 from tests.coordination.recipes.steps import read_until
+from tests.steady_clock import steady_clock  # noqa: F401 (fixture)
 
 Client = coordination.Client
 

@@ -23,6 +23,7 @@ from coordination.wire.replies import frame, reply
 from coordination.wire.requests import Delete, Ping, encode
 from tests.coordination import forked_server
 from tests.coordination.forked_server import ForkedServer
+from tests.steady_clock import steady_clock  # noqa: F401 (fixture)
 
 WAIT_S = 20.0
 

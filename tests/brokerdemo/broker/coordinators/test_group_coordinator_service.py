@@ -41,6 +41,7 @@ from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 from tests.brokerdemo.broker.coordinators.group_broker import ORDERS_ID, SEGMENT_BYTES, TOPIC_ID, Broker
+from tests.steady_clock import steady_clock  # noqa: F401 (fixture)
 
 PRODUCER = Producer(7, 0)
 

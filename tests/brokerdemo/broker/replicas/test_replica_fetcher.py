@@ -31,6 +31,7 @@ from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 from tests.brokerdemo.storage.log_operations import append
+from tests.steady_clock import steady_clock  # noqa: F401 (fixture)
 
 TOPIC_ID = b"x" * 16
 

@@ -66,7 +66,7 @@ async def _await(answer: Awaitable[None]) -> None:
 
 @pytest.mark.parametrize("why", ["the leader is dead", "this broker has stalled"])
 async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_first(
-    tmp_path: Path, nursery: trio.Nursery, why: str
+    tmp_path: Path, nursery: trio.Nursery, why: str, mock_clock: trio.testing.MockClock
 ) -> None:
     metadata = MetadataCache()
     metadata.put_topic("t", b"x" * 16, {0: ReplicaAssignment((2, 3))})

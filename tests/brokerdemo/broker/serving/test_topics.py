@@ -19,7 +19,9 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from tests.brokerdemo.broker.conftest import Cluster
 
 
-async def test_a_topic_exists_before_this_broker_has_heard_of_it(nursery: trio.Nursery) -> None:
+async def test_a_topic_exists_before_this_broker_has_heard_of_it(
+    nursery: trio.Nursery, mock_clock: trio.testing.MockClock
+) -> None:
     async def exists(path: str) -> object:
         return object() if path == znodes.topic_path("created") else None
 
