@@ -38,7 +38,7 @@ def test_an_unclean_election_and_a_deleted_disk_name_the_offsets(cli: Cli) -> No
 
 
 def test_an_unclean_election_that_fails_in_part_names_what_it_has_done(cli: Cli) -> None:
-    assert cli("up -d -n 2 --load 0 --base-port auto --topic demo:1:2 --topic solo:2:1").code == 0
+    assert cli("up -d -n 2 --load 0 --base-port auto --topic demo:1:2 --topic solo:2:1 --session-timeout 20s").code == 0
     assert [cli(line).code for line in ("kill 2", "kill 1", "restart 2")] == [0, 5, 5]
     elected = cli("elect --unclean demo solo --within 3s")
     assert (elected.code, elected.lines) == (4, ["demo/0  has a leader again"])

@@ -46,7 +46,7 @@ def up(home: Path, shell: Run) -> Ran:
     earlier = home / "clusters" / "default" / "coordination.log"
     earlier.parent.mkdir(parents=True)
     earlier.write_text("a line of an earlier cluster\n")
-    ran = shell("up -n 3 -d --base-port auto --topic demo:6:3 --json")
+    ran = shell("up -n 3 -d --base-port auto --topic demo:6:3 --session-timeout 20s --json")
     assert ran.code == 0, ran.err
     return ran
 

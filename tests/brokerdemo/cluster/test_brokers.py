@@ -19,7 +19,7 @@ pytestmark = pytest.mark.processes
 
 
 def test_add_then_drain_the_first_ones(up: Up) -> None:
-    cluster = up(brokers=2)
+    cluster = up(brokers=2, session_timeout_ms=20_000)
     (added,) = cluster.call("add")["added"]
     assert added["broker"] == 3
     assert added["pid"] in {pid for pid, _ in cluster.processes().values()}

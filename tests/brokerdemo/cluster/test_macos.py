@@ -28,7 +28,7 @@ def macos() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def mac(macos: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster_in(tmp_path_factory.mktemp("home"), brokers=5, session_timeout_ms=1_000) as cluster:
+    with cluster_in(tmp_path_factory.mktemp("home"), brokers=5, session_timeout_ms=4_000) as cluster:
         yield cluster
 
 

@@ -13,7 +13,7 @@ import trustme
 import coordination
 from tests.coordination import apache_server, forked_server
 
-SESSION_TIMEOUT_MS = 4000
+SESSION_TIMEOUT_MS = 20_000
 
 SERVERS = ["ours", pytest.param("apache", marks=pytest.mark.peers)]
 

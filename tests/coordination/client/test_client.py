@@ -350,7 +350,7 @@ async def test_all_calls_fail_after_the_session_ends(own: Any) -> None:
             await zk.create("/late")
         failed += 1
 
-    async with coordination.connect(own.connect, session_timeout_ms=300) as zk:
+    async with coordination.connect(own.connect, session_timeout_ms=20_000) as zk:
         await trio.to_thread.run_sync(own.kill)
         await zk.wait_for(ConnectionState.SUSPENDED)
         await coordination_restart_after_expiry(own, zk)

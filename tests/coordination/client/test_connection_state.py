@@ -57,10 +57,11 @@ async def test_session_expiry_reaches_scopes_iterators_and_calls(zk: coordinatio
 
 
 async def test_pings_keep_last_heard_recent_on_an_idle_connection(zk: coordination.Client, shared: Any) -> None:
-    async with coordination.connect(shared.connect, session_timeout_ms=3000) as idle:
+    async with coordination.connect(shared.connect, session_timeout_ms=9000) as idle:
         heard_s = idle.last_heard()
-        with idle.while_connected() as scope:
-            await trio.sleep(2.2)  # without pings, the client would give up the connection after 2 s
+        with idle.while_connected() as scope:  # without pings, the client would give up the connection after 6 s
+            while idle.last_heard() == heard_s:  # noqa: ASYNC110 - no event reports the reply to a ping
+                await trio.sleep(0.05)
         assert not scope.cancelled_caught
         assert idle.last_heard() > heard_s
 
@@ -155,7 +156,7 @@ async def test_set_session_timeout_keeps_the_session_and_its_watches(zk: coordin
     session, states = zk.session_id, zk.states()
     async with zk.watch_data(root) as changes:
         await anext(changes)
-        for wanted_ms in (9000, 1500):
+        for wanted_ms in (30_000, 9000):
             assert await zk.set_session_timeout(wanted_ms) == wanted_ms == zk.session_timeout_ms
         assert zk.session_id == session
         assert await zk.exists(f"{root}/mine") is not None
@@ -179,7 +180,7 @@ async def test_calls_succeed_during_set_session_timeout(zk: coordination.Client,
     async with trio.open_nursery() as nursery:
         for task in range(5):
             nursery.start_soon(make, task)
-        for wanted_ms in (5000, 6000, 7000):
+        for wanted_ms in (15_000, 16_000, 17_000):
             await zk.set_session_timeout(wanted_ms)
     assert made == len(await zk.children(root)) == 100
 

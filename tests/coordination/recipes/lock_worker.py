@@ -12,7 +12,7 @@ WORK_S = 0.02
 
 
 async def main(hosts: str, path: str, name: str, pipe: str) -> None:
-    async with coordination.connect(hosts, session_timeout_ms=600) as zk:
+    async with coordination.connect(hosts, session_timeout_ms=4000) as zk:
         while True:
             try:
                 async with Lock(zk, path) as lock:

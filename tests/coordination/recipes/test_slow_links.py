@@ -137,9 +137,9 @@ async def test_the_expiry_counts_from_the_request(far: Client, link: Link) -> No
 
 
 async def test_neither_a_program_that_blocks_trio_nor_a_wide_margin_ends_a_block(hosts: str, path: str) -> None:
-    async with coordination.connect(hosts, session_timeout_ms=1500) as zk, Lock(zk, path) as lock:
-        with zk.while_connected(ends_on=coordination.ConnectionState.LOST, margin_ms=1500) as scope:
-            time.sleep(1.6)  # noqa: ASYNC251
+    async with coordination.connect(hosts, session_timeout_ms=4500) as zk, Lock(zk, path) as lock:
+        with zk.while_connected(ends_on=coordination.ConnectionState.LOST, margin_ms=4500) as scope:
+            time.sleep(4.6)  # noqa: ASYNC251
             await zk.exists(path)
         assert lock.is_owner
         assert not scope.cancelled_caught

@@ -137,7 +137,7 @@ def crowded(tmp_path: Path, how: str) -> Iterator[Server]:
 
 def test_sessions_with_unread_requests_survive_a_suspended_server(tmp_path: Path) -> None:
     ping = requests.encode(requests.Ping(opcodes.XID_PING))
-    timeout_ms = 1500
+    timeout_ms = 4000  # the first client sends nothing until the last one has connected
     with crowded(tmp_path, "at times done") as running, ExitStack() as stack:
         clients = [stack.enter_context(RawClient(running.port, timeout_ms)) for _ in range(100)]
         os.kill(running.pid, signal.SIGSTOP)
