@@ -193,8 +193,8 @@ async def test_the_server_expires_the_session_by_the_new_timeout(
         assert held.session_timeout_ms == 800
         async with zk.watch_exists(path) as changes:
             assert await anext(changes) is not None
-            held.pause()
             paused = time.monotonic()
+            held.pause()
             with trio.fail_after(15):  # the old timeout would take 20 to 30 s
                 assert await anext(changes) is None
             # The timeout counts from the last ping, which may be up to 2/3 of the timeout before the pause.

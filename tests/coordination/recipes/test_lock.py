@@ -192,12 +192,13 @@ def test_a_lease_is_free_after_expiry_or_for_its_holder() -> None:
 
 
 async def test_a_lease_outlives_its_session(zk: coordination.Client, other: coordination.Client, path: str) -> None:
-    mine = Lease(zk, path, "me", duration_ms=300)
+    mine = Lease(zk, path, "me", duration_ms=60_000)
     assert await mine.obtain()
     assert await mine.obtain()
     await coordination.close_session(zk.hosts, zk.session_id, zk.session_password)
     theirs = Lease(other, path, "them", duration_ms=50)
     assert not await theirs.obtain()
+    assert await Lease(other, path, "me", duration_ms=300).obtain()  # its holder shortens the term
     with trio.fail_after(10), pytest.raises(LeaseExpiredError, match="expired after 50 ms"):  # noqa: PT012
         async with theirs:
             assert theirs.fencing_token > mine.fencing_token

@@ -117,10 +117,12 @@ def test_a_large_value_and_many_children(zk: KazooClient) -> None:
 @pytest.mark.processes
 def test_a_silent_client_expires_after_its_timeout(server: ForkedServer, zk: KazooClient) -> None:
     """Closing the connection does not end the session; only the timeout does."""
-    with RawClient(server.port, 300) as raw:
+    with RawClient(server.port, 60_000) as raw:
         raw.call(Create(1, 1, "/silent", b"", OPEN_ACL, 1))
     gone = threading.Event()
     assert zk.exists("/silent", watch=lambda _: gone.set()) is not None
+    with RawClient(server.port, 300, session_id=raw.session.session_id, password=raw.session.password) as resumed:
+        assert resumed.session.timeout_ms == 300
     assert gone.wait(5)
     with RawClient(server.port, session_id=raw.session.session_id, password=raw.session.password) as late:
         assert late.session.timeout_ms == 0
