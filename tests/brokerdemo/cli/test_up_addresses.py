@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.ports import unused_ports
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cluster.ports import are_free
 
@@ -28,7 +29,7 @@ def up(cli: Cli, options: str) -> dict:
 
 def test_an_advertised_port_on_which_nothing_listens_is_explained(cli: Cli) -> None:
     # The coordination server takes the port before. Below the ephemeral ports, no connection takes one meanwhile.
-    listening = next(port for port in range(12_100, 14_000, 50) if are_free(range(port - 1, port + 2)))
+    listening = next(port for port in unused_ports("127.0.0.1") if are_free(range(port - 1, port + 2)))
     advertised = listening + 1
     (warning,) = up(cli, f"--base-port {listening} --advertise PLAINTEXT://localhost:{advertised}")["warnings"]
     assert f"listens on port {listening}" in warning
