@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 import stat
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -346,6 +347,17 @@ def test_links_that_do_not_exist(cluster: Cluster, request_: dict[str, Any], cod
     assert caught.value.code == code
 
 
+def connect_once_listening(port: int) -> socket.socket:
+    """Connect to a broker that is starting. No event reports that it listens before it has registered."""
+    deadline_s = time.monotonic() + 30
+    while True:
+        try:
+            return socket.create_connection(("127.0.0.1", port), timeout=10)
+        except ConnectionRefusedError:
+            assert time.monotonic() < deadline_s, f"nothing listens on port {port}"
+            time.sleep(0.02)
+
+
 def test_a_broker_without_metadata_closes_client_connections(cluster: Cluster) -> None:
     """librdkafka forgets every broker that a Metadata response omits, and never reconnects after an empty one."""
     port = next(broker["port"] for broker in cluster.call("status")["brokers"] if broker["id"] == 2)
@@ -353,7 +365,7 @@ def test_a_broker_without_metadata_closes_client_connections(cluster: Cluster) -
     cluster.call("kill", targets=2, wait=False)  # a controlled shutdown would wait for the coordination service
     with pytest.raises(ClusterError, match="did not register"):
         cluster.call("restart", targets=2, within_ms=500)
-    with socket.create_connection(("127.0.0.1", port), timeout=10) as connection:
+    with connect_once_listening(port) as connection:
         connection.sendall(bytes.fromhex("0000000f 0003 0001 00000001 0001 78 ffffffff"))  # Metadata 1, all topics
         assert connection.recv(4096) == b""
     cluster.call("heal")
