@@ -21,7 +21,7 @@ from tests.kafka_clients.transient_errors import ask_admin
 TOPIC, BROKER = confluent.ResourceType.TOPIC, confluent.ResourceType.BROKER
 WITHIN_S = 30
 
-pytestmark = pytest.mark.brokers(n=3)
+pytestmark = pytest.mark.brokers(n=3, session_timeout="8s")
 
 
 class Admin:

@@ -20,7 +20,7 @@ from .transient_errors import ask, ask_admin
 
 RECORDS_BETWEEN = 16
 
-pytestmark = pytest.mark.brokers(n=3, topics={})
+pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
 
 
 class Member(ClientProcess):

@@ -43,7 +43,7 @@ def published(port: int) -> Iterator[int]:
             server.shutdown()
 
 
-@pytest.mark.brokers(n=3, advertise="HOST://127.0.0.1")
+@pytest.mark.brokers(n=3, session_timeout="8s", advertise="HOST://127.0.0.1")
 def test_a_client_stays_on_its_published_ports_through_faults(brokers: Brokers, run_command: Any) -> None:
     topic, own_ports = brokers.topic("orders", partitions=1), brokers.listeners["HOST"]
     with ExitStack() as stack:

@@ -4,7 +4,7 @@ import pytest
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 
-pytestmark = pytest.mark.brokers(n=3, topics={})
+pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
 ASSIGNMENT = "The manual partition assignment includes"
 
 

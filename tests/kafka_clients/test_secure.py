@@ -19,7 +19,7 @@ from brokerdemo.pytest_plugin.fixtures import Brokers
 PATIENCE_S = 30
 PASSWORD = 'a=b "c\\'
 
-pytestmark = pytest.mark.brokers(n=3, tls=True, sasl=f"alice:{PASSWORD},bob:secret")
+pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", tls=True, sasl=f"alice:{PASSWORD},bob:secret")
 
 
 def by_other_clients(settings: dict[str, str]) -> dict[str, Any]:

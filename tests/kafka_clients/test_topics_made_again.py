@@ -14,7 +14,7 @@ from .client_process import PATIENCE_S
 from .group_setup import group_in_partition_0
 from .transient_errors import ask, ask_admin
 
-pytestmark = pytest.mark.brokers(n=3, topics={})
+pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
 
 
 def make_again(brokers: Brokers, topic: str, partitions: int) -> None:
@@ -43,6 +43,7 @@ def commit(group: Consumer, topic: str, offset: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.brokers(n=3, session_timeout="1500ms", topics={})
 def test_a_commit_applies_to_the_recreated_topic(brokers: Brokers) -> None:
     """The group coordinator is cut off, so it is the last to learn that the topic was recreated."""
     topic = brokers.topic("orders", partitions=1)

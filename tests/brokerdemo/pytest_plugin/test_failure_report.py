@@ -15,7 +15,9 @@ FAILS = """
 import pytest
 from confluent_kafka import Consumer, Producer
 
-pytestmark = pytest.mark.brokers(n=3, topics={"orders": (1, 3)}, settings={"min.insync.replicas": "2"})
+pytestmark = pytest.mark.brokers(
+    n=3, session_timeout="8s", topics={"orders": (1, 3)}, settings={"min.insync.replicas": "2"}
+)
 
 
 def test_before(brokers):
