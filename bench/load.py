@@ -308,18 +308,18 @@ def null_server(workload: Workload) -> AbstractContextManager[int]:
 
     The rate against this server is the limit of the load generator and the sockets.
     """
-    return _forked_server(partial(_answer_blindly, workload=workload))
+    return _server_process(partial(_answer_blindly, workload=workload))
 
 
 def null_fan_out_server() -> AbstractContextManager[int]:
     """Run a process for `fan_out_ms` that has no log and no tree and only sends canned events, and yield its port."""
-    return _forked_server(_notify_blindly)
+    return _server_process(_notify_blindly)
 
 
 @contextmanager
-def _forked_server(serve: Callable[[socket.socket], None]) -> Iterator[int]:
+def _server_process(serve: Callable[[socket.socket], None]) -> Iterator[int]:
     listener = socket.create_server(("127.0.0.1", 0))
-    process = multiprocessing.get_context("fork").Process(target=serve, args=(listener,), daemon=True)
+    process = multiprocessing.get_context("spawn").Process(target=serve, args=(listener,), daemon=True)
     process.start()
     try:
         yield listener.getsockname()[1]

@@ -40,6 +40,9 @@ TOPIC_ID = b"x" * 16
 ASSIGNMENT = ReplicaAssignment((1, 2, 3))
 STEPS = 150
 
+_abandoned: list[object] = []
+"""The work that crashes have interrupted. Collecting it would run its `finally` blocks, possibly in a later test."""
+
 
 @contextmanager
 def simulated_disks() -> Iterator[None]:
@@ -63,10 +66,9 @@ class Broker:
         self.live = LiveSettings({}, broker_id)
         self.live.put(topic_config_path("t"), {"min.insync.replicas": 1, **settings})
         self.epoch = self.isolated_until = 0
-        self._abandoned: list[object] = []  # referenced, so that no `finally` block runs
 
     def start(self, state: PartitionState, version: int, *, has_lost_power: bool) -> None:
-        self._abandoned.append(getattr(self, "cleaning", None))
+        _abandoned.append(getattr(self, "cleaning", None))
         self.cleaning = None
         if has_lost_power:
             for directory in power_cuts.log_directories(self.disk.path):
@@ -96,7 +98,7 @@ class Broker:
         return turn.dead
 
     def abandon_turn(self) -> None:
-        self._abandoned.append(greenlet.getcurrent())
+        _abandoned.append(greenlet.getcurrent())
         greenlet.getcurrent().parent.switch()
 
 

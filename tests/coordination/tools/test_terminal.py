@@ -124,7 +124,7 @@ def test_at_a_terminal(zk: ForkedServer, client: Client, top: str, tmp_path: Pat
         terminal.type("quit\n")
         assert process.wait(WAIT_S) == 0
     kept = (tmp_path / "brokerdemo" / "coordination_cli_history").read_text()
-    assert f"addWatch {top}" in kept
+    assert f"addWatch {top}" in kept.replace(r"\040", " ")  # libedit escapes spaces
     assert "secret" not in kept
     assert (tmp_path / "brokerdemo" / "coordination_cli_history").stat().st_mode & 0o077 == 0
 

@@ -18,6 +18,9 @@ import greenlet
 
 START_S = 1000.0
 
+_suspended: set[greenlet.greenlet] = set()
+"""The blocked turns and threads, also of dead processes. The garbage collector would otherwise unwind them."""
+
 
 class Load(NamedTuple):
     """How busy the machine is: the chance that a runnable thread has to wait, and the mean of that wait."""
@@ -91,7 +94,6 @@ class Process:
         self.is_alive = True
         self.steps = 0
         self.sockets: dict[Any, None] = {}
-        self._suspended: set[greenlet.greenlet] = set()  # an unreferenced greenlet would be unwound
         self._turns: greenlet.greenlet | None = None
         self._pauses = 0
         self._postponed: list[Callable[[], object]] = []
@@ -152,9 +154,9 @@ class Process:
             waitable.wake_reader = wake
         if timeout_s is not None:
             kernel.call_later(timeout_s, wake)
-        self._suspended.add(current)
+        _suspended.add(current)
         current.parent.switch()
-        self._suspended.remove(current)
+        _suspended.remove(current)
         for waitable, wake_reader in readers:
             waitable.wake_reader = wake_reader
 
