@@ -11,8 +11,9 @@ import faulthandler
 import os
 import subprocess
 import sys
+import tempfile
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -25,13 +26,23 @@ HANG_S = 20
 """A timeout or a failure after less time is not treated as a hang."""
 RESPONSE_S = 3
 """How long a process gets to write its stacks."""
+REPORT_S = 60
+"""How long pytest-timeout gets to report a hang."""
 
-_FILE = pytest.StashKey[Path]()
+_FILE = pytest.StashKey()
+_STDERR = pytest.StashKey()  # not captured
 
 
-@pytest.fixture(scope="session", autouse=True)
-def _stacks_on_timeouts(pytestconfig, tmp_path_factory):
-    path = pytestconfig.stash[_FILE] = tmp_path_factory.getbasetemp() / "stacks"
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session):
+    with tempfile.NamedTemporaryFile(prefix="stacks-") as file, open(os.dup(2), "w") as stderr:
+        session.stash[_FILE], session.stash[_STDERR] = Path(file.name).resolve(), stderr
+        with _stacks_on_timeouts(session.stash[_FILE]):
+            return (yield)
+
+
+@contextmanager
+def _stacks_on_timeouts(path):
     communicate = subprocess.Popen.communicate
 
     def communicate_or_add_stacks(*args, **kwargs):
@@ -54,11 +65,24 @@ def _stacks_on_timeouts(pytestconfig, tmp_path_factory):
         yield
 
 
+def pytest_timeout_set_timer(item, settings):
+    """Back up pytest-timeout, which cannot run while a C library such as librdkafka blocks with the GIL held.
+
+    Only the stacks of this process's threads can then be shown. Pytest cancels the timer when it enters the debugger.
+    """
+    if item.get_closest_marker("processes") and not pytest_timeout.is_debugging():
+        faulthandler.dump_traceback_later(settings.timeout + REPORT_S, file=item.session.stash[_STDERR], exit=True)
+
+
+def pytest_timeout_cancel_timer():
+    faulthandler.cancel_dump_traceback_later()
+
+
 @pytest.hookimpl(wrapper=True, trylast=True)
 def pytest_runtest_makereport(item, call):
     report = yield
-    if report.failed and call.duration >= HANG_S and _FILE in item.config.stash:
-        report.sections.append(("stacks", all_stacks(item.config.stash[_FILE])))
+    if report.failed and call.duration >= HANG_S:
+        report.sections.append(("stacks", all_stacks(item.session.stash[_FILE])))
     return report
 
 
