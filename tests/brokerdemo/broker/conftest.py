@@ -29,7 +29,7 @@ from brokerdemo.settings.startup import StartSettings
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Topic
 from tests.coordination import apache_server, forked_server
 
-SESSION_TIMEOUT_MS = 1500
+SESSION_TIMEOUT_MS = 10_000
 PATIENCE_S = 40.0
 
 Said = dict[str, Any]

@@ -163,7 +163,7 @@ async def test_a_broker_outlives_its_session_but_not_its_supervisor(cluster: Any
 
 async def test_a_paused_controller_is_fenced_before_anything_else(cluster: Any) -> None:
     """The controller is stopped with SIGSTOP for longer than its session timeout, and resumes as a zombie."""
-    zombie = cluster.child(1)
+    zombie = cluster.child(1, session_timeout_ms=4000)
     await zombie.events.first(event="controller_elected", controller_epoch=1)
     await cluster.up(2, 3)
     soon = znodes.Config({"leader.imbalance.check.interval.seconds": "1"})
