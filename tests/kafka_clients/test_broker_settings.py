@@ -19,6 +19,16 @@ EMBEDDED = {
 pytestmark = pytest.mark.brokers(n=2, session_timeout="8s", settings=EMBEDDED)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _expect_a_warning(_broker_clusters):
+    """Check the warning about the settings without an effect, and keep it out of this suite's summary."""
+    earlier = len(_broker_clusters.warnings)
+    yield
+    (warning,) = set(_broker_clusters.warnings[earlier:])
+    assert warning.startswith("these settings have no effect here: num.network.threads;")
+    del _broker_clusters.warnings[earlier:]
+
+
 def test_settings_of_an_embedded_kafka_take_effect(brokers: Brokers, run_command) -> None:
     settings = {"bootstrap.servers": brokers.bootstrap, "transactional.id": "flink", "log_level": 0}
     Producer({**settings, "transaction.timeout.ms": 3_600_000}).init_transactions(30)

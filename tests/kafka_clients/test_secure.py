@@ -120,7 +120,7 @@ def test_an_injected_authentication_failure_passes(brokers: Brokers, mechanism: 
     assert brokers.event("login_rejected")["reason"].startswith("the injected fault SaslAuthenticate")
 
 
-@pytest.mark.skipif(not shutil.which("kcat"), reason="needs kcat")
+@pytest.mark.skipif(not shutil.which("kcat"), reason="there is no kcat: apt install kcat")
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
 def test_kcat_authenticates(brokers: Brokers, mechanism: str) -> None:
     """kcat usually has a librdkafka before 2.6.1, which needs SaslHandshake 0 to be listed and repeats its nonce."""
