@@ -23,6 +23,8 @@ SCENARIOS := config_change full_disk isolate_leader_from_coordination kill_coord
   kill_master lost_disk pause_leader_under_load power_cut reassign_while_killing slow_follower
 # The paths that `make test`, its variants and `make coverage` give to pytest.
 TESTS ?= tests $(SCENARIOS:%=scenarios/%.py)
+# With `repeatable`, Hypothesis draws the same examples in every run, and with `brokerdemo` new ones.
+HYPOTHESIS_PROFILE = repeatable
 
 .PHONY: up help test test-rest test-all test-long long-real long-simulated long-parts simulate unit coverage check \
   format examples bench docs reference pictures peers dist clean
@@ -35,7 +37,8 @@ help:  ## list these targets
 	@awk -F ':.*  [#]# ' 'NF == 2 { sub("%", "PART", $$1); printf "%-16s%s\n", $$1, $$2 }' Makefile
 
 # Run those of TESTS that match a marker expression. tests/tiers.py explains the markers.
-run_tests = $(COMPILE) && $(PYTEST) -q -n $(WORKERS) --dist worksteal -m '($(1)) and not long and not peers' $(TESTS)
+run_tests = $(COMPILE) && $(PYTEST) -q -n $(WORKERS) --dist worksteal --hypothesis-profile $(HYPOTHESIS_PROFILE) \
+  -m '($(1)) and not long and not peers' $(TESTS)
 
 test: $(STAMP)  ## run all tests that start no process, and a tour of the product with real processes
 	@$(call run_tests,tour or not processes)
@@ -113,9 +116,10 @@ simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once 
 	@$(COMPILE)
 	@$(BIN)/python -m tests.simulation $(SEEDS)
 
+unit: HYPOTHESIS_PROFILE = unit
 unit: export HISTORIES ?= 0:1
 unit: $(STAMP)  ## run only the tests that start no process, with fewer random examples
-	@$(call run_tests,not processes) --hypothesis-profile unit
+	@$(call run_tests,not processes)
 
 # Measuring slows every process, so a test that asserts a time may fail. The report is written all the same.
 # A timeout uses a signal, because the usual method ends the worker, which loses its data.

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from brokerdemo.__main__ import main
 from brokerdemo.cluster.processes import fork_server, launcher
@@ -20,12 +21,25 @@ from brokerdemo.pytest_plugin.fixtures import Clusters
 pytest_plugins = ["tests.hangs", "tests.tiers"]
 
 # Any example can be slow on a loaded machine, so Hypothesis must not judge time. pytest-timeout catches hangs.
-settings.register_profile("brokerdemo", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
+settings.register_profile(
+    "brokerdemo", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True, derandomize=False
+)
 settings.load_profile("brokerdemo")
 settings.register_profile("unit", settings.get_profile("brokerdemo"), max_examples=5)
+settings.register_profile("repeatable", settings.get_profile("brokerdemo"), derandomize=True)
 
 # Variables that a developer or a CI system may have set, and that must not affect the tests or their subprocesses.
 IGNORED_VARIABLES = ("NO_COLOR", "FORCE_COLOR", "PY_COLORS", "PYTEST_ADDOPTS", "COORDINATION_CONNECT")
+
+
+def pytest_sessionstart() -> None:
+    """Keep repeatable examples independent of the modules that earlier tests have imported.
+
+    Hypothesis mixes their constants into its examples, and has no setting for that. Parsing them also takes each
+    worker seconds in a fresh clone.
+    """
+    if settings().derandomize:
+        providers.is_local_module_file = lambda _path: False
 
 
 @pytest.hookimpl(wrapper=True)

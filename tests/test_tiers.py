@@ -1,36 +1,48 @@
-"""The plugin of `make unit` skips the tests that start a process, and hides no other failure."""
+"""The tiers of the Makefile share out all tests, and an unmarked test cannot start a process."""
 
-import os
+import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
 pytestmark = pytest.mark.processes
 
 TESTS = """
-import os, subprocess, pytest
+import subprocess, pytest
 
-@pytest.fixture(scope="module")
-def server():
-    try:
-        subprocess.run(["touch", "started"])
-    finally:
-        raise ValueError("the cleanup fails")
+@pytest.fixture
+def server(starts_processes): subprocess.run("true")
 
-def test_first_user_of_the_fixture(server): pass
-def test_second_user_of_the_fixture(server): pass
-def test_spawn(): os.waitpid(os.posix_spawnp("touch", ["touch", "started"], os.environ), 0)
-def test_failure(): raise ValueError
-def test_success(): pass
+@pytest.mark.parametrize("brokers", [3])
+def test_core(brokers): pass
+def test_fixture(server): pass
+def test_unmarked(): subprocess.run("true")
+@pytest.mark.processes
+def test_marked(): subprocess.run("true")
+@pytest.mark.tour
+def test_tour(): subprocess.run("true")
+@pytest.mark.long
+def test_long(): pass
+def test_page(): pytest.skip("no browser")
+def test_other_page(): pytest.skip("no browser")
 """
 
 
-def test_only_tests_that_start_a_process_are_skipped(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("target", "passed", "is_quick_tier_included"),
+    [
+        ("test", "tour core", True),
+        ("test-rest", "fixture marked", False),
+        ("test-all", "tour core fixture marked", True),
+    ],
+)
+def test_a_target_runs_its_tier(target, passed, is_quick_tier_included, tmp_path):
+    recipe = subprocess.check_output(["make", "--dry-run", target], cwd=Path(__file__).parents[1], text=True)
     (tmp_path / "test_sample.py").write_text(TESTS)
-    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parents[1])}
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.no_processes"]
-    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
-    assert done.stdout.startswith("sssF. "), done.stdout
-    assert not (tmp_path / "started").exists()
+    _, out = run(tmp_path, *PLAIN, "-p", "tests.tiers", "-rp", "-m", re.search(r"-m '(.*?)'", recipe)[1])
+    assert re.findall(r"PASSED test_sample.py::test_(\w+)", out) == passed.split()
+    assert ("add @pytest.mark.processes" in out) is is_quick_tier_included
+    assert ("\n2 skipped: no browser\n" in out) is is_quick_tier_included

@@ -32,6 +32,16 @@ jobs:
           python-version: "3.12"
       - run: make test-long-${{ matrix.part }}
 
+  new-examples:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - run: make test-all HYPOTHESIS_PROFILE=brokerdemo
+
   new-seeds:
     runs-on: ubuntu-latest
     timeout-minutes: 180

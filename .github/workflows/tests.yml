@@ -19,7 +19,7 @@ jobs:
           python-version: "3.12"
       - run: make check
       # What a shell on a Mac allows; the runners allow far more.
-      - run: ulimit -Sn 256 && make test
+      - run: ulimit -Sn 256 && make test test-rest
 
   docs:
     runs-on: ubuntu-latest

@@ -122,6 +122,7 @@ def test_no_broker_waits_for_the_health_of_another() -> None:
     assert all(how == {"condition": "service_started"} for how in awaited)
 
 
+@pytest.mark.processes
 def test_the_topic_is_created_once_after_enough_brokers_have_started() -> None:
     topics = {name: settings_of(name)["topic"] for name in BROKERS}
     makers = [name for name, topic in topics.items() if topic != "none"]

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from zlib import adler32
 
@@ -129,12 +130,15 @@ def test_memory_is_bounded_by_what_was_sent(data: bytes) -> None:
         assert targets.peak_bytes(target, data) < 100_000 + 60 * len(data)
 
 
-@pytest.mark.parametrize("target", sorted(targets.TARGETS))
-def test_a_short_atheris_run_finds_no_error(target: str, tmp_path: Path) -> None:
-    pytest.importorskip("atheris", reason="atheris is not installed (pip install atheris); it is an optional tool")
-    command = [sys.executable, "-m", "tests.fuzz.drive", target, str(tmp_path), "-runs=2000", "-max_len=400"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
-    assert done.returncode == 0, done.stderr[-3000:]
+if find_spec("atheris"):  # CI installs it. It is no dependency, because few platforms have a wheel.
+
+    @pytest.mark.processes
+    @pytest.mark.parametrize("target", sorted(targets.TARGETS))
+    def test_a_short_atheris_run_finds_no_error(target: str, tmp_path: Path) -> None:
+        options = ["-seed=1", "-runs=2000", "-max_len=400"]
+        command = [sys.executable, "-m", "tests.fuzz.drive", target, str(tmp_path), *options]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
+        assert done.returncode == 0, done.stderr[-3000:]
 
 
 HEADER = txn.TxnHeader(1, 2, 3, 4, opcodes.CREATE)

@@ -121,6 +121,7 @@ def test_the_prober_the_secure_settings_and_a_cut_follow_new_ports(run, cli):
     assert run("timeline s2 --json").json["is_over"]
 
 
+@pytest.mark.tour
 def test_a_cut_link_stays_cut_at_a_new_port(run, cli):
     """Cut only the follower's requests, because a cut of the responses does not depend on the leader's port."""
     up(run, "-n 2 --load 0 --topic none --set min.insync.replicas=2")
@@ -134,6 +135,7 @@ def test_a_cut_link_stays_cut_at_a_new_port(run, cli):
 
 
 @pytest.mark.parametrize("moment", ["broker_stopping", "process_exited"])
+@pytest.mark.tour
 def test_an_interrupted_restart_starts_its_broker_at_once(run, moment):
     controller = up(run, "-n 2 --load 0 --topic demo:2:2")["controller"]["id"]
     (broker,) = {1, 2} - {controller}

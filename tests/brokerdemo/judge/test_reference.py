@@ -3,6 +3,7 @@
 import json
 import time
 import uuid
+from random import Random
 
 import pytest
 
@@ -14,6 +15,12 @@ from tests.brokerdemo.judge.examples import INPUTS, NUMBERS, reference
 
 def topic(values, key=lambda value: None):
     return [TopicRecord("out", 0, at, key(value), json.dumps(value).encode()) for at, value in enumerate(values)]
+
+
+@pytest.fixture(autouse=True)
+def _repeatable_ids(monkeypatch):
+    generator = Random(1)
+    monkeypatch.setattr(uuid, "uuid4", lambda: uuid.UUID(int=generator.getrandbits(128), version=4))
 
 
 def invoices(numbers, *, random=False):

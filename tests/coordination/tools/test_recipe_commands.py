@@ -16,6 +16,7 @@ from tests.coordination.forked_server import ForkedServer
 from .conftest import Run
 
 
+@pytest.mark.tour
 def test_a_queue(run: Run, zk: ForkedServer, top: str) -> None:
     queue = ("queue", "-c", zk.connect)
     assert run(*queue, "peek", top).code == 3
@@ -27,6 +28,7 @@ def test_a_queue(run: Run, zk: ForkedServer, top: str) -> None:
     assert run(*queue, "put", top).code == run(*queue, "take", top, "a").code == 2
 
 
+@pytest.mark.tour
 def test_a_barrier_and_a_counter(run: Run, zk: ForkedServer, top: str) -> None:
     barrier, counter = ("barrier", "-c", zk.connect), ("counter", "-c", zk.connect, f"{top}/counter")
     codes = [run(*barrier, action, f"{top}/b").code for action in ("create", "create", "remove", "remove", "wait")]
@@ -34,6 +36,7 @@ def test_a_barrier_and_a_counter(run: Run, zk: ForkedServer, top: str) -> None:
     assert [run(*counter).out, run(*counter, "5").out, run(*counter, "-2").out] == ["0\n", "5\n", "3\n"]
 
 
+@pytest.mark.tour
 def test_a_command_runs_while_the_lock_is_held(run: Run, zk: ForkedServer, top: str, tmp_path: Path) -> None:
     told, path = tmp_path / "told", f"{top}/lock"
     script = f'echo "$COORDINATION_FENCING_TOKEN" > {told}; exit 7'
@@ -75,6 +78,7 @@ def test_discovery_lists_a_protected_service(run: Run, zk: ForkedServer, top: st
     assert run("discovery", "-c", zk.connect, "--base-path", top, "list").out == "payroll  (not readable)\n"
 
 
+@pytest.mark.tour
 def test_elect_and_party(run: Run, zk: ForkedServer, top: str) -> None:
     def asks(command: str) -> list[str]:
         return [sys.executable, "-m", "coordination", command, "-c", zk.connect, f"{top}/{command}"]
@@ -99,6 +103,7 @@ def test_party_watch_lists_the_members_after_each_change(zk: ForkedServer, clien
             process.terminate()
 
 
+@pytest.mark.tour
 def test_discovery(run: Run, zk: ForkedServer, top: str) -> None:
     discovery = ("discovery", "-c", zk.connect, "--base-path", top)
     assert run(*discovery, "resolve", "shop").code == 3

@@ -105,6 +105,7 @@ async def test_a_broker_setting_wins_over_the_clusters(cluster: Any) -> None:
     assert len(cluster.events.all(event="broker_registered")) == 2, "the session lived on"
 
 
+@pytest.mark.tour
 async def test_a_log_setting_of_one_broker_reaches_its_existing_replicas(cluster: Any) -> None:
     await cluster.up(1, 2)
     await cluster.topic("t", (1, 2), (2, 1))
