@@ -301,6 +301,7 @@ def delay_topic_settings(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_a_restarted_broker_applies_no_default_retention_to_a_topic(
     cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("os.fsync", lambda _fd: None)  # on a busy disk, the shutdowns' 600 syncs can take minutes
     topics, data_dir = [f"t{number}" for number in range(40)], str(tmp_path)
     running = cluster.start(1, data_dir=data_dir)
     await running.events.first(event="broker_registered")
