@@ -18,6 +18,7 @@ from tests.brokerdemo.cluster.conftest import (
     STAGES,
     Cluster,
     Launched,
+    Up,
     check_stages,
     children_of,
     cluster_in,
@@ -58,7 +59,8 @@ def read_events(cluster: Cluster, since: int) -> list[dict[str, Any]]:
 # --- the started cluster
 
 
-def test_up_reports_its_steps_and_agrees_with_status(cluster: Cluster) -> None:
+def test_up_reports_its_steps_and_agrees_with_status(up: Up) -> None:
+    cluster = up(session_timeout_ms=20_000, racks=("a", "b"))  # other tests replace the shared cluster's controller
     assert [step["step"]["name"] for step in cluster.steps[:-1]] == [
         "coordination",
         "brokers 1-3",
@@ -225,7 +227,7 @@ def test_config_reaches_every_broker(cluster: Cluster) -> None:
         ("broker:2", {"log.level": "loud"}, Code.USAGE),
         ("broker:77", {"log.level": "info"}, Code.NOT_FOUND),
         ("topic:nowhere", {"reassign.delay.ms": "1"}, Code.NOT_FOUND),
-        ("cluster", {"log.level": None}, Code.NOT_FOUND),
+        ("cluster", {"num.partitions": None}, Code.NOT_FOUND),
     ):
         with pytest.raises(ClusterError) as caught:
             cluster.call("config_set", scope=scope, settings=settings)

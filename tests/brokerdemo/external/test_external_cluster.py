@@ -7,7 +7,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import redirect_stdout
+from contextlib import contextmanager, redirect_stdout
 from io import StringIO
 from pathlib import Path
 from types import SimpleNamespace
@@ -30,13 +30,14 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 from tests.brokerdemo.scenario.pytest_in_project import run as run_pytest
 
 
-@pytest.fixture(scope="module")
-def elsewhere(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ControlClient, dict[str, str]]]:
+@contextmanager
+def external_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ControlClient, dict[str, str]]]:
     """Yield a control client for a cluster, and the options (without dashes) that address it as an external one."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
         name = f"external-{os.getpid()}"
-        with fresh_cluster(UpOptions(name=name, brokers=3, topics=(TopicSpec(name="demo"),), base_port=0)):
+        topics = (TopicSpec(name="demo"),)
+        with fresh_cluster(UpOptions(name=name, brokers=3, topics=topics, base_port=0, session_timeout_ms=8000)):
             client = ControlClient.find(name)
             brokers = client.call("status")["brokers"]
             command = f"{sys.executable} -m brokerdemo --cluster {name}"
@@ -50,6 +51,13 @@ def elsewhere(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Contro
             )
 
 
+@pytest.fixture
+def elsewhere(tmp_path_factory):
+    """Yield a cluster for one test, because the tests assert which topics it has."""
+    with external_cluster(tmp_path_factory) as cluster:
+        yield cluster
+
+
 def as_words(options: dict[str, str]) -> list[str]:
     return [word for name, value in options.items() for word in (f"--{name}", value)]
 
@@ -60,13 +68,13 @@ def run(capsys: pytest.CaptureFixture[str], options: dict[str, str], *words: str
 
 
 @pytest.fixture(scope="module")
-def scenario_run(elsewhere):
+def scenario_run(tmp_path_factory):
     """Run a scenario once. Return its exit code, its report, and the cluster's status before and after it."""
-    client, options = elsewhere
-    before = client.call("status")
-    with redirect_stdout(StringIO()) as output:
+    with external_cluster(tmp_path_factory) as (client, options), redirect_stdout(StringIO()) as output:
+        before = client.call("status")
         code = main(["scenario", "run", "kill_leader_under_load", "--repeat", "1", *as_words(options), "--json"])
-    return SimpleNamespace(code=code, report=json.loads(output.getvalue()), before=before, after=client.call("status"))
+        after = client.call("status")
+    return SimpleNamespace(code=code, report=json.loads(output.getvalue()), before=before, after=after)
 
 
 @pytest.mark.processes
