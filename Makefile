@@ -23,6 +23,8 @@ SCENARIOS := config_change full_disk isolate_leader_from_coordination kill_coord
   kill_master lost_disk pause_leader_under_load power_cut reassign_while_killing slow_follower
 # The paths that `make test`, its variants and `make coverage` give to pytest.
 TESTS ?= tests $(SCENARIOS:%=scenarios/%.py)
+# Naming conftest.py loads its settings and plugins even if TESTS has only scenarios.
+TEST_PATHS = tests/conftest.py $(TESTS)
 # With `repeatable`, Hypothesis draws the same examples in every run, and with `brokerdemo` new ones.
 HYPOTHESIS_PROFILE = repeatable
 
@@ -38,7 +40,7 @@ help:  ## list these targets
 
 # Run those of TESTS that match a marker expression. tests/tiers.py explains the markers.
 run_tests = $(COMPILE) && $(PYTEST) -q -n $(WORKERS) --dist worksteal --hypothesis-profile $(HYPOTHESIS_PROFILE) \
-  -m '($(1)) and not long and not peers' $(TESTS)
+  -m '($(1)) and not long and not peers' $(TEST_PATHS)
 
 test: $(STAMP)  ## run all tests that start no process, and a tour of the product with real processes
 	@$(call run_tests,tour or not processes)
@@ -46,7 +48,7 @@ test: $(STAMP)  ## run all tests that start no process, and a tour of the produc
 test-rest: $(STAMP)  ## run the other tests with real processes
 	@$(call run_tests,processes and not tour)
 
-test-all: $(STAMP)  ## run the tests of both, as CI does
+test-all: $(STAMP)  ## run both test and test-rest; TESTS=PATH limits any of the three
 	@$(call run_tests,processes or not processes)
 
 test-long: $(STAMP)  ## run the checks that are too slow for every commit
@@ -128,7 +130,7 @@ coverage: $(STAMP)  ## map the lines and branches that all tests or TESTS=PATH r
 	@$(COMPILE)
 	@rm -rf build/coverage
 	-env -u PYTHONDONTWRITEBYTECODE \
-	  $(BIN)/coverage run -m pytest -n $(WORKERS) --dist worksteal --timeout 600 --timeout-method signal $(TESTS)
+	  $(BIN)/coverage run -m pytest -n $(WORKERS) --dist worksteal --timeout 600 --timeout-method signal $(TEST_PATHS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 	$(BIN)/coverage html

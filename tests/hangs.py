@@ -70,7 +70,7 @@ def pytest_timeout_set_timer(item, settings):
 
     Only the stacks of this process's threads can then be shown. Pytest cancels the timer when it enters the debugger.
     """
-    if item.get_closest_marker("processes") and not pytest_timeout.is_debugging():
+    if not pytest_timeout.is_debugging():
         faulthandler.dump_traceback_later(settings.timeout + REPORT_S, file=item.session.stash[_STDERR], exit=True)
 
 
@@ -87,13 +87,14 @@ def pytest_runtest_makereport(item, call):
 
 
 def all_stacks(path):
-    """Return the stacks of this process, and of all that write theirs to `path`."""
+    """Return the stacks of this process, and of all that write theirs to `path`. Paused ones come first."""
     with path.open("a", buffering=1) as file:
         file.truncate(0)
         file.write(f"=== process {os.getpid()}: the test\n")
         faulthandler.dump_traceback(file)
         stack_dump.write_tasks(file.fileno())
-        for process in psutil.process_iter():
+        processes = psutil.process_iter(["status"])
+        for process in sorted(processes, key=lambda process: process.info["status"] != psutil.STATUS_STOPPED):
             with suppress(psutil.Error):
                 if process.environ().get(stack_dump.FILE_VARIABLE) == str(path):
                     _append_stacks(process, path, file)
@@ -107,7 +108,10 @@ def _append_stacks(process, path, file):
     file.write(f"\n=== process {process.pid} ({process.status()}): {command[:200]}\n")
     if log := open_files.get(2):
         file.write(f"Its stderr is {log}\n")  # this tells the forked processes of a cluster apart
-    if str(path) not in open_files.values() or process.status() == psutil.STATUS_STOPPED:
+    if process.status() == psutil.STATUS_STOPPED:
+        file.write("It is PAUSED, and cannot show its stacks.\n")
+        return
+    if str(path) not in open_files.values():
         return
     process.send_signal(stack_dump.SIGNAL)
     deadline = time.monotonic() + RESPONSE_S

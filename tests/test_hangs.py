@@ -9,7 +9,7 @@ from tests.brokerdemo.scenario.pytest_in_project import run
 pytestmark = pytest.mark.processes
 
 TESTS = """
-import ctypes, subprocess, sys, threading, pytest
+import ctypes, subprocess, sys, threading, psutil, pytest
 from tests import hangs
 
 hangs.HANG_S = 0
@@ -19,7 +19,11 @@ pytestmark = pytest.mark.brokers(n=1)
 def test_timeout(brokers):
     threading.Event().wait()
 
+@pytest.mark.brokers(n=2)
 def test_deadline(brokers):
+    broker = psutil.Process(brokers.view().status["brokers"][1]["pid"])
+    brokers.pause(2)
+    brokers.until(lambda: broker.status() == psutil.STATUS_STOPPED)
     pytest.fail("nothing has happened")
 
 def test_subprocess():
@@ -35,19 +39,18 @@ def test_subprocess():
 def impatient():
     hangs.REPORT_S = 0.1
 
-@pytest.mark.processes
 @pytest.mark.timeout(3, method="thread", func_only=True)
 def test_gil(impatient):
     ctypes.PyDLL(None).sleep(600)
 """
-BROKER = r"Its stderr is \S+/brokers/1/stderr\n.* in watch_registration\n"
+BROKER = r"Its stderr is \S+/brokers/1/stderr\n.* in watch_clock\n"
 
 
 @pytest.mark.parametrize(
     ("test", "stacks"),
     [
         ("test_timeout", rf" in test_timeout\n.*{BROKER}"),
-        ("test_deadline", BROKER),
+        ("test_deadline", rf"/brokers/2/stderr\nIt is PAUSED.*{BROKER}"),
         ("test_subprocess", r"line 1 in stuck\n"),
         ("test_gil", r"line \d+ in test_gil\n"),
     ],

@@ -85,8 +85,10 @@ def pytest_runtest_call(item):
     return result
 
 
-def pytest_terminal_summary(terminalreporter):
-    """Print each reason for a skip once. Pytest would print it for each test."""
+def pytest_terminal_summary(terminalreporter, exitstatus):
+    """Explain an empty run, and print each reason for a skip once. Pytest would print it for each test."""
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        terminalreporter.write_line("The path is wrong, or its tests belong to `make test-all` or `make test-long`.")
     reasons = Counter(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
     for reason, count in reasons.items():
         terminalreporter.write_line(f"{count} skipped: {reason.removeprefix('Skipped: ')}")

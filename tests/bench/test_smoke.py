@@ -142,7 +142,7 @@ def test_percentile(values: list[float], percent: float, expected: float) -> Non
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("chromium"), reason="there is no browser: apt install chromium")
+@pytest.mark.skipif(not shutil.which("chromium"), reason="the dashboard needs a browser: apt install chromium")
 def test_dashboard(capsys: pytest.CaptureFixture[str]) -> None:
     assert dashboard.main(["--tiny"]) == 0
     assert "with a page" in capsys.readouterr().out

@@ -130,7 +130,7 @@ def test_memory_is_bounded_by_what_was_sent(data: bytes) -> None:
         assert targets.peak_bytes(target, data) < 100_000 + 60 * len(data)
 
 
-if find_spec("atheris"):  # CI installs it. It is no dependency, because few platforms have a wheel.
+if find_spec("atheris"):  # .ci/run installs it. It is no dependency, because few platforms have a wheel.
 
     @pytest.mark.processes
     @pytest.mark.parametrize("target", sorted(targets.TARGETS))

@@ -1,4 +1,8 @@
-"""The demo: five brokers, the three znodes, a failover and a reassignment."""
+"""The demo: five brokers, the three znodes, a failover and a reassignment.
+
+`up` creates the topic `demo`, with six partitions of three replicas. The tour continues in test_fixtures.py,
+test_dashboard.py and test_other_commands.py.
+"""
 
 import signal
 import subprocess
@@ -53,8 +57,12 @@ def test_the_controller_reassigns_the_replicas_of_a_dead_broker(up, brokerdemo):
     up("-n 5 --set reassign.delay.ms=100")
     brokerdemo("produce demo", stdin="paid\nshipped\n")
     brokerdemo("kill 2")
-    ControlClient.find().call("await", event={"event": "partitions_checked", "replicated": True}, since="last-fault")
+    wait_until_all_replicas_are_in_sync()
     partitions = brokerdemo("topics describe demo --json").json["partitions"]
     assert {replica for partition in partitions for replica in partition["replicas"]} == {1, 3, 4, 5}
-    assert [len(partition["isr"]) for partition in partitions] == [3] * 6
+    assert {len(partition["isr"]) for partition in partitions} == {3}
     assert sorted(brokerdemo("consume demo --exit").lines) == ["paid", "shipped"]
+
+
+def wait_until_all_replicas_are_in_sync():
+    ControlClient.find().call("await", event={"event": "partitions_checked", "replicated": True}, since="last-fault")

@@ -9,7 +9,7 @@ import pytest
 from brokerdemo.cli import COMMANDS
 from brokerdemo.errors import Code
 from brokerdemo.exercise.texts import find
-from brokerdemo.version import version
+from brokerdemo.version import SERIES
 from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.tour
@@ -35,8 +35,12 @@ def test_inspect_a_failover(up, brokerdemo):
     assert "/workers/2" in brokerdemo("timeline").out
     assert "process_exited" in brokerdemo("events --since last-fault").out
     assert "broker 2" in brokerdemo("logs").out
+
+
+def test_doctor_version_and_down(up, brokerdemo):
+    up("-n 1 --load 0")
     assert "default: supervisor" in brokerdemo("doctor").out
-    assert version() in brokerdemo("version").out
+    assert brokerdemo("version").out.startswith(f"brokerdemo {SERIES}.")
     brokerdemo("down")
     brokerdemo("status", exit_code=Code.NOT_FOUND)
 

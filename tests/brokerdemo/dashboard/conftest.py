@@ -20,7 +20,7 @@ def browser(starts_processes: None) -> Iterator[Any]:
     playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
     chromium = shutil.which("chromium")
     if chromium is None:
-        pytest.skip("there is no browser: apt install chromium")
+        pytest.skip("the dashboard needs a browser: apt install chromium")
     playwright.expect.set_options(timeout=50_000)
     options = ["--no-sandbox"] if os.getuid() == 0 else []
     with playwright.sync_playwright() as running:
