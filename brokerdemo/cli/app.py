@@ -1,6 +1,6 @@
 """The CLI's entry point: looks up the command, runs it, and converts its outcome to an exit code.
 
-Only the module of the requested command is imported; the top-level `--help` imports all of them. Global options may
+Only the module of the requested command is imported; the full `--help` imports all of them. Global options may
 appear anywhere on the command line.
 """
 
@@ -102,7 +102,7 @@ class _ShortHelpGroup(TyperGroup):
 
 
 def build(command: str | None, *, short_help: bool = False) -> typer.Typer:
-    """Build the typer app with only the module of `command`, or with all modules if the command is unknown."""
+    """Build the typer app with only the module of `command`, or if it is unknown, those that the help lists."""
     app = typer.Typer(
         name="brokerdemo",
         cls=_ShortHelpGroup if short_help else _SectionedGroup,
@@ -115,7 +115,9 @@ def build(command: str | None, *, short_help: bool = False) -> typer.Typer:
         add_completion=command not in COMMANDS,
     )
     app.callback()(_globals)
-    for module in [COMMANDS[command]] if command and command in COMMANDS else dict.fromkeys(COMMANDS.values()):
+    listed = _FIRST_COMMANDS if short_help else COMMANDS
+    needed = [command] if command and command in COMMANDS else listed
+    for module in dict.fromkeys(COMMANDS[name] for name in needed):
         importlib.import_module(f"brokerdemo.cli.{module}").add(app)
     return app
 
@@ -193,7 +195,7 @@ def _run(words: list[str]) -> int:
         signal.signal(signal.SIGINT, _interrupt)
         line = ["version"] if words == ["--version"] else globals_first(words)
         completing = any(name.endswith("_COMPLETE") and "BROKERDEMO" in name for name in os.environ)
-        app = build(None if completing else command_of(line), short_help=_wants_short_help(line))
+        app = build(None) if completing else build(command_of(line), short_help=_wants_short_help(line))
         if set(line) in ({"--help", "--all"}, {"-h", "--all"}):
             line = ["--help"]
         app(args=line, prog_name=screen.program())

@@ -7,7 +7,6 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import paused_servers
 from brokerdemo.kafka.request_faults import ACTIONS, SIGNALS_CLIENT, Action
 from brokerdemo.observe.fault_kinds import lasting_fault, processes_are, without_further_parts
 
@@ -235,6 +234,8 @@ def heal(
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
         screen.say(f"  {processes_are(dead)} still dead: brokerdemo restart dead")
+    from brokerdemo.cluster.health import paused_servers  # slow to import
+
     servers = [] if status.get("external") else paused_servers(status)
     if paused := [*(broker["id"] for broker in local if broker["state"] == "paused"), *servers]:
         screen.say(f"  {processes_are(paused)} still paused: brokerdemo resume all")

@@ -36,6 +36,24 @@ def test_simple_commands_import_nothing_heavy(fake: Fake, home: Path) -> None:
         assert done.stdout.splitlines()[-1] == "0 []", line
 
 
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("line", "unused"),
+    [("", "trio"), ("cut -h", "brokerdemo.observe.model"), ("groups -h", "brokerdemo.settings.definitions")],
+)
+def test_a_command_does_not_import_what_only_others_need(line: str, unused: str, home: Path) -> None:
+    code = "import sys; from brokerdemo.__main__ import main; main(); print(*sys.modules)"
+    modules = in_a_process(home, [sys.executable, "-c", code, *line.split()]).lines[-1].split()
+    assert "typer" in modules
+    assert unused not in modules
+
+
+def test_the_shell_completes_a_command_that_the_short_help_omits(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("brokerdemo.cli.screen.program", lambda: "brokerdemo")
+    ran = cli("", _BROKERDEMO_COMPLETE="complete_bash", COMP_WORDS="brokerdemo cert", COMP_CWORD="1")
+    assert ran.lines == ["certify"]
+
+
 def test_an_unsupported_request_names_the_clusters_older_version(fake: Fake, cli: Cli, home: Path) -> None:
     def reject(request: object) -> object:
         raise Rejection(2, "unknown verb 'cut'")
