@@ -230,12 +230,12 @@ def heal(
         screen.emit(found, schema="brokerdemo.heal/1")
         return
     screen.out(f"healed: {', '.join(found['healed'])}" if found["healed"] else "there was nothing to heal")
+    from brokerdemo.cluster.health import paused_servers  # slow to import
+
     status = opt.client().call(verbs.status())
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
         screen.say(f"  {processes_are(dead)} still dead: brokerdemo restart dead")
-    from brokerdemo.cluster.health import paused_servers  # slow to import
-
     servers = [] if status.get("external") else paused_servers(status)
     if paused := [*(broker["id"] for broker in local if broker["state"] == "paused"), *servers]:
         screen.say(f"  {processes_are(paused)} still paused: brokerdemo resume all")
