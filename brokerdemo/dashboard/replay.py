@@ -175,11 +175,14 @@ def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[
     # The delay is shown once the failover is over and checked, or with the moves. Without moves, it keeps its time.
     delay_ns = min(max(serving_ns, min(checks_ns, default=0)), min(moves_ns, default=0))
     acted, followed_ns = _first_acted_ns(known), _first_followed_ns(known)
+    deleted_ns = dict(_late_deletions(faults))
 
     def happened_ns(event: BaseEvent) -> int:
         t_ns = event["t_ns"]
         if is_a(event, ev.FaultInjected) and event["fault"] in ids:
             return faults[0].t0_ns
+        if is_a(event, ev.SessionClosed | ev.RegistrationEnded):
+            return deleted_ns.get(t_ns, t_ns)
         if is_a(event, ev.FirstAck):
             return max(t_ns, serving_ns)
         if is_a(event, ev.ReplicaMovesScheduled):
@@ -194,6 +197,19 @@ def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[
     rank = {"fault_injected": -2, "assignment_written": -1, "first_ack": 1, "replica_moves_scheduled": 2}
     dated = [(max(happened_ns(event), faults[0].t0_ns), event) for event in known]
     return iter(sorted(dated, key=lambda entry: (entry[0], rank.get(entry[1]["event"], 0))))
+
+
+def _late_deletions(faults: Iterable[Fault]) -> Iterator[tuple[int, int]]:
+    """Yield each time at which the supervisor reported the end of a controller's session only after the next election.
+
+    Each is paired with the time at which the successor saw that `/master` was gone, which the fault's report uses too.
+    """
+    for fault in faults:
+        seen = fault.failover.seen
+        reported_ns = min(filter(None, (seen.certificate, seen.unregistered)), default=0)
+        is_late = seen.elected is not None and reported_ns > seen.elected
+        if is_late and seen.vacant is not None and seen.vacant == fault.failover.stages.detected:
+            yield reported_ns, seen.vacant
 
 
 def _first_acted_ns(events: Iterable[BaseEvent]) -> dict[_LeaderEpoch, int]:

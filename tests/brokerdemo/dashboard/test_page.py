@@ -176,6 +176,7 @@ def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard
     page.get_by_role("button", name="Kill broker 2").click()
 
     expect(page.locator("#connection")).to_have_text("slow motion")  # the replay begins by itself
+    page.evaluate("player.stop(); player.seek(0)")  # it may have passed its first caption
     expect(page.locator("#title")).to_have_text("Broker 2 is killed.")
     expect(page.get_by_role("button", name="Restart broker 2")).to_be_in_viewport()
     told = []
@@ -193,6 +194,7 @@ def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard
         page.get_by_role("link", name="Save").click()
     report = tmp_path / "report.html"
     download.value.save_as(report)
+    page.emulate_media(reduced_motion="reduce")  # it then stays at its first caption
     page.goto(report.as_uri())
     expect(page.locator("#title")).to_have_text("Broker 2 is killed.")
     expect(page.get_by_role("rowheader", name="demo/0")).to_be_visible()

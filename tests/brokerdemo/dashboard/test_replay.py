@@ -55,6 +55,25 @@ def test_each_vote_of_an_ensemble_election_has_a_caption() -> None:
     assert replay["steps"][-1]["changes"]["server coordination:1"]["role"] == "leader"
 
 
+@pytest.mark.parametrize(
+    ("kind", "report", "fields"),
+    [
+        ("kill", "session_closed", {"certainty": "proven", "outcome": "closed"}),
+        ("pause", "registration_ended", {"by": "session_timeout"}),
+    ],
+)
+def test_master_is_deleted_before_it_is_created_even_if_the_supervisor_is_late(kind, report, fields) -> None:
+    log = Log()
+    log.inject(0, kind, 4)
+    log.add(1200, "controller_elected", 1, controller_epoch=2, vacant_ms=5)
+    log.add(1230, report, broker=4, **fields)
+    steps = [(step["ms"], step["title"]) for step in Recording(log.events).replay("f1")["steps"] if step["title"]]
+    assert steps[1:3] == [
+        (1195, "/master, /workers/4 are deleted."),
+        (1200, "Broker 1 creates /master, controller epoch 2."),
+    ]
+
+
 def test_the_caption_of_the_first_ack_has_its_time() -> None:
     injected, *events = golden("pause_controller")
     acked = {"event": "first_ack", "t_ns": injected["t_ns"] + 1_690_000_000, "topic": "demo", "partition": 3}
