@@ -202,13 +202,16 @@ def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[
 def _late_deletions(faults: Iterable[Fault]) -> Iterator[tuple[int, int]]:
     """Yield each time at which the supervisor reported the end of a controller's session only after the next election.
 
-    Each is paired with the time at which the successor saw that `/master` was gone, which the fault's report uses too.
+    Each is paired with the time at which the successor saw that `/master` was gone.
     """
     for fault in faults:
-        seen = fault.failover.seen
+        seen, detected_ns = fault.failover.seen, fault.failover.stages.detected
+        was_controller = (controller := fault.injected.get("controller")) and controller["id"] == fault.target
+        if not (was_controller and detected_ns and seen.vacant and seen.elected):
+            continue
         reported_ns = min(filter(None, (seen.certificate, seen.unregistered)), default=0)
-        is_late = seen.elected is not None and reported_ns > seen.elected
-        if is_late and seen.vacant is not None and seen.vacant == fault.failover.stages.detected:
+        # If the loss was detected after the vacancy, a client has deleted `/master`, and the session lasted longer.
+        if detected_ns <= seen.vacant and seen.elected < reported_ns:
             yield reported_ns, seen.vacant
 
 
