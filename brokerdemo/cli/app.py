@@ -115,7 +115,7 @@ def build(command: str | None, *, short_help: bool = False) -> typer.Typer:
         add_completion=command not in COMMANDS,
     )
     app.callback()(_globals)
-    listed = _FIRST_COMMANDS if short_help else COMMANDS
+    listed = _FIRST_COMMANDS if short_help and not _is_completing() else COMMANDS
     needed = [command] if command and command in COMMANDS else listed
     for module in dict.fromkeys(COMMANDS[name] for name in needed):
         importlib.import_module(f"brokerdemo.cli.{module}").add(app)
@@ -194,8 +194,7 @@ def _run(words: list[str]) -> int:
     try:
         signal.signal(signal.SIGINT, _interrupt)
         line = ["version"] if words == ["--version"] else globals_first(words)
-        completing = any(name.endswith("_COMPLETE") and "BROKERDEMO" in name for name in os.environ)
-        app = build(None) if completing else build(command_of(line), short_help=_wants_short_help(line))
+        app = build(None if _is_completing() else command_of(line), short_help=_wants_short_help(line))
         if set(line) in ({"--help", "--all"}, {"-h", "--all"}):
             line = ["--help"]
         app(args=line, prog_name=screen.program())
@@ -219,6 +218,11 @@ def _run(words: list[str]) -> int:
             screen.emit({"error": error.to_json() | {"do": screen.in_scope(error.do)}}, schema="brokerdemo.error/1")
         return error.code
     return Code.OK
+
+
+def _is_completing() -> bool:
+    """Return True if a shell asks for completions, which need all commands."""
+    return any(name.endswith("_COMPLETE") and "BROKERDEMO" in name for name in os.environ)
 
 
 def _wants_short_help(words: list[str]) -> bool:

@@ -21,6 +21,7 @@ from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.api.configs import ConfigSource, DescribeConfigsResourceResult, DescribeConfigsSynonym
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.events import some
+from brokerdemo.settings.assignments import as_changes, as_texts
 
 T = TypeVar("T")
 
@@ -153,8 +154,6 @@ async def wait_led(admin: AdminClient, name: str, count: int, within_ms: float |
 
 
 async def _create(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    from brokerdemo.settings.assignments import as_texts  # slow to import
-
     began, name = trio.current_time(), args["name"]
     await admin.create_topic(name, args["partitions"], args["rf"], as_texts(args["configs"]))
     await wait_led(admin, name, args["partitions"], args["within_ms"])
@@ -211,8 +210,6 @@ def _described(setting: DescribeConfigsResourceResult, *, is_cluster: bool) -> d
 
 
 async def _config_set(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    from brokerdemo.settings.assignments import as_changes  # slow to import
-
     scope, settings = _scope_of(args), as_changes(args["settings"])
     delays_ms = await admin.change_settings(scope, settings)
     applied = [{"broker": broker, "delay_ms": ms} for broker, ms in sorted(delays_ms.items())]

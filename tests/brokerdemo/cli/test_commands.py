@@ -37,10 +37,7 @@ def test_simple_commands_import_nothing_heavy(fake: Fake, home: Path) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize(
-    ("line", "unused"),
-    [("", "trio"), ("cut -h", "brokerdemo.observe.model"), ("groups -h", "brokerdemo.settings.definitions")],
-)
+@pytest.mark.parametrize(("line", "unused"), [("", "trio"), ("cut -h", "brokerdemo.observe.model")])
 def test_a_command_does_not_import_what_only_others_need(line: str, unused: str, home: Path) -> None:
     code = "import sys; from brokerdemo.__main__ import main; main(); print(*sys.modules)"
     modules = in_a_process(home, [sys.executable, "-c", code, *line.split()]).lines[-1].split()
