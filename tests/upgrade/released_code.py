@@ -9,7 +9,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
 from .stored_data import check_out
 
-RELEASES = ["da0c9b85", pytest.param("543e532f", marks=pytest.mark.long)]
+RELEASES = ["09a49fc8", pytest.param("da0c9b85", marks=pytest.mark.long)]
 PATIENCE_S = 60
 
 

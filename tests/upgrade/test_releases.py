@@ -1,6 +1,6 @@
 """Runs the tests, documentation examples and exercises of earlier releases against the current code.
 
-    pytest -m long tests/upgrade/test_releases.py -k "da0c9b85 and fixtures"
+    pytest -m long tests/upgrade/test_releases.py -k "09a49fc8 and fixtures"
 
 Each release is checked out, and its two packages are replaced by the current ones. Whatever then fails must be listed
 in expected_differences.toml, and whatever is listed must fail.
@@ -42,8 +42,14 @@ PARTS_SINCE_0_4 = {
     "discovery": files("coordination/discovery", "discovery"),
     "docs": files("docs", "examples") + files("coordination/recipes", "docs"),
 }
+PARTS_SINCE_0_6 = PARTS_SINCE_0_4 | {"zookeeper": files("brokerdemo/pytest_plugin", "zookeeper_fixtures")}
 PARTS = {
-    "da0c9b85": PARTS_SINCE_0_4 | {"zookeeper": files("brokerdemo/pytest_plugin", "zookeeper_fixtures")},
+    "09a49fc8": PARTS_SINCE_0_6
+    | {
+        "settings": files("brokerdemo/cli", "copied_settings like_kafka") + files("kafka_clients", "like_kafka"),
+        "restarts": files("brokerdemo/cli", "restart") + files("brokerdemo/pytest_plugin", "cleanup fixture_names"),
+    },
+    "da0c9b85": PARTS_SINCE_0_6,
     "543e532f": PARTS_SINCE_0_4,
     "32000754": PARTS_SINCE_0_4,
     "6fd3b7f9": {
@@ -97,7 +103,8 @@ PARTS = {
 }
 """For each release, its test modules that check public behaviour, in parts that can be selected with `-k`."""
 EXERCISES = {
-    "da0c9b85": range(1, 16),
+    "09a49fc8": range(1, 16),
+    "da0c9b85": (1, 5, 7, 13, 15),
     "543e532f": (1, 5, 7, 13, 15),
     "32000754": (1, 5, 7, 13, 15),
     "6fd3b7f9": (1, 5, 7, 13, 15),

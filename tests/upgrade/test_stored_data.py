@@ -14,7 +14,7 @@ from .stored_data import STORED, Run, addresses_of, found
 
 ARCHIVES = sorted(path.name.partition(".")[0] for path in STORED.glob("*.tar.xz"))
 # CI opens the oldest znodes, the last broker directory that needs a migration, and the newest data.
-QUICK = ("41f4bd1-kill", "d5367be-kill", "32000754-kill")
+QUICK = ("41f4bd1-kill", "d5367be-kill", "09a49fc8-kill")
 
 
 @pytest.fixture
