@@ -13,5 +13,5 @@ python - <<'END'
 import json
 
 assert [broker["broker"] for broker in json.load(open("restart.json"))["restarted"]] == [2]
-assert [fault["fault"] for fault in json.load(open("heal.json"))["healed"]] == ["f1", "f2", "f3"]
+assert json.load(open("heal.json"))["healed"] == ["f1", "f2", "f3"]
 END
