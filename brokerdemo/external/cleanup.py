@@ -103,7 +103,7 @@ class Cleanup:
         targets = {stop["broker"] for stop in self._brokers.stops.rows()}
         problems = []
         for number, broker in sorted(self._brokers.states.items()):
-            repair = self._options.command("resume" if broker.is_paused else "restart", number)
+            repair = self._options.command_to_type("resume" if broker.is_paused else "restart", number)
             if number not in serving and (number in targets or broker.stop is not None):
                 what = f"broker {number} is {'paused' if broker.is_paused else 'not back'}"
                 problems.append(

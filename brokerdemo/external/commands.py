@@ -90,10 +90,12 @@ class ExternalOptions:
 
     def command(self, name: str, broker: int | str = BROKER) -> str:
         """Return the user's command `name` for a broker as it may be shown, or "" if there is none."""
-        return self._redact(getattr(self, name)).replace(BROKER, str(broker))
+        return redaction.redact_command(getattr(self, name), self._secrets).replace(BROKER, str(broker))
 
-    def _redact(self, text: str) -> str:
-        return redaction.redact(text, self._secrets)
+    def command_to_type(self, name: str, broker: int) -> str:
+        """Return a command as `command` does. If a part of it is hidden, add where the user finds that part."""
+        command = self.command(name, broker)
+        return f"{command}   # your --{name}, with {broker} for {BROKER}" if redaction.HIDDEN in command else command
 
     async def run(self, name: str, broker: int) -> trio.abc.ReceiveStream | None:
         """Run the user's command `name` for a broker. Raise ClusterError if it is missing, fails or times out.
@@ -134,7 +136,7 @@ class ExternalOptions:
                     f"--{name} '... &'",
                 )  # fmt: skip
             errors.seek(0)
-            output = self._redact(errors.read().decode(errors="replace").strip())
+            output = redaction.redact_output(errors.read().decode(errors="replace").strip(), self._secrets)
         if process.returncode:
             raise ClusterError(Code.ENVIRONMENT, f"{command!r} ended with exit code {process.returncode}", output)
 
