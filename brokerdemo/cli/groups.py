@@ -285,7 +285,10 @@ def reset_offsets(
             if may_have_groups and (not topic or (topic, 0) in known):
                 group = await admin.group(name)
         except KafkaError as error:
-            if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
+            # The coordinator of a streams group decides itself whether it accepts the offsets.
+            if error.code is not ErrorCode.GROUP_ID_NOT_FOUND and not (
+                topic and error.code is ErrorCode.UNSUPPORTED_VERSION
+            ):
                 raise
         if group is not None and group.members:
             why = "they would overwrite the new offsets"

@@ -568,7 +568,8 @@ class AdminClient:
                 broker = await self.find_coordinator(name, GROUP)
                 knows_it = True
                 with trio.move_on_after(SOON_S), suppress(ConnectionEnded):
-                    knows_it = await _describe(await self._connections.to_broker(broker), name) is not None
+                    coordinator = await self._connections.to_broker(broker)
+                    knows_it = bool(await _describe(coordinator, name) or await _of_other_type(coordinator, name))
                 return broker if knows_it else None
 
             found = await self._retrying(ask)
@@ -591,12 +592,16 @@ class AdminClient:
     async def group(self, name: str) -> GroupDescription:
         """Describe a group and its committed offsets.
 
-        Raise `KafkaError` with GROUP_ID_NOT_FOUND if it does not exist.
+        Raise `KafkaError` with GROUP_ID_NOT_FOUND if it does not exist, and with UNSUPPORTED_VERSION if it is a streams
+        group or a share group, whose members need other requests.
         """
 
         async def ask(coordinator: Any) -> GroupDescription:
             group = await _describe(coordinator, name)
             if group is None:
+                if listed := await _of_other_type(coordinator, name):
+                    kind = f"{name} is a {listed.group_type.lower()} group in the state {listed.group_state}"
+                    raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{kind}, and only consumer groups are supported")
                 raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {name}")
             wanted = OffsetFetchRequestGroup(group_id=name, topics=None)
             response = await coordinator.request(
@@ -698,8 +703,15 @@ async def _remove_members(coordinator: Connection, name: str, only: Collection[s
         _check((await coordinator.request(LEAVE_GROUP, LeaveGroupRequest(group_id=name, members=members))).error_code)
 
 
+async def _of_other_type(coordinator: Connection, name: str) -> ListedGroup | None:
+    """Return the entry of ListGroups for a group that `_describe` cannot know, such as a streams or share group."""
+    groups = (await coordinator.request(LIST_GROUPS, ListGroupsRequest())).groups
+    others = (group for group in groups if group.group_type.lower() not in ("", "classic", "consumer"))
+    return next((group for group in others if group.group_id == name), None)
+
+
 async def _describe(coordinator: Connection, name: str) -> GroupDescription | None:
-    """Describe a group of either protocol, without its offsets. Return None if it does not exist."""
+    """Describe a consumer group of either protocol, without its offsets. Return None if there is no such group."""
     if CONSUMER_GROUP_DESCRIBE.key in coordinator.versions:
         asked = ConsumerGroupDescribeRequest(group_ids=[name])
         (group,) = (await coordinator.request(CONSUMER_GROUP_DESCRIBE, asked)).groups

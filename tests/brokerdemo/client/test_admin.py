@@ -10,7 +10,8 @@ from brokerdemo.cli import kafka_admin
 from brokerdemo.client.admin import AdminClient
 from brokerdemo.client.connection import Connections
 from brokerdemo.client.undo import Journal, Snapshot
-from tests.brokerdemo.external.fake_kafka import FakeKafka
+from brokerdemo.kafka.errors import KafkaError
+from tests.brokerdemo.external.fake_kafka import FakeKafka, Group
 
 
 @pytest.fixture
@@ -91,3 +92,12 @@ async def test_a_reassignment_of_many_topics_may_take_long(kafka, autojump_clock
     monkeypatch.setattr(kafka.admin, "_brokers", AsyncMock(return_value=await kafka.admin._brokers()))
     monkeypatch.setattr(type(await kafka.admin._connections.to_broker(1)), "request", respond_slowly)
     assert await kafka.admin.move({(f"t{number}", 0): [1] for number in range(5000)}) == {}
+
+
+@pytest.mark.parametrize("kind", ["streams", "share"])
+async def test_a_group_that_is_no_consumer_group_has_a_coordinator_and_is_named(kafka, autojump_clock, kind):
+    kafka.add_topic("__consumer_offsets", [2])
+    kafka.groups["billing"] = Group(kind=kind)
+    assert (await kafka.admin.coordinator("billing"), await kafka.admin.coordinator("other")) == (2, None)
+    with pytest.raises(KafkaError, match=f"billing is a {kind} group"):
+        await kafka.admin.group("billing")

@@ -12,7 +12,8 @@ from types import SimpleNamespace as Message
 import trio
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
-from brokerdemo.kafka.api import configs, groups, metadata, reassignments, topics
+from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.kafka.api import configs, group_membership, groups, metadata, reassignments, topics
 from brokerdemo.kafka.api.configs import ConfigResource, ConfigSource
 from brokerdemo.kafka.errors import ErrorCode
 
@@ -43,6 +44,12 @@ class Node:
     """Until when the old process exists after it has closed its port."""
     boots_s: float = 0
     starting: trio.CancelScope | None = None
+
+
+@dataclass
+class Group:
+    kind: str = "classic"
+    protocol_type: str = ""
 
 
 @dataclass
@@ -86,6 +93,7 @@ class FakeKafka:
         self.nodes = {broker: Node() for broker in (1, 2, 3)}
         self.voters, self.controller = voters, voters[0] if voters else 3
         self.topics, self.topic_ids, self.settings, self.moves = {}, {}, {}, []
+        self.groups = {}
         self.hidden_topics = set()
         """The topics whose settings the client may not describe."""
         self.denied = set()
@@ -246,8 +254,30 @@ class FakeKafka:
             configs.INCREMENTAL_ALTER_CONFIGS.key: self._alter,
             reassignments.ELECT_LEADERS.key: lambda request: self._elect(broker, request),
             reassignments.LIST_PARTITION_REASSIGNMENTS.key: lambda _: _result(topics=self.moves),
-            groups.LIST_GROUPS.key: lambda _: _result(groups=[]),
+            groups.LIST_GROUPS.key: lambda _: self._list_groups(broker),
+            groups.DESCRIBE_GROUPS.key: lambda request: self._describe_group(broker, request),
+            group_membership.FIND_COORDINATOR.key: self._find_coordinator,
         }[api.key](request)
+
+    def _coordinator(self):
+        return self.topics[OFFSETS_TOPIC][0].leader if OFFSETS_TOPIC in self.topics else -1
+
+    def _find_coordinator(self, _request):
+        assert OFFSETS_TOPIC in self.topics, "this request would create the topic"
+        error = ErrorCode.COORDINATOR_NOT_AVAILABLE if (broker := self._coordinator()) < 0 else 0
+        error = ErrorCode.GROUP_AUTHORIZATION_FAILED if "groups" in self.denied else error
+        return _result(error, coordinators=[], node_id=broker, host="kafka", port=broker)
+
+    def _list_groups(self, broker):
+        listed = [
+            Message(group_id=name, protocol_type=group.protocol_type, group_state="Stable", group_type=group.kind)
+            for name, group in self.groups.items()
+        ]
+        return _result(groups=listed if broker == self._coordinator() else [])
+
+    def _describe_group(self, broker, request):
+        (name,) = request.groups
+        return Message(groups=[groups.DescribedGroup(group_id=name)])
 
     def _metadata(self, request):
         def described(name):
