@@ -433,10 +433,12 @@ class Run:
             await self._cluster.steady(within=WITHIN)
         except NotInTime as late:
             outcome.not_judged = f"the fault did not take effect: {str(late).splitlines()[0]}"
-            await self._cluster.heal()
         except NotRecovered:
             lacking = "; ".join((await self._cluster.refresh()).not_led()) or "the failover"
             outcome.not_judged = f"certify waited in vain for {lacking}; give each topic three replicas"
+        else:
+            return
+        with self._cluster._cleaning_up():
             await self._cluster.heal()
 
     def _lack_of_traffic(self, began_ns: int) -> str:

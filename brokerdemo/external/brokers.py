@@ -268,6 +268,12 @@ class BrokerControl:
         serving = await self._witness.serving(self.running)
         return self.states.keys() - (serving & self.running)
 
+    async def adopt(self, brokers: Iterable[int]) -> None:
+        """Let the run start those of these brokers that do not serve, whoever has stopped them."""
+        for broker in await self.not_serving() & set(brokers):
+            self._core.adopt(broker, trio.current_time())
+        self._step()
+
     def _want_back(self, broker: int, within_ms: float = 0) -> None:
         self._core.restore(broker, trio.current_time(), max(within_ms, PATIENCE_MS) / 1000)
         self._step()

@@ -297,6 +297,10 @@ class ExternalCluster:
         await self._prepare_fault(request)
         await self._resources.read_min_isr()
         brokers = await self._find(request)
+        # A user who asks for a particular broker has decided to start it, even if a colleague has stopped it.
+        is_asked_for = not request.flag("is_cleanup") and all(p.kind != "all" for p in targets.parse(request.targets()))
+        if is_asked_for and not self._options.shared:
+            await self._brokers.adopt(brokers)
         done: list[RestartedBroker | RestartedServer] = []
         if request.flag("rolling") and self._brokers.running.issuperset(brokers):
             await self._brokers.check_each(brokers)  # so that a foreseeable refusal does not come halfway

@@ -8,7 +8,8 @@ and these invariants hold on every path:
 
 1. After `restore`, a broker comes to serve, or has a `failure`. A start is repeated only if there is a reason to think
    that it was lost, and never while a process is seen, because the command may stop a broker that is starting.
-2. No command runs for a broker that was down before a command of the run could have stopped it.
+2. No command runs for a broker that was down before a command of the run could have stopped it, unless the user asks
+   for that broker (`adopt`).
 
 `guards.py` decides whether a stop may begin. Strimzi counterpart: KafkaRoller.
 """
@@ -181,6 +182,14 @@ class Reconciler:
         command = Command(name, broker, now_s)
         self.brokers[broker] = Broker(broker, now_s, Phase.STOPPING, self.brokers[broker].seen, command)
         return command
+
+    def adopt(self, broker_id: int, now_s: float) -> None:
+        """Let the run start a broker that does not serve, whoever has stopped it."""
+        broker = self.brokers[broker_id]
+        if broker.is_up or broker.phase in (Phase.FOREIGN, Phase.COLLATERAL):
+            # Its process may linger, as after a stop command that has returned long before its effect.
+            unknown = Command("stop", broker_id, -inf, exited_s=-inf, finished_s=-inf, settled_s=-inf)
+            self.brokers[broker_id] = Broker(broker_id, now_s, Phase.STOPPED, broker.seen, unknown, down_s=now_s)
 
     def restore(self, broker_id: int, now_s: float, patience_s: float) -> None:
         """Ask for a broker to be brought back, unless that is in progress."""

@@ -11,8 +11,8 @@ waiting when the new leaders are already serving.
 
 import random
 import uuid
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, cast
 
@@ -369,13 +369,24 @@ class Cluster(ClusterObserver):
                 with suppress(NotInTime):
                     # Only `like_kafka` delays a start. A supervisor of 0.5 has neither, and rejects the argument.
                     at_once = self._is_cleaning_up if self.like_kafka else None
-                    await self._ask(verbs.restart(targets=gone, at_once=at_once, within_ms=step_ms))
+                    # A cleanup does not start an external broker that somebody else has stopped.
+                    cleanup = self._is_cleaning_up if self.external else None
+                    await self._ask(verbs.restart(targets=gone, at_once=at_once, is_cleanup=cleanup, within_ms=step_ms))
             return (await self.refresh()).not_steady()
 
         if self.external:  # its supervisor limits this wait, and may repeat a start after our timeout would have ended
             await look()
         # Repeat after every event, because the last signal may not have taken effect yet.
         await self._waiter.view(look, since=self._since, within_ms=within_ms)
+
+    @contextmanager
+    def _cleaning_up(self) -> Iterator[None]:
+        """Mark the calls of `heal` in a block as the harness's own cleanup, which the user has not asked for."""
+        before, self._is_cleaning_up = self._is_cleaning_up, True
+        try:
+            yield
+        finally:
+            self._is_cleaning_up = before
 
     async def _resume_everything(self, *, wait: bool = True, within_ms: float | None = None) -> None:
         """End all network, disk and request faults, and resume the paused processes. Dead brokers stay dead."""

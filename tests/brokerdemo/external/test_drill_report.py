@@ -148,7 +148,9 @@ def test_a_secret_in_a_command_is_hidden(command, monkeypatch):
     ],
 )
 def test_other_commands_are_shown_as_they_were_typed(command):
-    assert ExternalOptions(bootstrap="a:1", kill=command + " {broker}").command("kill", 2) == f"{command} {{broker}}".replace("{broker}", "2")
+    assert ExternalOptions(bootstrap="a:1", kill=command + " {broker}").command(
+        "kill", 2
+    ) == f"{command} {{broker}}".replace("{broker}", "2")
 
 
 @pytest.mark.processes

@@ -202,6 +202,26 @@ def test_pytest_continues_when_a_colleagues_broker_is_back(elsewhere, tmp_path):
     assert "3 passed, 2 errors" in out
 
 
+STOPPED_BY_THE_TEST = """
+import subprocess, pytest
+
+@pytest.mark.brokers(topics={{}})
+@pytest.mark.parametrize("call", ["restart(2)", "heal()"])
+def test_it(brokers, call):
+    subprocess.run({kill!r}.format(broker=2), shell=True, check=True)
+    eval("brokers." + call)
+"""
+
+
+@pytest.mark.long
+def test_a_test_starts_the_broker_that_it_has_stopped_by_other_means(elsewhere, tmp_path):
+    _, options = elsewhere
+    (tmp_path / "pyproject.toml").write_text("")
+    (tmp_path / "test_shop.py").write_text(STOPPED_BY_THE_TEST.format(**options))
+    code, out = run_pytest(tmp_path, *PLAIN, *(f"--brokers-{name}={value}" for name, value in options.items()))
+    assert (code, "2 passed" in out) == (0, True), out
+
+
 NEEDS_NINE_BROKERS = """
 from brokerdemo.scenario import scenario
 

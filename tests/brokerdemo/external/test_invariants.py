@@ -5,6 +5,7 @@ The supervisor's real code runs against the fake cluster, whose true state judge
 
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 
 import pytest
 import trio
@@ -67,6 +68,8 @@ class RandomDrill(Drill):
         self.kafka.voters, self.kafka.start_s, self.kafka.linger_s = plan.voters, plan.start_s, plan.linger_s
         self.kafka.settings["topic:payments"]["min.insync.replicas"] = "2"
         self.targets = set()
+        self.named = set()
+        """The brokers that the user has asked to start, whoever has stopped them."""
         self.foreign = {}
         """When somebody else has stopped each broker, unless a command of the run could have done so."""
         self.has_broken_command = self.has_crashed = False
@@ -104,6 +107,9 @@ class RandomDrill(Drill):
         kafka, seen_s = self.kafka, trio.current_time() - UNSEEN_S
         node = kafka.nodes[broker]
         if self.state(broker).repairs:
+            if self.state(broker).stop.began_s == -inf:
+                assert broker in self.named, "it adopts a broker that the user has not asked for"
+                self.foreign.pop(broker, None)
             assert broker not in self.foreign, "it starts somebody else's broker"
             is_visible = kafka.voters and not kafka.denied and not kafka._quorum(None).error_code
             if node.starting and name == "restart" and is_visible:
@@ -142,6 +148,8 @@ class RandomDrill(Drill):
                 for step in plan.steps:
                     if step.mishap:
                         mishaps.start_soon(self.suffer, *step.mishap, story)
+                    if step.verb == "restart" and not plan.shared:
+                        self.named.add(step.broker)
                     with suppress(ClusterError):
                         await self(step.verb, step.broker)
             problems = await self.cluster.leave()

@@ -178,16 +178,41 @@ async def test_a_broker_that_somebody_else_restarts_is_awaited(drill, autojump_c
     assert drill.ran == []
 
 
-@pytest.mark.parametrize("target", [1, 3, "all"])
+@MODES
+@pytest.mark.parametrize("stopped_s_ago", [0.1, 60])
+@pytest.mark.parametrize("how", ["kill", "term", "pause"])
+async def test_a_restart_starts_the_broker_that_it_names_whoever_has_stopped_it(
+    drill, autojump_clock, how, stopped_s_ago, voters
+):
+    drill.kafka.voters = voters
+    await drill.begin()
+    await drill.kafka.execute(f"{how} 3")
+    await trio.sleep(stopped_s_ago)
+    await drill("restart", 3)
+    assert (drill.ran, drill.kafka.down()) == (["restart 3"], [])
+    await drill.leaves_it_healthy()
+
+
+async def test_a_restart_waits_for_a_broker_that_somebody_else_is_starting(drill, autojump_clock):
+    drill.kafka.start_s = 45
+    await drill.begin()
+    await drill.kafka.bounce(3)
+    await drill("restart", 3)
+    assert (drill.ran, drill.kafka.down()) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("target", "shared", "is_cleanup"), [(1, False, False), ("all", False, False), (3, True, False), (3, False, True)]
+)
 @pytest.mark.parametrize("how", ["kill", "term", "pause"])
 async def test_a_broker_that_somebody_else_has_stopped_is_left_alone_and_ends_the_faults(
-    drill, autojump_clock, how, target
+    drill, autojump_clock, how, target, shared, is_cleanup
 ):
     drill.kafka.voters = (101,)
     drill.kafka.topics.clear()
-    await drill.begin()
+    await drill.begin(shared=shared)
     await drill.kafka.execute(f"{how} 3")
-    error = await drill.fails("restart", target, rolling=True)
+    error = await drill.fails("restart", target, rolling=True, is_cleanup=is_cleanup)
     assert "broker 3 is down" in error.what
     assert error.code == Code.UNHEALTHY
     reply = await drill("down")
