@@ -141,9 +141,9 @@ def _print_step(step: dict[str, Any], as_json: bool) -> None:
 
 
 def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None, detach: bool) -> None:
-    sets = "a broker that hangs is replaced after this time, and a dead one at once"
+    sets = "a hung broker is replaced then, a dead one at once"
     if not wanted.certificates:
-        sets = "a broker that hangs or dies is replaced after this time"
+        sets = "a hung or dead broker is replaced after this time"
     screen.say(screen.paint_err(f'Cluster "{wanted.name}" is up', "good") + f" in {result['ms']:.0f} ms.")
     granted_ms = result["session_timeout_ms"]
     asked = f" (asked for {wanted.session_timeout_ms} ms, granted by the service)"
@@ -154,7 +154,7 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
     rows = {
         "open": dashboard_url,
         "watch": f"brokerdemo status --watch{flag}     in the browser: brokerdemo dashboard{flag}",
-        "break it": f"brokerdemo kill controller{flag}",
+        "break it": f"brokerdemo kill master{flag}",
         "brokers": addresses,
         **{name: listed for name, listed in result.get("listeners", {}).items() if not listed.startswith(addresses)},
         "ZooKeeper": result["connect"],

@@ -1,8 +1,10 @@
 """Chooses what the foreground mode of `up` shows: what happens to the cluster, and the results of each fault.
 
+A terminal gets one sentence for each event. A pipe or a file also gets the event's source and name, to search for.
 `brokerdemo events` lists all events.
 """
 
+import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -15,7 +17,7 @@ from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a
-from brokerdemo.observe.events import is_internal, partition_of
+from brokerdemo.observe.events import describe_rejection, is_internal, partition_of
 from brokerdemo.observe.fault_kinds import kind_of
 
 if TYPE_CHECKING:
@@ -40,6 +42,8 @@ class EventPrinter:
         self._awaited: set[str] = set()
         """Those faults after which some replicas are not in sync yet."""
         self._is_stopping = False
+        self._is_terminal = sys.stdout.isatty()
+        self._last_rejection = ""
 
     def show(self, event: BaseEvent) -> None:
         if self._is_stopping and event["event"] in _EXPECTED_WHILE_STOPPING:
@@ -55,8 +59,19 @@ class EventPrinter:
                 if "fault" in event:
                     self._show_results(event, self._reports(event["fault"]))
             elif _is_notable(event):
-                line = event_line.line(event, clock=clock_of(event), numbered=False)
-                screen.out(screen.look().paint(line, event_line.role_of(event)))
+                self._show_event(event)
+
+    def _show_event(self, event: BaseEvent) -> None:
+        if not self._is_terminal:
+            line = event_line.line(event, clock=clock_of(event), numbered=False)
+        elif _is_routine(event):
+            return
+        elif is_a(event, ev.ConfigRejected) and describe_rejection(event) == self._last_rejection:
+            line = f"  {clock_of(event)}  broker {event['broker']} rejects that value too"
+        else:
+            self._last_rejection = describe_rejection(event) if is_a(event, ev.ConfigRejected) else ""
+            line = event_line.short_line(event, clock_of(event))
+        screen.out(screen.look().paint(line, event_line.role_of(event)))
 
     def _reports(self, fault: str) -> list["FaultReport"]:
         def report_of(name: str) -> "FaultReport":
@@ -83,7 +98,8 @@ class EventPrinter:
         for key, (text, role) in _final_results(reports, kill.live_incident(self._client, reports[0])).items():
             if key not in self._said[fault]:
                 self._said[fault].add(key)
-                screen.out(screen.look().paint(f"  {clock_of(event)}  {f'fault {fault}':<12}  {text}", role))
+                source = f"fault {fault}:" if self._is_terminal else f"{f'fault {fault}':<12} "
+                screen.out(screen.look().paint(f"  {clock_of(event)}  {source} {text}", role))
         if all("moments" not in one or one["moments"]["replicated_ms"] is not None for one in reports):
             self._awaited.discard(fault)
 
@@ -102,6 +118,13 @@ def _final_results(reports: list["FaultReport"], incident: "Incident | None") ->
         elif isinstance(result, types.RecordsLost | types.PartitionsOut | types.ProducerGap | types.GroupsOut):
             results |= {} if getattr(result, "is_ongoing", False) else {result: result}
     return {key: (wording.say(result), role_of(result) or "good") for key, result in results.items()}
+
+
+def _is_routine(event: BaseEvent) -> bool:
+    """Return True for the moves of internal partitions, and for a version of a znode that changes no setting."""
+    if is_a(event, ev.ReplicaMovesFinished):
+        return all(map(is_internal, event["partitions"]))
+    return is_a(event, ev.ConfigApplied) and not event.get("changed")
 
 
 def _is_notable(event: BaseEvent) -> bool:

@@ -1,4 +1,4 @@
-"""Formats events as lines of text: `broker 4  controller_elected  broker 4 holds /master at epoch 2`.
+"""Formats events as lines of text: `broker 4  broker_registered  broker 4 has created /workers/4`.
 
 An event that is unknown or malformed is printed as its `key=value` fields, so that no event is dropped.
 """
@@ -9,17 +9,37 @@ from typing import cast
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, Outage, is_a
-from brokerdemo.observe.events import EVERY, JSON, describe_given_up, partition_of, some
+from brokerdemo.observe.events import EVERY, JSON, describe_given_up, describe_rejection, partition_of, some
 from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, lasting_fault, process_name, processes_name
 from brokerdemo.observe.moments import REPLICATED, SERVING
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
+_CAUSES_OF_LOSS = {
+    "certificate": "the process exited",
+    "session_timeout": "session timeout",
+    "goodbye": "controlled shutdown",
+    "bounced": "it has registered again",
+    "deletion": "a client deleted the znode",
+    "exit": "the process exited",
+}
+"""The words for the fields `by` and `detected_by`. The value `unknown` has none."""
 
 
 def sentence(event: JSON) -> str:
-    """Describe an event in a sentence, without its time and source."""
+    """Describe an event in a sentence, or else by its fields, without its time and source."""
+    return _sentence(event) or _fields(event)
+
+
+def short_line(event: JSON, clock: str) -> str:
+    """Format an event as its time and its sentence. An event without a sentence gets its name and its fields."""
+    text = _sentence(event) or f"{event.get('event', '?')} {_fields(event)}"
+    return f"  {clock}  {visible_line(text.rstrip())}"
+
+
+def _sentence(event: JSON) -> str | None:
+    """Return a sentence that needs neither the event's name nor its source, or None if the event has none."""
     typed = cast("BaseEvent", event)
     try:
         return (
@@ -29,11 +49,11 @@ def sentence(event: JSON) -> str:
             or _about_partitions(typed)
             or _about_clients(typed)
             or _about_coordination(typed)
-            or _fields(event)
+            or _about_cluster(typed)
         )
     # any client of the control socket can emit a malformed event
     except (AttributeError, KeyError, TypeError, ValueError):
-        return _fields(event)
+        return None
 
 
 def role_of(event: JSON) -> str:
@@ -95,20 +115,24 @@ def _exit(event: JSON) -> str:
     # The prober and the coordination servers have no broker id.
     name = f"broker {event['broker']}" if event.get("broker") is not None else str(event.get("process", "process"))
     if event.get("signal"):
-        return f"{name}: signal {event['signal']}"
+        return f"{name} has exited: signal {event['signal']}"
     code = event.get("exit_code", event.get("code"))  # None for a broker of an external cluster
-    return f"{name}: exit {'?' if code is None else code}"
+    return f"{name} has exited" + ("" if code is None else f" with code {code}")
 
 
 def _certificate(event: ev.SessionClosed) -> str:
     """Describe the supervisor's attempt to close a dead broker's session, so that no failover waits for its expiry."""
-    subject = f"death certificate of broker {event['broker']}"
+    session = f"the session of dead broker {event['broker']}"
     match event.get("outcome"):
         case "already_expired":
-            return f"{subject} not needed: its session had expired"
+            return f"{session} had already expired"
         case "unreachable":
-            return f"{subject} not served: the coordination service was unreachable"
-    return f"{subject} served (proven)"
+            return f"{session} stays open: the coordination service was unreachable"
+    return f"the supervisor has closed {session}"
+
+
+def _cause(by: str | None) -> str:
+    return f" ({_CAUSES_OF_LOSS[by]})" if by in _CAUSES_OF_LOSS else ""
 
 
 def _pairs(settings: JSON) -> str:
@@ -118,9 +142,9 @@ def _pairs(settings: JSON) -> str:
 def _changed(event: ev.ConfigApplied) -> str:
     # `changed` is empty if a znode was written with the values that it already had.
     changed: object = event.get("changed")
-    what = _pairs(changed) if isinstance(changed, Mapping) else str(changed or "-")
+    what = _pairs(changed) if isinstance(changed, Mapping) else str(changed or "")
     delay = f"  after {event['delay_ms']:.1f} ms" if "delay_ms" in event else ""
-    return f"{event['znode']}: {what}{delay}"
+    return f"{event['znode']}: {what or 'no change'}{delay}"
 
 
 def _checked(event: ev.RecordsChecked) -> str:
@@ -167,18 +191,18 @@ def _about_faults(e: BaseEvent) -> str | None:
         # Example: a short pause is over before the broker's session has expired.
         if e["ms"] is None:
             return "there is no failover to wait for"
-        return f"{SERVING} after {readable_ms(e['ms'])}" + (f", detected by {by}" if (by := e["detected_by"]) else "")
+        return f"{SERVING} after {readable_ms(e['ms'])}{_cause(e['detected_by'])}"
     if is_a(e, ev.PartitionsChecked):
         return _outages(e["outages"]) or (REPLICATED if e["replicated"] else "no outage is seen")
     if is_a(e, ev.ZnodesRead):
         changed = [f"broker {broker}" for broker, *_ in e.get("brokers", ())] + list(e.get("partitions", ()))
         return some([*(["the controller"] if "controller" in e else []), *changed])
     if is_a(e, ev.RequestFaultArmed):
-        return f"{e['rule']}: {e['at']}"
+        return f"{e['rule']} is armed: {e['at']}"
     if is_a(e, ev.RequestFaultStruck):
-        return f"{e['rule']}: {e['at']}, client {e['client_id']}"
+        return f"{e['rule']} is triggered: {e['at']}, client {e['client_id']}"
     if is_a(e, ev.RequestFaultDisarmed):
-        return f"{e['rule']}: {e['at']}, triggered {plural(e['strikes'], 'time')}"
+        return f"{e['rule']} is disarmed: {e['at']}, triggered {plural(e['strikes'], 'time')}"
     if is_a(e, ev.ProcessExited):
         return _exit(e)
     if is_a(e, ev.SessionClosed):
@@ -188,9 +212,13 @@ def _about_faults(e: BaseEvent) -> str | None:
 
 def _about_brokers(e: BaseEvent) -> str | None:
     if is_a(e, ev.BrokerRegistered):
-        return f"/workers/{e['broker']} created" + _zxid("czxid", e.get("zxid"))
-    if is_a(e, ev.BrokerLost | ev.RegistrationEnded):
-        return f"/workers/{e['broker']} is gone (by {e.get('by', 'unknown')})"
+        return f"broker {e['broker']} has created /workers/{e['broker']}" + _zxid("czxid", e.get("zxid"))
+    if is_a(e, ev.RegistrationEnded):
+        return f"/workers/{e['broker']} is gone{_cause(e.get('by'))}"
+    if is_a(e, ev.BrokerLost):
+        return f"the controller sees: /workers/{e['broker']} is gone{_cause(e.get('by'))}"
+    if is_a(e, ev.BrokerStopping):
+        return f"broker {e['broker']} begins a controlled shutdown"
     if is_a(e, ev.BrokerRemoved):
         return f"broker {e['broker']} is stopped, and its data deleted"
     if is_a(e, ev.BrokerFenced):
@@ -203,21 +231,22 @@ def _about_brokers(e: BaseEvent) -> str | None:
     if is_a(e, ev.SessionExpired):
         return f"the session of broker {e['broker']} has ended, so it is rejected"
     if is_a(e, ev.SessionTimeoutChanged):
-        return f"broker {e['broker']}: {e['session_timeout_ms']} ms from now on"
+        return f"the session timeout of broker {e['broker']} is {e['session_timeout_ms']} ms from now on"
     if is_a(e, ev.DiskFailed):
         return f"broker {e['broker']} stops: {e['reason']}"
     if is_a(e, ev.ControllerElected):
-        return f"broker {e['broker']} holds /master at epoch {e['controller_epoch']}"
+        return f"broker {e['broker']} has created /master, and is the controller of epoch {e['controller_epoch']}"
     if is_a(e, ev.ControllerResigned):
-        return f"broker {e['broker']}, epoch {e['controller_epoch']}: {e.get('reason', '')}"
+        return f"broker {e['broker']} resigns as controller of epoch {e['controller_epoch']}: {e.get('reason', '')}"
     if is_a(e, ev.ConfigWritten):
         return f"{e['znode']}: {_pairs(e['settings'])}"
     if is_a(e, ev.ConfigApplied):
-        return f"broker {e['broker']} {_changed(e)}"
+        return f"broker {e['broker']} applies {_changed(e)}"
     if is_a(e, ev.LoginRejected | ev.ConnectionClosed):
-        return f"broker {e['broker']}, client {e['client_id'] or 'without an id'}: {e['reason']}"
+        action = "rejects the login of" if is_a(e, ev.LoginRejected) else "disconnects"
+        return f"broker {e['broker']} {action} client {e['client_id'] or 'without an id'}: {e['reason']}"
     if is_a(e, ev.ConfigRejected):
-        return f"broker {e['broker']} {e['znode']}: {e['key']}={e['value']!r}: {e['reason']}"
+        return f"broker {e['broker']} rejects a value: {describe_rejection(e)}"
     return None
 
 
@@ -259,9 +288,9 @@ def _about_partitions(e: BaseEvent) -> str | None:
         delay = f"{e['in_ms'] / 1000:.1f} s"
         if e.get("reason") == "broker_joined":
             return f"broker {e['broker']} gets its share of the replicas in {delay}"
-        return f"replicas of broker {e['broker']} move to other brokers in {delay}, unless it returns"
+        return f"replicas of broker {e['broker']} move in {delay}, unless it returns"
     if is_a(e, ev.ReplicaMovesFinished):
-        return f"{_partitions(e['partitions'])} moved and in sync"
+        return f"replicas of {_partitions(e['partitions'])} have moved, and are in sync"
     return None
 
 
@@ -273,7 +302,7 @@ def _about_clients(e: BaseEvent) -> str | None:
         first = f"the first one after {e['waited_ms']:.1f} ms"
         return f"broker {e['broker']} acknowledges writes to {partition_of(e)}, {first}"
     if is_a(e, ev.LoadLimited):
-        return f"{e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped"
+        return f"the prober reaches {e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped"
     if is_a(e, ev.WritesRefused):
         return f"{partition_of(e)}: {e['error']}"
     if is_a(e, ev.WritesStalled):
@@ -307,6 +336,22 @@ def _about_coordination(e: BaseEvent) -> str | None:
         return f"{e['process']} observes {e['leader']}, epoch {e['epoch']}"
     if is_a(e, ev.CoordinationTakenOver):
         return f"the other coordination servers serve the clients of {e['process']}"
+    if is_a(e, ev.CoordinationStarted):
+        return f"{e.get('process', 'the coordination service')} accepts clients at {e['connect']}"
+    if is_a(e, ev.CoordinationSuspended):
+        return "the supervisor has lost its connection to the coordination service"
+    if is_a(e, ev.CoordinationResumed):
+        return "the supervisor is connected to the coordination service again"
+    return None
+
+
+def _about_cluster(e: BaseEvent) -> str | None:
+    if is_a(e, ev.TopicCreated):
+        return f"topic {e['topic']} is created: {plural(e['partitions'], 'partition')}, rf {e['rf']}"
+    if is_a(e, ev.TopicDeleted):
+        return f"topic {e['topic']} is deleted"
+    if is_a(e, ev.ClusterStopping):
+        return f"the cluster stops: {e['reason']}"
     return None
 
 

@@ -104,6 +104,18 @@ def text(event: Mapping[str, Any]) -> str:
     )
 
 
+def describe_rejection(rejection: JSON) -> str:
+    """Say which value a broker has rejected, and why. `rejection` has the fields of the event `config_rejected`."""
+    znode, key, value, reason = (rejection[field] for field in ("znode", "key", "value", "reason"))
+    if znode.startswith("/config/") and key in ("", "config"):
+        detail = f"{key}: {reason}" if key else reason
+        return f'{znode} does not have the form {{"config":{{"NAME":"VALUE"}}}} ({detail})'
+    if not key:
+        return f"{znode}: {reason}"
+    is_missing = value == repr(None)
+    return f"{key}{'' if is_missing else f'={value!r}'} in {znode}: {reason}"
+
+
 def partition_name(topic: str, partition: int) -> str:
     """Return a partition's name in the form `topic/number`."""
     return f"{topic}/{partition}"

@@ -4,7 +4,7 @@ Each stage starts where the previous one ended. A stage that was not observed is
 not apply says why. A field that a supervisor of an earlier release omits is left out, never guessed.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo import znodes
@@ -16,10 +16,11 @@ from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
 from brokerdemo.plurals import plural
 
 _DETECTED: Final = {
-    "certificate": "by a death certificate",
-    "goodbye": "by its controlled shutdown",
-    "bounced": "by its new registration",
-    "deletion": "by a watch on the znode",
+    "certificate": "{znode} is gone: the process exited",
+    "session_timeout": "{znode} is gone: session timeout",
+    "goodbye": "by its controlled shutdown",  # the new leaders may be chosen before the znode is gone
+    "bounced": "{znode} is new: it registered again",
+    "deletion": "{znode} is gone: a client deleted it",
 }
 
 
@@ -120,21 +121,30 @@ def _detail(name: str, fault: FaultReport) -> tuple[str, bool]:
         case "controller":
             return _controller(fault)
         case "reassigned" if moved:
-            return some((f"{partition} -> {moved[partition]}" for partition in shown), 2), True
+            return some((f"{partition} -> broker {moved[partition]}" for partition in shown), 2), True
         case "reassigned" if fault.get("offline"):
             return "no replica can take over", True
         case "reassigned" if fault.get("led") == []:
-            return "removed from the ISRs" if fault.get("follows") else f"it was in no ISR{of_yours}", True
+            if fault.get("follows"):
+                return "its replicas no longer count as in sync", True
+            return f"it had no in-sync replica{of_yours}", True
         # The target led partitions, and none is offline, but no new leader has been seen to serve yet.
         case "reassigned":
-            return "the new states are written", True
+            return "the controller has written its choice", True
         case "serving" if fault.get("led") == []:
             return f"it led no partition{of_yours}", False
         case "serving":
-            internal = f" + {len(moved) - len(shown)} internal" if len(shown) < len(moved) else " led at a new epoch"
-            return f"{plural(len(shown), 'partition')}{internal}", True
+            return _served(moved, shown), True
     assert name == "first_ack", name
-    return f"a write to {some(fault['probed'], 1)}", True
+    return "a test write is acknowledged", True
+
+
+def _served(leaders: Mapping[str, int], shown: Sequence[str]) -> str:
+    """Return the text for the stage `serving`, given each partition's new leader and the partitions to count."""
+    who = "new leader serves" if len(set(leaders.values())) == 1 else "new leaders serve"
+    if internal := len(leaders) - len(shown):
+        return f"{who} {plural(len(shown), 'partition')} + {internal} internal"
+    return f"the {who} {plural(len(shown), 'partition')}"
 
 
 def _unseen(name: str, fault: FaultReport) -> str:
@@ -159,17 +169,20 @@ def _controller(fault: FaultReport) -> tuple[str, bool]:
     if fault.get("external"):  # Kafka's API does not show the controller epoch
         return f"node {now['id']}{' stays' if now == before else ''}", times["controller"] != times["detected"]
     if now == before:
-        return f"broker {now['id']} stays, epoch {now['epoch']}", False
-    since = f"{before['epoch']} -> " if before else ""
-    return f"broker {now['id']}, epoch {since}{now['epoch']}", times["controller"] != times["detected"]
+        return f"broker {now['id']} still holds {znodes.MASTER}", False
+    created = f"broker {now['id']} has created {znodes.MASTER} (epoch {now['epoch']})"
+    return created, times["controller"] != times["detected"]
 
 
 def _how_detected(fault: FaultReport) -> str:
     """Return the text for the stage `detected`."""
-    by, timeout_ms = fault.get("detected_by"), fault.get("session_timeout_ms")
-    if by == "session_timeout":
-        return "by the session timeout" + (f" ({timeout_ms:.0f} ms)" if timeout_ms else "")
+    by, timeout_ms = fault.get("detected_by") or "", fault.get("session_timeout_ms")
+    znode = f"{znodes.WORKERS}/{fault['target']}"
     # After a real power cut, no kernel is left to confirm the exit, and the session would have to expire.
-    simulated = " (simulated)" if by == "certificate" and fault.get("damage") == POWER_CUT else ""
-    # The default is for `unknown`: the registration has ended, and no event shows why.
-    return _DETECTED.get(by or "", "its registration is gone") + simulated
+    if by == "certificate" and fault.get("damage") == POWER_CUT:
+        return f"{znode} is gone at once (simulated)"
+    # No event shows why the registration has ended. That is usual on an external cluster, which shows no znodes.
+    if by not in _DETECTED:
+        return "its registration is gone" if fault.get("external") else f"{znode} is gone"
+    text = _DETECTED[by].format(znode=znode)
+    return f"{text} ({timeout_ms / 1000:g} s)" if by == "session_timeout" and timeout_ms else text

@@ -72,14 +72,38 @@ def summary_of(command: Sequence[FaultReport], incident: Incident | None = None)
         # which names the brokers that were down before the incident.
         rows = [row for row in incident["changes"] if (row["t_ns"] or 0) >= timeline.t0_ns]
         timeline = timeline._replace(lines=_listed(rows, incident, timeline.t0_ns))
-    return _with_results(timeline, reports, incident)
+    timeline = _with_results(timeline, reports, incident)
+    return timeline._replace(
+        results=[result for result in timeline.results if not _is_implied(result, timeline.results)]
+    )
+
+
+def _is_implied(result: t.Statement, results: Sequence[t.Statement]) -> bool:
+    """Return True for a result that adds nothing to the other results of a fault command. `timeline` prints it."""
+    match result:
+        # "Replicas of broker 2 move in 10 s" says that they are not in sync yet, and what happens next.
+        case t.Replicated(None):
+            return any(isinstance(other, t.MovesDue) for other in results)
+        case t.Probed():
+            return _confirms(result, results)
+    return False
+
+
+def _confirms(probed: t.Probed, results: Sequence[t.Statement]) -> bool:
+    """Return True if the prober agrees with the other results: no loss, and no wait much longer than the outage."""
+    recovery = next(result for result in results if isinstance(result, t.Recovery))
+    is_loss_judged = t.NoLoss.FINAL in results or t.NoLoss.SO_FAR in results
+    if not is_loss_judged or role_of(probed) == "bad" or not recovery.ms:
+        return False
+    wait = probed.wait
+    return wait is None or (not wait.is_waiting and wait.ms <= recovery.ms + answers.SIMILAR_MS)
 
 
 def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None) -> Timeline:
     """Return what `timeline` prints: the whole incident to which the faults of one command belong.
 
     Beside a chart, a long list omits what the chart shows, so that both fit on a screen. Example: "/workers/2 is
-    deleted" is the chart's row DETECTED, which also says "by a death certificate".
+    deleted" is the chart's row DETECTED, which also says why.
     """
     timeline = verbose_timeline_of(command, incident)
     if incident is None or not timeline.stages or len(incident["changes"]) <= ROWS_BESIDE_CHART_MAX:

@@ -21,7 +21,7 @@ Paint = Callable[[str, str], str]
 """A function that colours a text for a role: good, bad, warn, accent, strong, dim, or empty for none."""
 MARGIN = "  "
 STAMP_W, LABEL_W = 10, 11
-BAR_MIN_W, BAR_MAX_W = 14, 44
+BAR_MIN_W, BAR_MAX_W = 11, 44
 
 _NO_BREAK = "\N{NO-BREAK SPACE}"
 _ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "writable": "warn"}

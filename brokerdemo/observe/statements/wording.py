@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from brokerdemo.durations import readable_ms
-from brokerdemo.observe.events import describe_given_up, in_display_order, is_internal, some
+from brokerdemo.observe.events import describe_given_up, describe_rejection, in_display_order, is_internal, some
 from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, lasting_fault, listed, processes_name
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
@@ -499,9 +499,8 @@ def _condition(condition: t.Condition, most: int) -> str:
                 unless = "" if is_removed else ", unless it returns"
                 return f"replicas of broker {broker} move to other brokers {when}{unless}"
             return f"broker {broker} gets its share of the replicas {when}"
-        case t.SettingRejected(brokers, one):
-            setting = f"{one['key']}={one['value']!r} in {one['znode']}" if one["key"] else one["znode"]
-            return f"rejected by {processes_name(brokers)}: {setting}: {one['reason']}"
+        case t.SettingRejected(brokers, rejection):
+            return f"rejected by {processes_name(brokers)}: {describe_rejection(rejection)}"
         case t.Availability(total=0):
             return "the cluster has no topic yet"
         case t.Availability("served" | "led" as state):

@@ -21,7 +21,7 @@ def test_events(fake: Fake, cli: Cli) -> None:
     fake.answers["events"] = lambda request: ([{"event": event}], {"last_seq": 12})
     assert cli("events --json").json == event
     shown = cli("events --since last-fault").out
-    assert "controller_elected       broker 3 holds /master at epoch 2" in shown
+    assert "controller_elected       broker 3 has created /master, and is the controller of epoch 2" in shown
     assert [r["since"] for r in fake.requests] == [0, "last-fault"]
 
 

@@ -39,7 +39,7 @@ def test_slow_takes_one_or_two_ends(line: str, peers: dict[str, list[str]], fake
 def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
     out = cli("kill controller", COLUMNS="100").out
     assert out.startswith("SIGKILL -> broker 2 (controller, leads demo/1, demo/4)")
-    for said in ("+11.8 ms  DETECTED", "by a death certificate", "broker 3, epoch 1 -> 2", "recovered in 36.0 ms"):
+    for said in ("+11.8 ms  DETECTED", "/workers/2 is gone", "broker 3 has created /master (epoch 2)"):
         assert said in out
     assert out.splitlines()[-4:] == [
         "",

@@ -1,6 +1,7 @@
 """Commands on a pseudo-terminal: `up` in the foreground, key presses, a closed terminal, and live redrawing."""
 
 import os
+import re
 import select
 import signal
 import threading
@@ -60,6 +61,20 @@ def test_ctrl_c_stops_the_cluster_gracefully(terminal: Callable[[str], Terminal]
     assert state_dir.running() == []
 
 
+@pytest.mark.processes
+def test_the_live_log_has_one_sentence_for_each_event(terminal: Callable[[str], Terminal], cli: Cli) -> None:
+    window = terminal("up -n 3 --base-port auto --session-timeout 20s")
+    window.until("Ctrl-C (twice: kill)")
+    assert cli("kill master").code == 0
+    window.until("recovered in")
+    assert cli("zk set /config/cluster nonsense").code == 0
+    log = re.findall(r"\d\d:\d\d:\d\d\.\d+  (.*?)\x1b", window.until("rejects that value too"))
+    sentences = [re.sub(r"\d", "N", line) for line in log]
+    assert "broker N has created /master, and is the controller of epoch N" in sentences
+    assert "the controller sees: /workers/N is gone (the process exited)" in sentences
+    assert [sentence for sentence in sentences if "_" in sentence] == []
+
+
 @pytest.mark.long
 def test_closing_the_terminal_stops_the_cluster(terminal: Callable[[str], Terminal]) -> None:
     window = terminal(UP)
@@ -77,7 +92,7 @@ def test_up_and_status_watch_show_a_kill_from_another_terminal(terminal: Callabl
     status.until("live")
     assert cli("kill controller").code == 0
     window.until("recovered in")
-    assert "first_ack" not in window.until("acknowledged records lost")  # one line replaces the prober's events
+    assert "first_ack" not in window.until("lost no acknowledged record")  # the results replace the prober's events
     status.until("dead\x1b[0m ")
     status.until("(epoch 2)")  # the final state, in which the dead broker is the only problem
     status.type(b"\x03")

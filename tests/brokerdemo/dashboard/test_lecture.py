@@ -75,7 +75,7 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     lecture.sees(SERVED)
     page.keyboard.press("f")
     lecture.sees(SERVED)
-    assert "by the session timeout" in lecture.type("kill")
+    assert "is gone: session timeout" in lecture.type("kill")
     lecture.sees(r"Broker \d exits.", "one session timeout after its last heartbeat")
     assert "proves" not in lecture.captions()
     lecture.sees("The prober's write is acknowledged after")
@@ -83,7 +83,7 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     lecture.sees("Every partition has a leader.", "is dead")  # the finished replay has closed
 
     # Minute 20: a hang, and the return of the old leader.
-    assert "by the session timeout" in lecture.type("pause")
+    assert "is gone: session timeout" in lecture.type("pause")
     lecture.sees(r"Broker \d is paused.", "sends no heartbeats")
     lecture.sees("Every partition")
     page.keyboard.press("s")
@@ -94,7 +94,7 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     lecture.type("down")
     lecture.sees("The cluster is stopped.")
     lecture.type("up")
-    assert "by a death certificate" in lecture.type("kill")
+    assert "is gone: the process exited" in lecture.type("kill")
     lecture.sees(r"Broker \d exits.", "the kernel proves the death")
     lecture.sees("The prober's write is acknowledged after")
 

@@ -6,8 +6,8 @@ from brokerdemo.observe import waterfall
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.observe.timeline import Line
-from tests.brokerdemo.observe.example_events import load
+from brokerdemo.observe.timeline import Line, summary_of
+from tests.brokerdemo.observe.example_events import CHECK, load
 from tests.brokerdemo.observe.recorded import Log, text_of
 
 COUNTED = {"counts_acks": True}
@@ -35,6 +35,34 @@ def killed_leader(log=None):
     log.elect(20, 2, [2, 3])
     log.check(80)
     return log
+
+
+def test_a_kill_ends_with_four_lines_and_timeline_with_all():
+    log = killed_leader()
+    log.add(90, "replica_moves_scheduled", 4, broker=1, reason="broker_lost", in_ms=10_000)
+    assert log.text(brief=True).rpartition("\n\n")[2].splitlines() == [
+        "recovered in 30.0 ms",
+        "your topics lost no acknowledged record",
+        "t/0 took no writes with acks=all for 30.0 ms",
+        "replicas of broker 1 move to other brokers in 10 s, unless it returns",
+    ]
+    assert "all replicas are in sync again: not yet" in results(log)
+
+
+@pytest.mark.parametrize(
+    ("check", "is_shown"),
+    [
+        ({}, False),
+        ({"lost": 1}, True),
+        ({"duplicates": 1}, True),
+        ({"unreadable": 1}, True),
+        ({"is_waiting": True}, True),
+        ({"longest_wait_ms": 900}, True),
+    ],
+)
+def test_a_kill_shows_the_prober_only_if_it_adds_something(check, is_shown):
+    report = killed_leader().report() | {"last_check": CHECK | {"lost": 0} | check}
+    assert any(say(result).startswith("the prober: ") for result in summary_of([report]).results) is is_shown
 
 
 def assign(log, ms, replicas):

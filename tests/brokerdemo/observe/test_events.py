@@ -13,6 +13,7 @@ from brokerdemo.observe.fault_kinds import DETAILS, KINDS, fill, kind_of, lastin
 from brokerdemo.observe.statements.types import FaultBegan
 from brokerdemo.observe.statements.wording import say
 
+REJECTED = {"event": "config_rejected", "broker": 1, "znode": "/config/cluster", "reason": "why"}
 LOST = {"event": "broker_lost", "t_ns": 1, "source": "broker 2", "broker": 3, "by": "certificate"}
 
 
@@ -55,17 +56,29 @@ def test_matches() -> None:
     [
         ({"event": "assignment_planned", "moves": 2, "lower_bound": 2, "partitions": ["t/0"]}, "t/0: 2 replica moves"),
         ({"event": "assignment_planned", "moves": 2}, "moves=2"),  # a malformed event is shown as its fields
-        ({"event": "broker_lost", "broker": 3, "by": "certificate"}, "/workers/3 is gone (by certificate)"),
+        ({"event": "broker_lost", "broker": 3, "by": "certificate"}, "/workers/3 is gone (the process exited)"),
+        (REJECTED | {"key": "", "value": "b'a=1'"}, '/config/cluster does not have the form {"config":{"NAME":'),
+        (REJECTED | {"key": "config", "value": "None"}, '{"NAME":"VALUE"}} (config: why)'),
+        (REJECTED | {"key": "a", "value": "x"}, "broker 1 rejects a value: a='x' in /config/cluster: why"),
+        (REJECTED | {"znode": "/master", "key": "broker", "value": "None"}, ": broker in /master: why"),
+        (REJECTED | {"znode": "/workers/9", "key": "", "value": "b'x'"}, "rejects a value: /workers/9: why"),
         ({"event": "of_tomorrow", "x": 1}, "x=1"),
-        ({"event": "process_exited", "process": "coordination", "exit_code": 0}, "coordination: exit 0"),
-        ({"event": "process_exited", "broker": 2, "code": None}, "broker 2: exit ?"),
-        ({"event": "session_closed", "broker": 2, "outcome": "closed"}, "broker 2 served"),
-        ({"event": "session_closed", "broker": 2, "outcome": "already_expired"}, "broker 2 not needed"),
-        ({"event": "session_closed", "broker": 2, "outcome": "unreachable"}, "broker 2 not served"),
+        ({"event": "process_exited", "process": "coordination", "exit_code": 0}, "coordination has exited with code 0"),
+        ({"event": "process_exited", "broker": 2, "code": None}, "broker 2 has exited"),
+        ({"event": "session_closed", "broker": 2, "outcome": "closed"}, "has closed the session of dead broker 2"),
+        ({"event": "session_closed", "broker": 2, "outcome": "already_expired"}, "broker 2 had already expired"),
+        ({"event": "session_closed", "broker": 2, "outcome": "unreachable"}, "broker 2 stays open"),
     ],
 )
 def test_event_sentences(event: dict[str, Any], says: str) -> None:
     assert says in event_line.line({"seq": 1, "t_ns": 1, "source": "test", **event})
+
+
+def test_a_short_line_names_an_event_only_if_it_has_no_sentence() -> None:
+    assert (
+        event_line.short_line(LOST | {"by": "unknown"}, "12:00") == "  12:00  the controller sees: /workers/3 is gone"
+    )
+    assert event_line.short_line({"event": "of_tomorrow", "x": 1}, "12:00") == "  12:00  of_tomorrow x=1"
 
 
 @pytest.mark.parametrize("name", KINDS)

@@ -69,16 +69,31 @@ def test_no_election_is_shown_if_the_controller_survived() -> None:
         "new_controller": {"id": 1, "epoch": 4},
         "controller_before": {"id": 1, "epoch": 4},
     }
-    (row,) = (line for line in render(fault) if "controller " in line and "stays" in line)
+    (row,) = (line for line in render(fault) if "controller " in line and "still" in line)
     assert row.split()[0] == "-"
-    assert "broker 1 stays, epoch 4" in row
+    assert "broker 1 still holds /master" in row
+
+
+@pytest.mark.parametrize(
+    ("fields", "detail"),
+    [
+        ({}, "/workers/12 is gone: the process exited"),
+        ({"detected_by": "session_timeout"}, "/workers/12 is gone: session timeout (1.5 s)"),
+        ({"detected_by": "bounced"}, "/workers/12 is new: it registered again"),
+        ({"detected_by": "unknown"}, "/workers/12 is gone"),
+        ({"detected_by": "unknown", "external": True}, "its registration is gone"),
+    ],
+)
+def test_the_chart_names_the_znode_within_80_columns(fields, detail) -> None:
+    (row,) = (line for line in render(KILL | {"target": 12} | fields, width=80) if "DETECTED" in line)
+    assert row.endswith(f"  {detail}")
 
 
 def test_the_session_timeout_is_shown_next_to_figures_that_depend_on_it() -> None:
     fault = {**KILL, "detected_by": "session_timeout", "stages_ms": {
         "detected": 1450.0, "controller": 1460.0, "reassigned": 1470.0, "serving": 1480.0}}  # fmt: skip
     text = "\n".join(render(fault))
-    assert "by the session timeout (1500 ms)" in text
+    assert "/workers/2 is gone: session timeout (1.5 s)" in text
     assert "one session timeout after its last heartbeat" in text
 
 
@@ -137,7 +152,7 @@ def test_a_very_long_list_keeps_its_beginning_and_its_end() -> None:
 def test_the_chart_ends_with_the_impact_on_clients() -> None:
     fault = {**KILL, "probed": ["__prober/1"], "stages_ms": {**KILL["stages_ms"], "first_ack": 55.0}}
     lines = render({**fault, "last_check": CHECK}, brief=True)
-    assert any("FIRST ACK" in line and "a write to __prober/1" in line for line in lines)
+    assert any("FIRST ACK" in line and "a test write is acknowledged" in line for line in lines)
     said = "the prober: 9 of 130 acknowledged records lost, longest wait 50.0 ms"
     assert lines[-2:] == ["recovered in 55.0 ms", said]
     assert said in draw({**fault, "last_check": CHECK})

@@ -84,7 +84,8 @@ def test_a_master_znode_that_outlives_its_registration_is_no_election() -> None:
     log.add(80, "znodes_read", controller={"id": 4, "epoch": 1})
     log.add(700, "controller_elected", 2, controller_epoch=2)
     rows = [" ".join(line.split()) for line in log.text().splitlines() if "/master" in line]
-    assert rows == ["+700 ms /master is deleted", "broker 2 creates /master, controller epoch 2"]
+    assert rows[0].endswith("broker 2 has created /master (epoch 2)")
+    assert rows[1:] == ["+700 ms /master is deleted", "broker 2 creates /master, controller epoch 2"]
 
 
 def test_a_replay_does_not_date_the_end_of_a_move_by_a_follower_that_starts_late() -> None:
