@@ -191,8 +191,15 @@ class Broker:
         self._timers = Timers()
 
     def _report_fenced(self, reason: str) -> None:
-        znode = self._fence.deleted_znode
-        self._channel.emit({"event": "broker_fenced", "broker": self._id, "reason": reason, "deleted_znode": znode})
+        self._channel.emit(
+            {
+                "event": "broker_fenced",
+                "broker": self._id,
+                "reason": reason,
+                "deleted_znode": self._fence.deleted_znode,
+                "has_session": self._fence.has_session,
+            }
+        )
 
     def may_serve(self) -> bool:
         """Return False while the broker is fenced. Handlers check this before acknowledging or serving records.

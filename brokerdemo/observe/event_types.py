@@ -660,6 +660,8 @@ class BrokerFenced(Attributable):
     reason: str
     deleted_znode: NotRequired[str | None]
     """`/workers/<id>`, if the broker has read that it is gone while its session is alive."""
+    has_session: NotRequired[bool]
+    """True if the broker's session is alive, and a client has deleted or overwritten its registration."""
 
 
 class BrokerUnfenced(Attributable):

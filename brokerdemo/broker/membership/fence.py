@@ -47,6 +47,8 @@ class Fence:
         self.fenced = False
         self.deleted_znode: str | None = None
         """The broker's registration, if its deletion is why the broker is fenced."""
+        self.has_session = False
+        """True if the broker is fenced although its session is known to be alive."""
         self._lifted = trio.Event()
         self._became_fenced = trio.Event()
 
@@ -103,15 +105,15 @@ class Fence:
             self.fenced or now_s - self._lifted_s <= limit_s or now_s - self._ticked_s > limit_s
         )
 
-    def fence(self, reason: str, deleted_znode: str | None = None) -> None:
+    def fence(self, reason: str, deleted_znode: str | None = None, *, has_session: bool = False) -> None:
         """Fence the broker for `reason`. Only the first reason is reported."""
         self.check()
         if not self.fenced:
-            self._fence(reason, deleted_znode)
+            self._fence(reason, deleted_znode, has_session=has_session)
 
-    def _fence(self, reason: str, deleted_znode: str | None = None) -> None:
+    def _fence(self, reason: str, deleted_znode: str | None = None, *, has_session: bool = False) -> None:
         self._become_fenced()
-        self.deleted_znode = deleted_znode
+        self.deleted_znode, self.has_session = deleted_znode, has_session
         self._on_fenced(reason)
 
     def _become_fenced(self) -> None:

@@ -144,9 +144,9 @@ async def watch_registration(
                     was_invalid |= stat.version > 0 and await _delete_if_invalid(zk, path, epoch)
                     continue
                 if was_invalid:
-                    fence.fence(f"{path} was overwritten with an invalid value")
+                    fence.fence(f"{path} was overwritten with an invalid value", has_session=True)
                 else:
-                    fence.fence(f"{path} is not this registration any more", deleted_znode=path)
+                    fence.fence(f"{path} was deleted", deleted_znode=path, has_session=True)
                 if stat is not None:
                     await _raise_if_taken_over(zk, path, owner)
                 nursery.cancel_scope.cancel()

@@ -225,7 +225,7 @@ class ControllerLoop:
         async with self._zk.watch_exists(znodes.MASTER) as changes:
             async for stat in changes:
                 if stat is None or stat.ephemeral_owner != self._zk.session_id:
-                    self._deposed = f"{znodes.MASTER} is not its own any more"
+                    self._deposed = f"{znodes.MASTER} was deleted"
                     self._deleted_znode = znodes.MASTER
                     self._changed.set()
                     return

@@ -59,6 +59,8 @@ class _Run:
         """True if the supervisor is closing the broker's session, or has closed it."""
         self.shuts_down = False
         """True if the broker has begun a controlled shutdown, in which it closes its own session."""
+        self.was_unregistered_by_client = False
+        """True if a client has deleted or overwritten the broker's znode, and the broker has not registered again."""
         self.loss_reported = False
         """True once a controller has reported `broker_lost` for this incarnation."""
 
@@ -66,7 +68,9 @@ class _Run:
         """Return what ended this incarnation's session, as far as the supervisor knows."""
         if (self.child.asked_to_stop and not self.child.stopped) or self.shuts_down:
             return "goodbye"
-        return "certificate" if self.closing else "session_timeout"
+        if self.closing:
+            return "certificate"
+        return "unknown" if self.was_unregistered_by_client else "session_timeout"
 
 
 class LocalBroker(Process):
@@ -314,7 +318,10 @@ class LocalBroker(Process):
         match event["event"]:
             case "broker_stopping":
                 run.shuts_down = True
+            case "broker_fenced":
+                run.was_unregistered_by_client = event.get("has_session", False)
             case "broker_registered" if run is self._run:
+                run.was_unregistered_by_client = False
                 self.registered_ns, self.port = event["t_ns"], event.get("port") or self.port
                 self.options["secure_port"] = event.get("secure_port", 0)
                 self.options["listener_ports"] = event.get("listener_ports", {})

@@ -6,6 +6,7 @@ import socket
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 
 from brokerdemo.cluster.event_log import EventLog
@@ -36,6 +37,23 @@ async def test_a_broker_that_kept_its_session_is_registered_again(nursery: trio.
             channel.sendall(json.dumps({"event": name, "t_ns": 1, "broker": 1}).encode() + b"\n")
             await log.wait_change(after=before)
             assert broker.registered is registered, name
+
+
+@pytest.mark.parametrize(("has_session", "cause"), [(False, "session_timeout"), (True, "unknown")])
+async def test_an_edited_registration_is_not_blamed_on_the_session_timeout(has_session, cause, nursery, tmp_path):
+    forks: Any = Forks()
+    log = EventLog()
+    brokers = LocalBrokers(log, forks, certificates=False)
+    broker = brokers.by_id[1] = LocalBroker(1, {"port": 0}, tmp_path, tmp_path, brokers)
+    await broker.start(nursery)
+    with forks.channel as channel:
+        for event in ({"event": "broker_registered"}, {"event": "broker_fenced", "has_session": has_session}):
+            before = log.last_seq
+            channel.sendall(json.dumps({**event, "t_ns": 1, "broker": 1}).encode() + b"\n")
+            await log.wait_change(after=before)
+        lost = {"event": "broker_lost", "broker": 1, "by": "unknown"}
+        brokers.add_cause_of_loss(lost)
+    assert lost["by"] == cause
 
 
 async def test_a_start_that_fails_on_a_full_disk_is_not_reported_as_a_bug(tmp_path: Path) -> None:

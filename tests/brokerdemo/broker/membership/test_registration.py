@@ -140,7 +140,9 @@ async def test_a_registration_overwritten_with_an_invalid_value_is_recreated(clu
     again = await running.events.first(since, event="broker_registered")
     value, stat = await cluster.zk.get(znodes.worker_path(1))
     assert (znodes.Worker.decode(value).port, stat.czxid) == (again["port"], again["zxid"])
-    assert "overwritten" in (await running.events.first(since, event="broker_fenced"))["reason"]
+    fenced = await running.events.first(since, event="broker_fenced")
+    assert "overwritten" in fenced["reason"]
+    assert fenced["has_session"]
 
 
 async def test_a_broker_outlives_its_session_but_not_its_supervisor(cluster: Any) -> None:
