@@ -25,6 +25,7 @@ def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
             "brokerdemo kill 3                        # kill broker 3, time the recovery",
+            "brokerdemo kill worker                   # any broker but the controller",
             "brokerdemo kill controller --within 2s   # exit 5 unless led again in 2 s",
             "brokerdemo kill leader:demo/0 -s TERM    # graceful shutdown",
             "brokerdemo kill 2 --lose-disk            # also delete its data",

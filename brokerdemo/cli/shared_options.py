@@ -51,10 +51,10 @@ Targets = Annotated[
     list[str],
     typer.Argument(
         metavar="TARGET...",
-        help="A broker id (3), a range (1-3), controller (or master), leader:TOPIC/N, follower:TOPIC/N,"
-        " coordinator:GROUP, rack:NAME, leader (the broker that leads the most partitions), random,"
-        " dead, all, or coordination"
-        " (the coordination server). Prefix a target with ! to exclude it.",
+        help="A broker id (3), a range (1-3), controller (or master), worker (a broker that is not the controller),"
+        " leader:TOPIC/N, follower:TOPIC/N, coordinator:GROUP, rack:NAME, leader (the broker that leads the most"
+        " partitions), random, dead, all, or coordination (the coordination server)."
+        " Prefix a target with ! to exclude it.",
         show_default=False,
         autocompletion=complete_targets,
     ),

@@ -1,9 +1,9 @@
 """Target expressions such as `controller`, `leader:orders/0`, `1-3` or `random`, which select processes.
 
     target  := ["!"] part ("," ["!"] part)*
-    part    := ID | ID "-" ID | "controller" | "master" | "leader" [":" TOPIC "/" N] | "follower:" TOPIC "/" N
-             | "coordinator:" (GROUP | TRANSACTIONAL_ID) | "random" | "coordination" [":" N] | "coordination-leader"
-             | "coordination-follower" | "dead" | "all"
+    part    := ID | ID "-" ID | "controller" | "master" | "worker" | "leader" [":" TOPIC "/" N]
+             | "follower:" TOPIC "/" N | "coordinator:" (GROUP | TRANSACTIONAL_ID) | "random" | "coordination" [":" N]
+             | "coordination-leader" | "coordination-follower" | "dead" | "all"
 
 The command line, scenarios and the Python API share this grammar. `find` resolves an expression to the processes of a
 running cluster, without duplicates and in the order written. `all` means every broker, but no coordination server. `!`
@@ -12,6 +12,7 @@ excludes a target: `random,!controller` chooses among the other brokers.
 
 import difflib
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal, Protocol, TypeAlias, TypeVar
@@ -26,12 +27,13 @@ Target: TypeAlias = int | Coordination
 COORDINATION: Coordination = "coordination"
 
 Kind: TypeAlias = Literal[
-    "ids", "controller", "leader", "follower", "random", "all", "dead",
+    "ids", "controller", "worker", "leader", "follower", "random", "all", "dead",
     "coordination", "coordination-leader", "coordination-follower", "coordinator", "rack",
 ]  # fmt: skip
 _WORDS: dict[str, Kind] = {
     "controller": "controller",
     "master": "controller",
+    "worker": "worker",
     "leader": "leader",
     "random": "random",
     "all": "all",
@@ -101,6 +103,8 @@ class Candidates:
         names = [str(broker) for broker in self.brokers]
         if self.controller is not None and self.controller not in self.remote:
             names.append("controller")
+        if self.live - {self.controller}:
+            names.append("worker")
         if self.live:
             names.append("random")
         if self.stopped:
@@ -156,7 +160,7 @@ def _unreadable(piece: str) -> ClusterError:
     return ClusterError(
         Code.NOT_FOUND,
         f"{piece!r} is not a target" + (f"; did you mean {near[0]}?" if near else ""),
-        "a target is 3, 1-3, controller, leader, leader:TOPIC/0, follower:TOPIC/0,"
+        "a target is 3, 1-3, controller, worker, leader, leader:TOPIC/0, follower:TOPIC/0,"
         " coordinator:GROUP, rack:NAME, random, coordination, dead or all;"
         " !controller after it excludes one",
         "brokerdemo kill controller",
@@ -210,7 +214,7 @@ def resolve(parts: Sequence[Part], view: Candidates, rng: Chooser) -> list[Targe
         if part.excluded:
             continue
         # A part that chooses a broker chooses among those that are not excluded.
-        choice = part.kind in ("random", "follower") or (part.kind == "leader" and not part.topic)
+        choice = part.kind in ("random", "worker", "follower") or (part.kind == "leader" and not part.topic)
         named = _resolve_part(part, others if choice else view, rng, selected)
         left = [target for target in named if target not in excluded]
         if named and not left:
@@ -275,17 +279,34 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
             if not left:
                 raise UnknownTargetError("no live broker is left to choose from", view.valid())
             return (rng.choice(left),)
+        case "worker":
+            return (_worker(view, taken),)
         case "leader" if not part.topic:
-            counts = dict.fromkeys([broker for broker in view.brokers if broker not in view.dead], 0)
-            for (topic, _), leader in view.leaders.items():
-                if leader in counts and topic not in OWN_TOPICS:
-                    counts[leader] += 1
-            best = max(counts.values(), default=0)
-            if best == 0:
+            led = _partitions_led(view)
+            leaders = [broker for broker in view.brokers if broker not in view.dead and led[broker]]
+            if not leaders:
                 raise VacantRoleError("no broker of this host leads a partition now", view.valid())
-            return (min(broker for broker, count in counts.items() if count == best),)
+            return (min(leaders, key=lambda broker: (-led[broker], broker)),)
         case _:
             return _of_partition(part, view)
+
+
+def _partitions_led(view: Candidates) -> Counter[int]:
+    """Count the partitions of users' topics that each broker leads."""
+    return Counter(leader for (topic, _), leader in view.leaders.items() if topic not in OWN_TOPICS)
+
+
+def _worker(view: Candidates, taken: Sequence[Target]) -> int:
+    """Return the live broker that leads the most partitions, among those that are not the controller or `taken`."""
+    # During an election, any live broker may be the next controller. Without a coordination server of its own, the
+    # cluster may be an external one that never names its controller.
+    if view.controller in view.dead or (view.controller is None and view.coordination):
+        raise VacantRoleError("there is no controller now, so any broker may become it", view.valid())
+    workers = [broker for broker in view.brokers if broker in view.live and broker not in (view.controller, *taken)]
+    if not workers:
+        raise UnknownTargetError("no live broker is left that is not the controller", view.valid())
+    led = _partitions_led(view)
+    return min(workers, key=lambda broker: (-led[broker], broker))
 
 
 def _of_partition(part: Part, view: Candidates) -> Sequence[Target]:

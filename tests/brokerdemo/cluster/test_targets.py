@@ -41,6 +41,9 @@ VIEW = Candidates(
         (" 2 , 1", [2, 1]),
         ("controller", [2]),
         ("master", [2]),
+        ("worker", [1]),
+        ("worker,worker", [1, 4]),
+        ("worker,!1", [4]),
         ("leader", [1]),
         ("leader:demo/1", [2]),
         ("follower:demo/0", [2]),
@@ -62,6 +65,18 @@ VIEW = Candidates(
 )
 def test_resolves(text: str | int | list[str | int], expected: list[object]) -> None:
     assert find(text, VIEW, random.Random(1)) == expected
+
+
+def test_worker_is_never_the_controller_nor_a_dead_broker() -> None:
+    assert find("worker", replace(VIEW, controller=1), random.Random(1)) == [2]
+    with pytest.raises(UnknownTargetError, match="no live broker is left that is not the controller"):
+        find("worker", replace(VIEW, live=frozenset({2})), random.Random(1))
+
+
+@pytest.mark.parametrize("election", [{"controller": None}, {"dead": frozenset({2})}])
+def test_worker_waits_for_the_next_controller(election) -> None:
+    with pytest.raises(VacantRoleError):
+        find("worker", replace(VIEW, **election), random.Random(1))
 
 
 UNREADABLE = "| x | 3-1 | 1,,2 | leader: | leader:demo | leader:demo/x | -1 | zk:x | 1-99999999 | !controller | 1,!"
