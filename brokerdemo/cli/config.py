@@ -1,5 +1,6 @@
 """`brokerdemo config get|set|unset|watch`: dynamic settings, and how long each broker takes to apply a change."""
 
+import re
 import textwrap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, cast
@@ -12,12 +13,22 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.settings.names import without_secret
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import SettingValue
+    from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
 
 
 Scope = Annotated[
-    str, typer.Argument(metavar="SCOPE", help="One of cluster, broker:ID, topic:NAME or group:ID.", show_default=False)
+    str,
+    typer.Argument(
+        metavar="[SCOPE]", help="One of cluster (the default), broker:ID, topic:NAME or group:ID.", show_default=False
+    ),
 ]
+_SETTING = re.compile(r"[^:=]*[._][^:=]*|[^:=]+=.*", re.DOTALL)
+"""Matches `num.partitions`, `KAFKA_NUM_PARTITIONS` and `KEY=VALUE`, but no scope."""
+
+
+def _with_scope(first: str, others: Sequence[str]) -> tuple[str, list[str]]:
+    """Split a command's arguments into the scope and the settings. If the first is a setting, the scope is cluster."""
+    return ("cluster", [first, *others]) if _SETTING.fullmatch(first) else (first, list(others))
 
 
 def ask(call: verbs.Call[verbs.Reply], bootstrap: str, client_config: str) -> verbs.Reply:
@@ -34,12 +45,14 @@ def add(app: typer.Typer) -> None:
     config.command(
         epilog=opt.examples(
             "brokerdemo config get                           # list all cluster settings",
-            "brokerdemo config get broker:3 num.partitions   # print one value",
+            "brokerdemo config get reassign.delay.ms         # print one value",
+            "brokerdemo config get broker:3 num.partitions",
         )
     )(get)
     config.command(
         "set",
         epilog=opt.examples(
+            "brokerdemo config set reassign.delay.ms=3000",
             "brokerdemo config set topic:orders retention=10m",
             "brokerdemo config set cluster log.retention=168h",
             "brokerdemo config set topic:orders min.insync.replicas=2 segment=1h",
@@ -61,8 +74,10 @@ def get(
 ) -> None:
     """Show settings and their current values.
 
-    Lists each setting of the scope (default: cluster) with its value, its default, and where the value comes from.
+    Lists each setting of the scope with the value in force, its default, and where the value comes from.
     """
+    if not key and _SETTING.fullmatch(scope):
+        scope, key = "cluster", scope
     found = ask(verbs.config_get(scope=scope, key=key or None), bootstrap, client_config)
     if as_json:
         screen.emit(found, schema="brokerdemo.settings/1")
@@ -70,15 +85,35 @@ def get(
     settings = found.get("settings", ())  # missing in responses from the first release
     if key:
         screen.out(str(settings[0]["value"] if settings else found["config"][key]))
+        _warn_of_rejections(found)
         return
     if not settings:  # the supervisor of an external cluster lists only the settings that are set
         screen.out("\n".join(f"{name}={value}" for name, value in found["config"].items()) or "nothing is set")
         return
     for line in table_of(settings, screen.look().width):
         screen.out(line)
+    _warn_of_rejections(found)
     if unknown := sorted(found["config"].keys() - {one["name"] for one in settings}):
         screen.warn(f"{found['znode']} also holds {', '.join(unknown)}, which the brokers do not recognize")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
+
+
+def _warn_of_rejections(found: "ConfigGetReply") -> None:
+    """Say which values of a znode the brokers have rejected, and where they now use different ones."""
+    if "rejected" not in found:
+        return
+    from brokerdemo.observe.events import describe_rejection
+    from brokerdemo.observe.fault_kinds import processes_name
+    from brokerdemo.observe.statements.conditions import grouped  # slow to import
+
+    for text, brokers in grouped((describe_rejection(entry), entry["broker"]) for entry in found["rejected"]):
+        screen.warn(f"rejected by {processes_name(brokers)}: {text}")
+    screen.say("  A broker keeps the last valid value until it restarts.")
+    for setting in found["settings"]:
+        by_broker = setting.get("by_broker", {})
+        if by_value := grouped((value or "empty", int(broker)) for broker, value in by_broker.items()):
+            values = (f"{value} on {processes_name(brokers)}" for value, brokers in by_value)
+            screen.warn(f"{setting['name']} is {', and '.join(values)}")
 
 
 def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
@@ -105,10 +140,10 @@ def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
 
 
 def set_(
-    scope: Scope,
+    scope: Scope = "cluster",
     settings: Annotated[
-        list[str], typer.Argument(metavar="KEY=VALUE...", help="Settings to change.", show_default=False)
-    ],
+        list[str] | None, typer.Argument(metavar="KEY=VALUE...", help="Settings to change.", show_default=False)
+    ] = None,
     within: Annotated[str, opt.timeout("10s")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
@@ -118,13 +153,19 @@ def set_(
 
     Waits until every live broker has applied the change.
     """
-    wanted = opt.pairs(settings, opt.command("config", "set", scope, "KEY=VALUE"))
-    _write(scope, wanted, within, bootstrap, client_config, as_json)
+    scope, settings = _with_scope(scope, settings or ())
+    lacks_equals_sign = len(settings) == 2 and "=" not in "".join(settings)
+    example = opt.command("config", "set", scope, "=".join(settings) if lacks_equals_sign else "KEY=VALUE")
+    if not settings:
+        raise opt.usage("config set needs KEY=VALUE", example)
+    _write(scope, opt.pairs(settings, example), within, bootstrap, client_config, as_json)
 
 
 def unset(
-    scope: Scope,
-    keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Settings to remove.", show_default=False)],
+    scope: Scope = "cluster",
+    keys: Annotated[
+        list[str] | None, typer.Argument(metavar="KEY...", help="Settings to remove.", show_default=False)
+    ] = None,
     within: Annotated[str, opt.timeout("10s")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
@@ -134,6 +175,9 @@ def unset(
     from brokerdemo.settings.assignments import stored_name
     from brokerdemo.settings.definitions import SETTINGS
 
+    scope, keys = _with_scope(scope, keys or ())
+    if not keys:
+        raise opt.usage("config unset needs the name of a setting", opt.command("config", "unset", scope, "KEY"))
     # `config set` stores `retention=1h` as `retention.ms`. A short name that is itself stored is meant literally.
     full_names = {key: f"{key}.ms" if f"{key}.ms" in SETTINGS else stored_name(key) for key in keys}
     if any(key != full for key, full in full_names.items()):
@@ -166,8 +210,7 @@ def _write(
 def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
     """Watch a scope for changes.
 
-    Prints the current settings of the scope (default: cluster), then each change as brokers apply or reject it.
-    Press Ctrl-C to stop.
+    Prints the current settings of the scope, then each change as brokers apply or reject it. Press Ctrl-C to stop.
     """
     from brokerdemo.cli import events
 
@@ -179,7 +222,9 @@ def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
         screen.emit(found, schema="brokerdemo.settings/1")
     else:
         settings = "  ".join(f"{key}={value}" for key, value in sorted(found["config"].items()))
-        screen.out(f"{found['znode']}  {settings or 'nothing is set; the defaults apply'}")
+        nothing = "no valid setting" if "rejected" in found else "nothing is set; the defaults apply"
+        screen.out(f"{found['znode']}  {settings or nothing}")
+        _warn_of_rejections(found)
     # Changes written directly to the znode by another client appear only in the brokers' events.
     about_settings = {"config_written", "config_applied", "config_rejected"}
     with client.request(verbs.events(follow=True, since=since)) as answers:

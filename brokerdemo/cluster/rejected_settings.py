@@ -1,6 +1,7 @@
-"""The settings that brokers have rejected, for `status`."""
+"""The settings that brokers have rejected, and the values that they use instead, for `status` and `config get`."""
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
+from typing import Any
 
 from brokerdemo import znodes
 from brokerdemo.cluster.replies import RejectedSetting
@@ -12,7 +13,7 @@ _SETTINGS, _REQUESTS = "/config/", "/admin/"
 
 
 class RejectedSettings:
-    """Tracks the settings that brokers have rejected, for `status`.
+    """Tracks the settings that brokers have rejected.
 
     A rejected setting stays listed until that broker reports the next version of the znode or is restarted. An invalid
     znode outside /config stays listed as long as it is invalid, even if the controller changes. A rejected request
@@ -22,6 +23,8 @@ class RejectedSettings:
     def __init__(self) -> None:
         self._by: dict[tuple[int, str], dict[str, ConfigRejected]] = {}
         """The rejections by broker and znode, then by the name of the setting."""
+        self._applied: dict[int, dict[str, dict[str, Any]]] = {}
+        """The values in force by broker, znode and name. A broker that has restarted knows no last valid value."""
 
     def listen(self, event: SettingsEvent) -> None:
         match event["event"]:
@@ -36,7 +39,9 @@ class RejectedSettings:
                 where, version = (event["broker"], event["znode"]), event.get("mzxid")
                 if any(version is None or one.get("mzxid") != version for one in self._by.get(where, {}).values()):
                     del self._by[where]
+                self._note_applied(event)
             case "process_started" if "broker" in event:
+                self._applied.pop(event["broker"], None)
                 self._by = {
                     (broker, znode): keys for (broker, znode), keys in self._by.items() if broker != event["broker"]
                 }
@@ -45,6 +50,16 @@ class RejectedSettings:
                 self._by = {
                     (broker, znode): keys for (broker, znode), keys in self._by.items() if znode != znodes.MASTER_EPOCH
                 }
+
+    def _note_applied(self, event: ConfigApplied) -> None:
+        of_broker = self._applied.setdefault(event["broker"], {})
+        merged = of_broker.pop(event["znode"], {}) | event.get("changed", {})
+        if values := {name: value for name, value in merged.items() if value is not None}:
+            of_broker[event["znode"]] = values
+
+    def kept_values(self, broker: int, znode: str) -> Mapping[str, Any] | None:
+        """Return the values that a broker uses for a znode of which it has rejected a part, and otherwise None."""
+        return self._applied.get(broker, {}).get(znode, {}) if (broker, znode) in self._by else None
 
     def now(self, unreadable: Container[str] | None) -> list[RejectedSetting]:
         """Return the current rejections. `unreadable` has the paths of the invalid znodes, or is None if unknown."""

@@ -146,7 +146,7 @@ class RejectedSetting(TypedDict):
     value: Any
     reason: str
     znode: NotRequired[str]
-    """From `status` only."""
+    """From `status` and `config get` only."""
     delay_ms: NotRequired[float]
     """From `config set` only: the time from the write to the rejection."""
 
@@ -419,6 +419,8 @@ class SettingValue(TypedDict):
     """`default`, `brokerdemo up`, or the znode that sets it."""
     does: str
     """The description of the setting."""
+    by_broker: NotRequired[dict[str, str]]
+    """The value of each running broker, if they differ because some have restarted since the znode became invalid."""
 
 
 class ConfigGetReply(TypedDict):
@@ -430,6 +432,9 @@ class ConfigGetReply(TypedDict):
     config: dict[str, str]
     """The contents of the znode."""
     settings: list[SettingValue]
+    rejected: NotRequired[list[RejectedSetting]]
+    """Present if running brokers reject a value in this scope's znode or the cluster's. `settings` then has the last
+    valid values, which stay in force."""
 
 
 class AppliedSetting(TypedDict):

@@ -1,7 +1,7 @@
 """The demo: five brokers, the three znodes, a failover and a reassignment.
 
-`up` creates the topic `demo`, with six partitions of three replicas. The tour continues in test_fixtures.py,
-test_dashboard.py and test_other_commands.py.
+`up` creates the topic `demo`, with six partitions of three replicas. The tour continues in test_readme.py,
+test_fixtures.py, test_dashboard.py and test_other_commands.py.
 """
 
 import signal
@@ -51,6 +51,25 @@ def test_every_broker_follows_config(up, brokerdemo):
     up("-n 5")
     assert brokerdemo("config set cluster reassign.delay.ms=3000").out.count("applied after") == 5
     assert brokerdemo("zk get /config/cluster").json["config"] == {"reassign.delay.ms": "3000"}
+
+
+def test_config_get_shows_the_values_in_force_while_the_znode_is_invalid(up, brokerdemo):
+    up("-n 3 --set reassign.delay.ms=600000")
+    brokerdemo("zk set /config/cluster reassign.delay.ms=4000")  # not JSON
+    for broker in (1, 2, 3):
+        ControlClient.find().call("await", event={"event": "config_rejected", "broker": broker}, since=0)
+    kept = brokerdemo("config get reassign.delay.ms")
+    assert kept.out == "600000\n"
+    assert "rejected by brokers 1-3: /config/cluster does not have the form" in kept.err
+
+    worker = brokerdemo("kill worker --json").json
+    assert "controller" not in worker["roles"]
+    brokerdemo("restart dead")  # the new process knows no last valid value
+    assert f"10000 on broker {worker['target']}" in brokerdemo("config get reassign.delay.ms").err
+
+    assert "no longer use reassign.delay.ms" in brokerdemo("config set num.partitions=2").err
+    repaired = brokerdemo("config get reassign.delay.ms")
+    assert (repaired.out, repaired.err) == ("10000\n", "")
 
 
 def test_the_controller_reassigns_the_replicas_of_a_dead_broker(up, brokerdemo):

@@ -31,7 +31,7 @@ from brokerdemo.settings.definitions import (
 )
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.legacy import check_legacy
-from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, as_text
+from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Values, as_text
 from brokerdemo.settings.names import without_secret
 
 ANSWER_WITHIN_MS = 10_000
@@ -44,28 +44,75 @@ async def config_get(context: ClusterContext, request: Request) -> ConfigGetRepl
     await _check_exists(context, scope)
     async with context.coordination.client("config get") as zk:
         config, version = await read_config(zk, znode)
-        in_force = await _in_force(context, zk, scope)
+        written = await _valid_values(zk, scope)
     of_scope = (setting for setting in SETTINGS.all() if kind in setting.scopes)
     listed = [setting for setting in of_scope if key or setting.does or setting.name in config.config]
     if key:
         listed = [setting for setting in listed if setting.name == key]
         if not listed and key not in config.config:
             raise _usage(scope, SETTINGS.check(kind, {key: ""})[1][0])
-    topic = scope.partition(":")[2] if kind in (TOPIC, GROUP) else ""
-    return {
+    running = _running_brokers(context, scope)
+    rejected = [
+        rejection
+        for rejection in context.rejected_settings.now(None)
+        if rejection["broker"] in running and rejection["znode"] in written
+    ]
+    of_znodes = _effective(context, scope, written)
+    by_broker = {
+        broker: _effective(context, scope, _used_by(context, broker, written)) for broker in running if rejected
+    }
+    reply: ConfigGetReply = {
         "scope": scope, "znode": znode, "version": version,
         "config": {name: text for name, text in config.config.items() if key in ("", name)},
-        "settings": [_described(setting, in_force, scope, topic) for setting in listed],
+        "settings": [_value_in_force(setting, scope, of_znodes, by_broker) for setting in listed],
     }  # fmt: skip
+    if rejected:
+        reply["rejected"] = rejected
+    return reply
 
 
-async def _in_force(context: ClusterContext, zk: coordination.Client, scope: str) -> Settings:
-    """Compute the effective settings of a scope from the znodes and the options of `up`, as a broker would."""
+def _running_brokers(context: ClusterContext, scope: str) -> list[int]:
+    """Return the brokers of this host that follow a scope's znode now. The controller comes first."""
+    kind, _, name = scope.partition(":")
+    members = context.brokers.by_id.values()
+    running = [member.broker_id for member in members if member.alive and not member.paused and member.registered]
+    if kind == BROKER:
+        return [broker for broker in running if broker == int(name)]
+    controller = context.model.state.controller
+    return sorted(running, key=lambda broker: (controller is None or broker != controller.broker, broker))
+
+
+def _used_by(context: ClusterContext, broker: int, written: Mapping[str, Values]) -> dict[str, Values]:
+    """Return the values that a broker uses for each znode: those that are `written`, unless it has rejected some."""
+    kept = {znode: context.rejected_settings.kept_values(broker, znode) for znode in written}
+    return {znode: written[znode] if values is None else values for znode, values in kept.items()}
+
+
+def _value_in_force(
+    setting: Setting[Any], scope: str, of_znodes: Settings, by_broker: Mapping[int, Settings]
+) -> SettingValue:
+    """Describe a setting as the first of these brokers uses it, or as it is written if there are none."""
+    described = {broker: _described(setting, settings, scope) for broker, settings in by_broker.items()}
+    first = next(iter(described.values()), None) or _described(setting, of_znodes, scope)
+    if any(other["value"] != first["value"] for other in described.values()):
+        first["by_broker"] = {str(broker): described[broker]["value"] for broker in sorted(described)}
+    return first
+
+
+async def _valid_values(zk: coordination.Client, scope: str) -> dict[str, Values]:
+    """Read the valid values in the znode of a scope and in the cluster's, by znode."""
+    kinds = {znodes.CONFIG_CLUSTER: CLUSTER, znode_of(scope): scope.partition(":")[0]}
+    return {path: SETTINGS.check(kind, (await read_config(zk, path))[0].config)[0] for path, kind in kinds.items()}
+
+
+async def _of_cluster(context: ClusterContext, zk: coordination.Client) -> Settings:
+    return _effective(context, CLUSTER, await _valid_values(zk, CLUSTER))
+
+
+def _effective(context: ClusterContext, scope: str, by_znode: Mapping[str, Values]) -> Settings:
+    """Compute the effective settings of a scope from the znodes' values and the options of `up`, as a broker would."""
     kind, _, name = scope.partition(":")
     broker = int(name) if kind == BROKER else -1
-    by_znode = {}
-    for path, path_kind in {znodes.CONFIG_CLUSTER: CLUSTER, znode_of(scope): kind}.items():
-        by_znode[path] = SETTINGS.check(path_kind, (await read_config(zk, path))[0].config)[0]
     member = context.brokers.by_id.get(broker)
     options = context.options
     start = chosen_defaults(options.kafka_version, like_kafka=options.like_kafka)
@@ -75,8 +122,9 @@ async def _in_force(context: ClusterContext, zk: coordination.Client, scope: str
     return Settings.of(start, by_znode, broker)
 
 
-def _described(setting: Setting[Any], settings: Settings, scope: str, topic: str) -> SettingValue:
-    value, source = settings.find(setting, topic)
+def _described(setting: Setting[Any], settings: Settings, scope: str) -> SettingValue:
+    kind, _, name = scope.partition(":")
+    value, source = settings.find(setting, name if kind in (TOPIC, GROUP) else "")
     if source == "start":
         source = "brokerdemo up" if value != setting.default else "default"
     elif source != "default":
@@ -125,7 +173,7 @@ async def _timing_conflicts(context: ClusterContext, scope: str, changed: Collec
     """Return the changed settings that leave consumers with a heartbeat interval above their session timeout."""
     async with context.coordination.client("config set") as zk:
         config = (await read_config(zk, znode_of(scope)))[0].config
-        present = await _in_force(context, zk, CLUSTER)
+        present = await _of_cluster(context, zk)
     return check_timing(scope.partition(":")[0], config, changed, present)
 
 
@@ -152,11 +200,10 @@ async def _change(
             "mzxid": stat.mzxid,
         }
     )
-    waited = {m.broker_id for m in context.brokers.by_id.values() if m.alive and not m.paused and m.registered}
-    if scope.startswith("broker:"):
-        waited &= {int(scope.partition(":")[2])}
+    waited = set(_running_brokers(context, scope))
     applied: dict[int, AppliedSetting] = {}
     rejected: list[RejectedSetting] = []
+    removed: set[str] = set()
 
     async def check() -> str:
         nonlocal since
@@ -169,6 +216,7 @@ async def _change(
             broker, delay_ms = event["broker"], round((event["t_ns"] - written_ns) / 1e6, 3)
             if event["event"] == "config_applied":
                 applied.setdefault(broker, {"broker": broker, "delay_ms": delay_ms})
+                removed.update(name for name, value in event.get("changed", {}).items() if value is None)
             else:
                 # Even with `check`, the znode may hold an invalid setting that another client wrote.
                 key, value, reason = event["key"], event["value"], event["reason"]
@@ -182,6 +230,9 @@ async def _change(
         "scope": scope, "znode": znode, "version": stat.version, "settings": settings,
         "applied": [applied[b] for b in sorted(applied)], "rejected": rejected,
     }  # fmt: skip
+    # Example: somebody has overwritten the znode with text that is not JSON, and the brokers kept its last values.
+    if dropped := sorted(removed - settings.keys()):
+        result["warning"] = f"the brokers no longer use {some(dropped)}, which {znode} did not hold any more"
     if unmet:
         note = "" if unmet.obstacle else "they may be cut off from the coordination service"
         raise unmet.error(f"{znode} is written, but some brokers did not answer", "brokerdemo status", note, result)
@@ -237,7 +288,7 @@ async def checked(context: ClusterContext, scope: str, settings: Mapping[str, An
         rejected += check_listeners(values, start_values(member.start_settings))
     if check_legacy(values, Settings(cluster={LEGACY_CONFIGS.name: False})):
         async with context.coordination.client("config set") as zk:
-            rejected += check_legacy(values, await _in_force(context, zk, CLUSTER))
+            rejected += check_legacy(values, await _of_cluster(context, zk))
     rejected = as_written(rejected, settings)
     if len(rejected) > 1:
         what, do = f"{len(rejected)} settings cannot be set", f"brokerdemo config get {shlex.quote(scope)}"
