@@ -1,15 +1,16 @@
 """The CLI's entry point: looks up the command, runs it, and converts its outcome to an exit code.
 
-Only the module of the requested command is imported; the full `--help` imports all of them. Global options may
+Only the module of the requested command is imported; the help of all commands imports all of them. Global options may
 appear anywhere on the command line.
 """
 
 import importlib
+import itertools
 import os
 import signal
 import sys
 import traceback
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from types import FrameType
 from typing import Annotated, Any
@@ -47,67 +48,70 @@ EPILOG = "\n".join(
         "  BROKERDEMO_CLUSTER      default for --cluster",
         "  BROKERDEMO_HOME         directory for the state and data of all clusters",
         "  NO_COLOR, FORCE_COLOR   disable or force colored output",
-        "",
-        "\b",
-        "Examples:",
-        "  brokerdemo up -n 5                # start five brokers in the foreground",
-        "  brokerdemo kill controller        # in a second terminal: time a failover",
-        "  brokerdemo scenario run kill_master --repeat 5",
     ]
 )
-"""The end of the top-level help. The examples come last, so that they stay on the screen."""
-_SECTIONS = {
-    "up": "Cluster",
-    "kill": "Fault Injection",
-    "events": "Inspection",
-    "produce": "Kafka",
-    "exercise": "Learning and Testing",
-    "doctor": "Other",
-}
-"""The sections of the command list in `--help`, keyed by the command in `COMMANDS` that starts each."""
-_FIRST_COMMANDS = (
-    "up", "status", "dashboard", "kill", "pause", "cut", "heal", "restart", "timeline", "exercise", "scenario", "down",
-)  # fmt: skip
-"""The commands in the short help."""
-_SHORT_EPILOG = """\b
-Start with `brokerdemo up`, and run `brokerdemo kill 2` in a second terminal.
-Options of a command: brokerdemo COMMAND --help
-All commands, global options and exit codes: brokerdemo --help --all"""
+"""The end of `--help --all`."""
+_SECTIONS = {"up": "Cluster and Fault", "produce": "Kafka", "exercise": "Learning and Testing", "doctor": "Other"}
+"""The sections that follow the demo's commands in the help, keyed by the command in `COMMANDS` that starts each."""
+_DESCRIPTION = """\b
+Run Kafka-style brokers, kill some, and time the failover. Each broker
+registers under /workers, competes for /master and follows /config."""
+_EXAMPLES = """\b
+brokerdemo up -n 5                    # start five brokers
+brokerdemo kill master                # in a second terminal: a failover
+brokerdemo scenario run kill_master   # assert the recovery time"""
+_DEMO_COMMANDS = ("up", "kill", "status", "dashboard", "zk", "config", "scenario", "down")
+_HIDDEN_ALIASES = ("ps",)
+_MORE_HELP = """\b
+A command's options and examples: brokerdemo COMMAND --help
+Global options, exit codes and variables: brokerdemo --help --all"""
 
 
 class _SectionedGroup(TyperGroup):
-    """The top-level command group, whose help lists the commands in sections."""
+    """The top-level command group, whose help lists the commands in sections, and then the options."""
 
-    def format_commands(self, ctx: Any, formatter: Any) -> None:
-        width = max(map(len, COMMANDS))
-        sections: dict[str, list[tuple[str, str]]] = {}
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        sections = {"Demo": list(_DEMO_COMMANDS)}
         title = ""
         for name in COMMANDS:
             title = _SECTIONS.get(name, title)
-            if (command := self.commands.get(name)) and not command.hidden:
-                summary = command.get_short_help_str(formatter.width - width - 6)
-                sections.setdefault(title, []).append((name.ljust(width), summary))
-        for title, rows in sections.items():
+            if name not in (*_DEMO_COMMANDS, *_HIDDEN_ALIASES):
+                sections.setdefault(title, []).append(name)
+        for title, names in sections.items():
             with formatter.section(f"{title} Commands"):
-                formatter.write_dl(rows)
+                self._describe(names, formatter)
+        with formatter.section("Options"):
+            formatter.write_dl([row for option in self.get_params(ctx) if (row := option.get_help_record(ctx))])
+
+    def _describe(self, names: Sequence[str], formatter: Any) -> None:
+        width = max(map(len, COMMANDS))
+        room = formatter.width - width - 6
+        formatter.write_dl([(name.ljust(width), self.commands[name].get_short_help_str(room)) for name in names])
 
 
-class _ShortHelpGroup(TyperGroup):
-    """The top-level command group with a help that fits a screen of 80x24."""
+class _ShortHelpGroup(_SectionedGroup):
+    """The top-level command group with a help that fits a screen of 80x24. It describes only the demo's commands."""
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        width = formatter.width - max(map(len, _FIRST_COMMANDS)) - 4
-        with formatter.section("Common Commands"):
-            formatter.write_dl([(name, self.commands[name].get_short_help_str(width)) for name in _FIRST_COMMANDS])
+        others = [name for name in COMMANDS if name not in (*_DEMO_COMMANDS, *_HIDDEN_ALIASES)]
+        with formatter.indentation():
+            formatter.write_paragraph()
+            self._describe(_DEMO_COMMANDS, formatter)
+            formatter.write_paragraph()
+            formatter.write_text(f"Other commands: {', '.join(others)}.")
+
+    def format_epilog(self, ctx: Any, formatter: Any) -> None:
+        with formatter.indentation():
+            formatter.write_text(self.epilog)
 
 
-def build(command: str | None, *, short_help: bool = False) -> typer.Typer:
-    """Build the typer app with only the module of `command`, or if it is unknown, those that the help lists."""
+def build(command: str | None, *, short_help: bool = False, full_help: bool = False) -> typer.Typer:
+    """Build the typer app with only the module of `command`, or if it is unknown, those that the help describes."""
     app = typer.Typer(
         name="brokerdemo",
         cls=_ShortHelpGroup if short_help else _SectionedGroup,
-        help="Run a Kafka-style cluster on a ZooKeeper-compatible service, inject faults, and measure how it recovers.",
-        epilog=screen.typeable(_SHORT_EPILOG if short_help else EPILOG),
+        help=f"{_DESCRIPTION}\n\n{screen.typeable(_EXAMPLES)}",
+        epilog=EPILOG if full_help else _MORE_HELP,
         no_args_is_help=True,
         rich_markup_mode=None,
         pretty_exceptions_enable=False,
@@ -115,7 +119,7 @@ def build(command: str | None, *, short_help: bool = False) -> typer.Typer:
         add_completion=command not in COMMANDS,
     )
     app.callback()(_globals)
-    listed = _FIRST_COMMANDS if short_help and not _is_completing() else COMMANDS
+    listed = _DEMO_COMMANDS if short_help and not _is_completing() else COMMANDS
     needed = [command] if command and command in COMMANDS else listed
     for module in dict.fromkeys(COMMANDS[name] for name in needed):
         importlib.import_module(f"brokerdemo.cli.{module}").add(app)
@@ -194,10 +198,10 @@ def _run(words: list[str]) -> int:
     try:
         signal.signal(signal.SIGINT, _interrupt)
         line = ["version"] if words == ["--version"] else globals_first(words)
-        app = build(None if _is_completing() else command_of(line), short_help=_wants_short_help(line))
-        if set(line) in ({"--help", "--all"}, {"-h", "--all"}):
-            line = ["--help"]
-        app(args=line, prog_name=screen.program())
+        full_help = set(line) in ({"--help", "--all"}, {"-h", "--all"})
+        command = None if _is_completing() or _wants_main_help(line) else command_of(line)
+        app = build(command, short_help=_wants_short_help(line), full_help=full_help)
+        app(args=["--help"] if full_help else line, prog_name=screen.program())
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else int(bool(end.code))
     except Interrupted as stop:
@@ -225,8 +229,13 @@ def _is_completing() -> bool:
     return any(name.endswith("_COMPLETE") and "BROKERDEMO" in name for name in os.environ)
 
 
+def _wants_main_help(words: list[str]) -> bool:
+    """Return True if the help is asked for before a command, as in `brokerdemo --help kill`."""
+    return bool({"--help", "-h"} & set(itertools.takewhile(lambda word: word != command_of(words), words)))
+
+
 def _wants_short_help(words: list[str]) -> bool:
-    """Return True without arguments, and for `--help` on a screen. A pipe gets the full help."""
+    """Return True without arguments, and for `--help` on a screen. A pipe gets a line for every command."""
     return not words or (words in (["--help"], ["-h"]) and sys.stdout.isatty())
 
 

@@ -306,7 +306,7 @@ def test_a_misspelt_setting_in_a_file_is_rejected(cli: Cli, tmp_path: Path, monk
 
 
 def test_help_does_not_truncate_command_summaries(cli: Cli) -> None:
-    listed = cli("--help", COLUMNS="80").out.partition("Commands:")[2].partition("Examples:")[0]
+    listed = cli("--help", COLUMNS="80").out.partition("Commands:")[2]
     assert "dashboard" in listed
     assert [line for line in listed.splitlines() if line.endswith("...")] == []
 
@@ -324,10 +324,14 @@ def test_help_groups_a_long_list_of_options(command: str, cli: Cli) -> None:
     assert max(section.count("\n  -") for section in sections) in range(5, 11)
 
 
-def test_help_ends_with_the_examples_and_lists_no_alias(cli: Cli) -> None:
-    ran = cli("--help")
-    assert "  Examples:" in ran.lines[-4:]
-    assert "\n  ps " not in ran.out
+@pytest.mark.parametrize("line", ["--help", "--help --all", "--help kill", "--cluster a -h"])
+def test_help_begins_with_the_demo_and_lists_every_command_but_no_alias(line: str, cli: Cli) -> None:
+    beginning, _, commands = cli(line).out.partition("Commands:\n")
+    for text in ("/workers", "/master", "/config", "brokerdemo up -n 5", "brokerdemo kill master", "scenario run"):
+        assert text in beginning
+    listed = re.findall(r"^  ([a-z]+)  ", commands, re.MULTILINE)
+    assert listed[:2] == ["up", "kill"]
+    assert sorted(listed) == sorted(COMMANDS.keys() - {"ps"})
 
 
 @pytest.mark.parametrize("line", ["", "--help"])
@@ -338,11 +342,13 @@ def test_the_first_help_fits_a_small_screen_and_points_to_the_full_one(line: str
     lines = (ran.out + ran.err).splitlines()
     assert (len(lines) < 24, max(map(len, lines)) <= 80) == (True, True)
     assert {"up", "kill", "down"} <= {line.split()[0] for line in lines if line}
+    assert COMMANDS.keys() - {"ps"} <= set(re.findall(r"\w+", ran.out + ran.err))
     assert "\n  certify " in cli(lines[-1].partition("brokerdemo ")[2], LINES="24").out
 
 
-def test_help_lists_every_exit_code(cli: Cli) -> None:
-    out = cli("--help").out
+def test_only_the_full_help_lists_every_exit_code(cli: Cli) -> None:
+    assert cli("--help").lines[-1].endswith("exit codes and variables: brokerdemo --help --all")
+    out = cli("--help --all").out
     for code in (0, 1, 2, 3, 4, 5, 6, 7, 10, 11, 130):
         assert f"\n  {code:>5}  " in out
 
