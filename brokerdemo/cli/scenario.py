@@ -219,7 +219,7 @@ def run(
             for one in found:
                 if len(found) > 1 and wanted.out:
                     wanted = replace(wanted, out=Path(out) / one.name)
-                codes.append(_run_one(one, wanted, as_json, results))
+                codes.append(_run_one(one, wanted, as_json, results, like_kafka))
                 if results[-1].not_restored:
                     break
     except ThresholdError as error:
@@ -285,10 +285,12 @@ def _dry_run(one: "Scenario", external: "ExternalOptions", as_json: bool) -> int
     return Code.SCENARIO_BROKEN if dry_run.refusal_of(result) else Code.OK
 
 
-def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]") -> int:
-    """Run a scenario, print its result and add it to `results`. Return the exit code."""
+def _run_one(
+    one: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]", like_kafka: bool | None
+) -> int:
+    """Run a scenario, print its result and add it to `results`. Return the exit code. `like_kafka` is the option."""
     from brokerdemo.external.supervisor import InterruptedUnrestored
-    from brokerdemo.scenario import declare, report, runner
+    from brokerdemo.scenario import report, runner
 
     paint, print_line = screen.look().paint, screen.say if as_json else screen.out
     repeat = 1 if wanted.self_test else wanted.repeat or one.repeat
@@ -315,21 +317,32 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
             print_line(f"self-test FAILED: {what} instead of {Code.THRESHOLD}")
             code = Code.SCENARIO_BROKEN
     elif code and wanted.external is None:
-        word = one.name if one.file.stem == one.name and one.file.parent.name == "scenarios" else one.file
-        if (
-            word == one.file
-            and sum(isinstance(value, declare.Scenario) for value in one.story.__globals__.values()) > 1
-        ):
-            word = f"{one.file}::{one.name}"
-        failed = [run.number for run in result.runs if run.trouble]
-        only = f" --only-run {failed[0]}" if failed and result.repeat > 1 else ""
-        kafka = f" --kafka-version {one.kafka_version}" if one.kafka_version and wanted.cluster is None else ""
-        if one.like_kafka and wanted.cluster is None:
-            kafka += " --like-kafka"
-        on = () if wanted.cluster is None else ("--on", wanted.cluster)
-        print_line(f"rerun    {opt.command('scenario', 'run', word, '--seed', result.seed, *on)}{only}{kafka}")
+        print_line(f"rerun    {_rerun_command(one, wanted, result, like_kafka)}")
     if not wanted.self_test:
         print_line(report.verdict_line(result, paint))
     if as_json:
         screen.emit(result.as_json())
     return code
+
+
+def _rerun_command(scenario: "Scenario", wanted: "RunOptions", result: "Result", like_kafka: bool | None) -> str:
+    """Return the command that repeats a failed result: its first failed run, or all runs if a threshold has failed."""
+    from brokerdemo.scenario import declare
+
+    words: list[object] = [declare.selector_of(scenario), "--seed", result.seed]
+    failed = [run.number for run in result.runs if run.trouble]
+    if wanted.only_run or (failed and result.repeat > 1):
+        words += ["--only-run", wanted.only_run or failed[0]]
+    elif result.repeat != scenario.repeat:
+        words += ["--repeat", result.repeat]
+    for threshold in wanted.thresholds:
+        words += ["--threshold", threshold]
+    if wanted.cluster is not None:
+        return opt.command("scenario", "run", *words, "--on", wanted.cluster)
+    if scenario.kafka_version:
+        words += ["--kafka-version", scenario.kafka_version]
+    if scenario.like_kafka:
+        words.append("--like-kafka")
+    elif like_kafka is False:
+        words.append("--no-like-kafka")
+    return opt.command("scenario", "run", *words)

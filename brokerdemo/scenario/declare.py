@@ -8,11 +8,11 @@ import inspect
 import re
 import sys
 import unicodedata
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, parse_load
 from brokerdemo.durations import parse_ms
@@ -23,6 +23,7 @@ from brokerdemo.harness.control.cluster_arguments import FIELDS, check_names, op
 from brokerdemo.observe.metrics import BUILT_IN, REPLACEABLE, Kind
 from brokerdemo.scenario.assertions import ExplainingLoader
 from brokerdemo.scenario.mistakes import explain
+from brokerdemo.scenario.script import run_if_only_declared
 from brokerdemo.scenario.thresholds import Threshold, parse_all
 from coordination.text_files import TextFileError, read_text
 
@@ -126,9 +127,15 @@ class Scenario:
         """Return the kind of a custom or built-in metric. Raise KeyError if the metric is unknown."""
         return self.metrics[metric] if metric in self.metrics else BUILT_IN[metric].kind
 
-    async def __call__(self, cluster: "Cluster") -> None:
-        """Call the scenario's function with a running cluster."""
-        await self.story(cluster)
+    def __call__(self, cluster: "Cluster | None" = None) -> Coroutine[Any, Any, None]:
+        """Call the scenario's function with a running cluster. Await the result.
+
+        Raises:
+            TypeError: If the cluster is missing. The message has the command that runs the scenario.
+        """
+        if cluster is None:
+            raise TypeError(f"{self.name} needs a cluster; run it with: brokerdemo scenario run {self.file}")
+        return cast("Coroutine[Any, Any, None]", self.story(cluster))
 
 
 def scenario(
@@ -153,6 +160,9 @@ def scenario(
     **cluster: Any,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
+
+    `python FILE` runs the scenarios of a file like `brokerdemo scenario run FILE`, with the same options. If the file
+    has `if __name__ == "__main__":`, or calls anything after its first scenario, it has to run them itself.
 
     Args:
         brokers: The number of brokers.
@@ -220,6 +230,7 @@ def scenario(
     def declare(story: Story) -> Scenario:
         if not inspect.iscoroutinefunction(story):
             raise ValueError(f"{getattr(story, '__name__', story)!r} must be an async function that takes a Cluster")
+        run_if_only_declared(story)
         behaviour = {
             "like_kafka": like_kafka,
             "session_timeout_ms": None if session_timeout is None else parse_ms(session_timeout),
@@ -334,6 +345,14 @@ def find(word: str) -> list[Scenario]:
         f"there are {', '.join(path.stem for path in known) or 'none here'}",
         "brokerdemo scenario list, or give a file: brokerdemo scenario run ./my_scenario.py",
     )
+
+
+def selector_of(declared: Scenario) -> str:
+    """Return the shortest word with which `find` selects only this scenario: its name, its file, or `FILE::NAME`."""
+    has_siblings = sum(isinstance(value, Scenario) for value in declared.story.__globals__.values()) > 1
+    if declared.file.stem == declared.name and declared.file.resolve() in map(Path.resolve, files()):
+        return declared.name
+    return f"{declared.file}::{declared.name}" if has_siblings else str(declared.file)
 
 
 def _identifier(text: str) -> str:

@@ -434,7 +434,8 @@ def verdict_line(result: Result, paint: Paint) -> str:
         checked = f"{plural(len(result.runs), 'run')}, {plural(len(result.verdicts), 'threshold')} met"
         if result.skipped:
             checked += f", {paint(skipped, 'warn')}"
-        return f"{paint('PASSED', 'good')}  {name}: {checked}{paint(_worst_warning(result, 'but'), 'warn')}"
+        caveat = "" if result.verdicts else paint("NO THRESHOLD WAS JUDGED; ", "warn")
+        return f"{caveat}{paint('PASSED', 'good')}  {name}: {checked}{paint(_worst_warning(result, 'but'), 'warn')}"
     if trouble.kind == "threshold":
         why = f"threshold {trouble.message}"
     else:

@@ -7,7 +7,7 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any, TypeAlias, cast
 
 import trio
 
@@ -23,6 +23,9 @@ from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.topic_partition import TopicPartition
 
 JSON = Mapping[str, Any]
+
+Milliseconds: TypeAlias = float | Any
+"""A time, or None if it was not measured. Unlike `float | None`, this lets `writable_ms < 500` pass a type checker."""
 
 HEAL_WITHIN_MS = 20_000
 
@@ -82,8 +85,8 @@ class FaultBlock(AbstractAsyncContextManager[Fault]):
 class Recovery:
     """The timings of the recovery from one fault, as returned by `recovered`.
 
-    Stage times are in milliseconds since just before the fault was injected. A value is None if the stage did not occur
-    or is not known yet.
+    Stage times are in milliseconds since just before the fault was injected. `Milliseconds` is a float, or None if the
+    stage did not occur or is not known yet. Each metric of a fault, such as `recovery_ms`, is an attribute too.
     """
 
     fault: str
@@ -93,21 +96,21 @@ class Recovery:
     detected_by: str
     """How the failure was detected, such as `certificate` (the process exited), `goodbye` (the broker closed its
     session) or `session_timeout`. Empty if it was not detected."""
-    detected_ms: float | None
+    detected_ms: Milliseconds
     """When the failure was detected."""
-    controller_ms: float | None
+    controller_ms: Milliseconds
     """When a controller was ready to act. This includes the election, if the target was the controller."""
-    reassigned_ms: float | None
+    reassigned_ms: Milliseconds
     """When the controller had elected the last new partition leader. No replica has moved at that point."""
-    serving_ms: float | None
+    serving_ms: Milliseconds
     """When new leaders served all affected partitions. They may still reject writes: see `writable_ms`."""
     new_controller: int | None
     """The broker id of the newly elected controller, or None if there was no election."""
-    first_ack_ms: float | None
+    first_ack_ms: Milliseconds
     """When the last new leader first acknowledged a write. None without a load, or if the broker led no partition
     that the prober writes to.
     """
-    unavailable_ms: float | None
+    unavailable_ms: Milliseconds
     """The longest time that a write waited for its acknowledgement, in milliseconds. None without a load, or while a
     write is still pending.
     """
@@ -121,12 +124,37 @@ class Recovery:
     """The complete `brokerdemo.fault/1` object, as printed by `brokerdemo timeline --json`."""
 
     @property
-    def writable_ms(self) -> float | None:
+    def detect_ms(self) -> Milliseconds:
+        """The same as `detected_ms`."""
+        return self.detected_ms
+
+    @property
+    def elect_ms(self) -> Milliseconds:
+        """The time from the detection until a controller was ready to act; 0 if the controller survived."""
+        return self.metrics().get("elect_ms")
+
+    @property
+    def reassign_ms(self) -> Milliseconds:
+        """The time from `controller_ms` to `reassigned_ms`, in which the new leaders were elected."""
+        return self.metrics().get("reassign_ms")
+
+    @property
+    def serve_ms(self) -> Milliseconds:
+        """The time from `reassigned_ms` to `serving_ms`, in which the new leaders took over."""
+        return self.metrics().get("serve_ms")
+
+    @property
+    def recovery_ms(self) -> Milliseconds:
+        """When new leaders served all affected partitions: the same as `serving_ms`."""
+        return self.serving_ms
+
+    @property
+    def writable_ms(self) -> Milliseconds:
         """When clients could write to every partition again. None if they cannot yet."""
         return self.raw["moments"]["writable_ms"] if "moments" in self.raw else None
 
     @property
-    def replicated_ms(self) -> float | None:
+    def replicated_ms(self) -> Milliseconds:
         """When all replicas were in sync again. None if they are not yet."""
         return self.raw["moments"]["replicated_ms"] if "moments" in self.raw else None
 

@@ -67,6 +67,14 @@ def test_a_run_without_a_value_says_why(metric, why):
     assert "1 of 2 values missing: run 2: " in result.trouble.message
 
 
+def test_a_pass_without_a_threshold_begins_by_saying_so():
+    result = Result(scenario()(story), 42, 1, Path(), {}, runs=[Run(1, 42)])
+    result.finish()
+    assert result.exit_code == Code.OK
+    assert verdict_line(result, lambda text, _role: text).startswith("NO THRESHOLD WAS JUDGED; PASSED  story: 1 run")
+    assert verdict_line(finished([1]), lambda text, _role: text).startswith("PASSED")
+
+
 def test_the_self_test_fails_a_good_run():
     assert finished([1], self_test=True).exit_code == 10
 
