@@ -231,6 +231,7 @@ def test_prose_names_only_files_that_exist() -> None:
         del prose[ROOT / "docs" / page]  # their readers write files of their own
     file_name = re.compile(r"(?<!\.\./)\b(?:\w+/)*\w+\.py\b")  # `../name.py` is the reader's own file
     named = [(path, name) for path, text in prose.items() for name in file_name.findall(text)]
+    existing |= {name for text in prose.values() for name in re.findall(r"Save this one as `(\w+\.py)`", text)}
     assert [f"{path.relative_to(ROOT)} names {name}" for path, name in named if name not in existing] == []
 
 

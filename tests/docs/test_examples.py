@@ -19,7 +19,7 @@ from tests.docs.pages import PAGES, ROOT, blocks
 TEST_PAGES = ("testing.md", "testing-zookeeper.md", "security.md", "explore.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
-    "README.md": "tests/brokerdemo/pytest_plugin/test_plugin.py",
+    "README.md": "tests/tour/test_readme.py",
     "certify.md": "tests/brokerdemo/certify/test_certify.py",
     "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
     "discovery.md": "tests/coordination/recipes/test_docs.py",

@@ -123,6 +123,58 @@ def anchors(text: str) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+@functools.cache
+def names_in(path: Path) -> dict[str, set[str]]:
+    """Return the names that each class of a source file defines. The key "" has those of the whole file."""
+
+    def defined(tree: ast.AST) -> set[str]:
+        nodes = list(ast.walk(tree))
+        stored = [node for node in nodes if isinstance(getattr(node, "ctx", None), ast.Store)]
+        definitions = [
+            node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+        ]
+        return {getattr(node, "id", getattr(node, "attr", "")) for node in stored} | {node.name for node in definitions}
+
+    module = ast.parse(path.read_text())
+    return {"": defined(module)} | {node.name: defined(node) for node in module.body if isinstance(node, ast.ClassDef)}
+
+
+SOURCES = [path for package in PROGRAMS for path in (ROOT / package).rglob("*.py")]
+NAME = r"`(?:(?P<owner>[A-Z]\w+)\.)?(?P<name>\w+)(?:\([^`]*\))?`"
+CITATIONS = (
+    rf"{NAME}\s+in\s+\[?`?(?P<file>[\w/]+\.py)",  # `bundle` in `controller/model.py`
+    rf"\[{NAME}]\((?P<file>[\w/.]+\.py)\)",  # [`bundle`](brokerdemo/controller/model.py)
+    r"`(?P<owner>[A-Z]\w+)\.(?P<name>[a-z_]+)(?:\([^`]*\))?`(?P<file>)",  # `Fence.check`
+)
+
+
+def undefined_names(text: str) -> Iterator[str]:
+    """Yield each cited name that its file or its class does not define. A qualified name is not checked."""
+    for citation in (citation for pattern in CITATIONS for citation in re.finditer(pattern, text)):
+        owner, file = citation["owner"] or "", citation["file"].removeprefix("../")
+        if file:
+            paths = [path for path in SOURCES if path.as_posix().endswith(f"/{file}")]
+        else:
+            paths = [path for path in SOURCES if re.search(rf"^class {owner}\b", source_of(path), re.MULTILINE)]
+        if paths and not any(citation["name"] in names_in(path).get(owner, ()) for path in paths):
+            yield citation[0]
+
+
+source_of = functools.cache(Path.read_text)
+
+
+def test_the_names_that_pages_cite_exist() -> None:
+    guides = {page: text for page, text in PAGES.items() if not page.startswith("docs/reference/")}  # generated
+    assert [f"{page}: {name}" for page, text in guides.items() for name in undefined_names(text)] == []
+
+
+@pytest.mark.parametrize(
+    "citation", ["`ConfigWatch._watch`", "`bundle` in\n`controller/elections.py`", "[`bundel`](controller/model.py)"]
+)
+def test_a_stale_name_is_noticed(citation: str) -> None:
+    assert list(undefined_names(citation))
+
+
 def test_every_command_is_listed() -> None:
     page = PAGES["docs/commands.md"]
     tables = [table_in("docs/commands.md", line) for line in page.splitlines() if line.startswith("| command |")]

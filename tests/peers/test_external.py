@@ -270,8 +270,8 @@ class TestBrokersThatAreControllers:
         result = combined.scenario("min_isr.py", MIN_ISR_WHILE_OFFLINE)
         assert "scratch would need an unclean election" in result["trouble"]["message"]
 
-    def test_readme(self, combined):
-        combined.pytest(example("README.md", "test_orders"))
+    def test_example_of_the_manual(self, combined):
+        combined.pytest(example("docs/testing.md", "test_orders"))
 
     def test_tutorial(self, combined):
         (skipped,) = combined.passes("twice.py", example("docs/tutorial.md", "kill_twice"))["skipped_thresholds"]

@@ -1,6 +1,6 @@
 """End-to-end tests of the pytest plugin, each running pytest as a subprocess in a temporary project.
 
-They also run the example test in the README and the example scenario in the tutorial.
+They also run the example test in testing.md and the example scenario in the tutorial.
 """
 
 import re
@@ -74,8 +74,8 @@ def test_fixtures(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     marker = '\npytestmark = pytest.mark.brokers(n=3, topics={"t": (2, 2)}, settings={"min.insync.replicas": "2"})\n'
     (project / "test_mine.py").write_text(USER_TESTS + marker)
-    readme = example("README.md", "from confluent_kafka import Consumer")
-    (project / "test_readme.py").write_text(f"import pytest\n{readme}{marker}")
+    manual = example("docs/testing.md", "from confluent_kafka import Consumer")
+    (project / "test_manual.py").write_text(f"import pytest\n{manual}{marker}")
     code, out = run(project, *PLAIN, "--junitxml=j.xml")
     assert code == 0, out
     assert "7 passed" in out
