@@ -108,7 +108,7 @@ def _warn_of_rejections(found: "ConfigGetReply") -> None:
 
     for text, brokers in grouped((describe_rejection(entry), entry["broker"]) for entry in found["rejected"]):
         screen.warn(f"rejected by {processes_name(brokers)}: {text}")
-    screen.say("  A broker keeps the last valid value until it restarts.")
+    screen.say("  In place of a rejected value, a broker uses the last valid one until it restarts.")
     for setting in found["settings"]:
         by_broker = setting.get("by_broker", {})
         if by_value := grouped((value or "empty", int(broker)) for broker, value in by_broker.items()):

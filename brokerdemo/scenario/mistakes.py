@@ -39,6 +39,7 @@ _ADVICE = {
     r"'await' outside|'async with' outside": "the function must begin with `async def`",
 }
 """What to write instead, keyed by a regular expression that matches the message of an error."""
+_FAULTS = ("kill", "terminate", "pause", "restart", "cut", "slow", "disk", "on")
 
 
 def explain(error: BaseException, file: Path) -> str:
@@ -59,7 +60,9 @@ def advice_for(error: BaseException) -> str:
         return advice
     if isinstance(error, AttributeError) and error.name:
         names = [name for name in dir(error.obj) if not name.startswith("_")]
-        return "".join(f"did you mean `{name}`?" for name in difflib.get_close_matches(error.name, names, 1))
+        if similar := difflib.get_close_matches(error.name, names, 1):
+            return f"did you mean `{similar[0]}`?"
+        return f"a cluster's faults are {', '.join(_FAULTS)}" if set(_FAULTS) <= set(names) else ""
     if isinstance(error, NameError) and error.name in ("trio", "time", "random"):
         return f"add `import {error.name}`"
     if isinstance(error, TypeError) and (call := re.match(r"(?:Scenario)?Cluster(?:Observer)?\.(\w+)\(\)", str(error))):

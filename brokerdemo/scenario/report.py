@@ -25,13 +25,14 @@ from typing import Any, Literal
 import brokerdemo
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import drill_report
+from brokerdemo.observe import waterfall
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.junit import Case, CaseResult, Suite, document
 from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.observe.timeline import role_of
+from brokerdemo.observe.timeline import role_of, summary_of
 from brokerdemo.plurals import plural
 from brokerdemo.scenario import hidden_outages, mistakes
 from brokerdemo.scenario.assertions import Operands
@@ -463,6 +464,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
     """Format the terminal report: thresholds, their metrics, and errors. The HTML and JSON reports have all metrics."""
     return [
         *_thresholds(result, paint),
+        *_chart_of_slowest(result, paint),
         *_metrics(result, paint),
         *_answers(result, paint),
         *_troubles(result, paint),
@@ -485,6 +487,21 @@ def _thresholds(result: Result, paint: Paint) -> list[str]:
         example = f'external_thresholds={{"{result.skipped[0].metric}": "max<30000"}}'
         found.append(paint(f"  no time is judged: add a limit to @scenario, as in {example}", "warn"))
     return found
+
+
+def _chart_of_slowest(result: Result, paint: Paint) -> list[str]:
+    """Draw the failover that has exceeded a limit on its time, to show which stage took that long."""
+    failed = [
+        verdict for verdict in result.verdicts if not verdict.passed and verdict.threshold.metric in OF_AWAITED_FAULTS
+    ]
+    worst = next((verdict.worst for verdict in failed if verdict.worst is not None), None)
+    if worst is None or result.self_test:
+        return []
+    reports = [fault for run in result.runs if run.number == worst.run for fault in run.faults]
+    timeline = next((summary_of([fault]) for fault in reports if fault["fault"] == worst.fault), None)
+    if timeline is None or not timeline.stages:
+        return []
+    return ["", *waterfall.render(timeline._replace(results=()), width=80, paint=paint, unicode=False)]
 
 
 def _metrics(result: Result, paint: Paint) -> list[str]:

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.view import Recovery
 from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
-from brokerdemo.scenario import runner, script
+from brokerdemo.scenario import mistakes, runner, script
 from tests.brokerdemo.cli.conftest import cli, environ_of, home  # noqa: F401 (fixtures)
 from tests.brokerdemo.observe.recorded import Log
 
@@ -86,6 +87,10 @@ def test_the_rerun_line_of_a_failed_threshold_repeats_every_run(cli, monkeypatch
         "rerun    brokerdemo scenario run kill_worker --seed 42 --repeat 7"
         in cli("scenario run kill_worker --repeat 7").lines
     )
+
+
+def test_a_guessed_fault_gets_the_list_of_faults():
+    assert "faults are kill, terminate, pause" in mistakes.advice_for(AttributeError(name="freeze", obj=Cluster))
 
 
 def test_a_recovery_has_the_name_of_each_metric():

@@ -144,6 +144,7 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
     assert result["thresholds"][0]["passed"] is False
     assert result["thresholds"][0]["worst"]["fault"] == result["runs"][0]["faults"][0]["fault"]
     assert "FAIL  recovery_ms" in err
+    assert "DETECTED" in err, "the chart shows which stage took the time"
     assert "rerun    brokerdemo scenario run" in err
     assert err.splitlines()[-1].startswith("FAILED  slow: threshold recovery_ms max<0.001: ")
     assert (" ok" in err, "detect_ms" in err) == (False, False)
