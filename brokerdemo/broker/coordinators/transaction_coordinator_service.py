@@ -204,7 +204,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
             if left:
                 await trio.sleep(pause_s)
                 pause_s = min(2 * pause_s, RETRY_MAX_S)
-                await self._metadata.until(lambda: not any(map(self._awaits_election, left)), RETRY_MAX_S)
+                await self._metadata.until_each(left, self._metadata.is_settled, RETRY_MAX_S)
         if self._log_of(shard) is not None:
             transaction.marked(wall_ms())
             self.process_outputs(shard, transaction)
@@ -245,7 +245,3 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
                 for one in topic_result.partitions:
                     if one.error_code in MARKED:
                         left.discard((topic_result.name, one.partition_index))
-
-    def _awaits_election(self, where: PartitionKey) -> bool:
-        partition = self._metadata.partition(*where)
-        return partition is not None and self._metadata.awaits_election(partition)

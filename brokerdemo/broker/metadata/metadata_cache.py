@@ -5,7 +5,7 @@
 
 import uuid
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -20,6 +20,7 @@ from brokerdemo.broker.timers import wall_ms
 from brokerdemo.controller.model import Draining
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.listeners import Address
+from brokerdemo.topic_partition import PartitionKey
 from brokerdemo.znodes import (
     NO_LEADER,
     THIS_REGISTRATION,
@@ -86,6 +87,11 @@ class TopicMetadata:
         return {broker for partition in self.partitions.values() for broker in partition.replicas}
 
     @property
+    def leaders(self) -> list[int]:
+        """The leader of each partition, or `NO_LEADER`."""
+        return [partition.leader for partition in self.partitions.values()]
+
+    @property
     def led(self) -> bool:
         """True if every partition has a leader. Checks in reverse order, because the last ones are elected last."""
         return bool(self.partitions) and all(p.leader != NO_LEADER for p in reversed(self.partitions.values()))
@@ -121,6 +127,8 @@ class MetadataCache:
         self.topics: dict[str, TopicMetadata] = {}
         self.topics_per_broker = Counter[int]()
         """For each broker that has replicas, the number of topics that they belong to."""
+        self._partitions_per_leader = Counter[int]()
+        """The number of partitions that each broker leads, so that no request has to search them for a dead leader."""
         self.being_created: dict[str, int] = {}
         """The partition counts of the topics that this broker is creating. They count toward the cluster's limit."""
         self.names: dict[bytes, str] = {}
@@ -168,8 +176,8 @@ class MetadataCache:
         """
         if self.takes_shortcuts or not self._departed:
             return self.brokers
-        leaders = {partition.leader for topic in self.topics.values() for partition in topic.partitions.values()}
-        self._departed = {broker_id: entry for broker_id, entry in self._departed.items() if broker_id in leaders}
+        led = self._partitions_per_leader
+        self._departed = {broker_id: entry for broker_id, entry in self._departed.items() if led[broker_id]}
         return {broker_id: gone for broker_id, (gone, _) in self._departed.items()} | self.brokers
 
     def listed_brokers(self, listener: str, *, with_departed: bool = False) -> list[tuple[int, Address, str | None]]:
@@ -201,7 +209,19 @@ class MetadataCache:
 
     def awaits_election(self, partition: PartitionMetadata) -> bool:
         """Return True if requests should wait, because the partition's leader is down and not yet replaced."""
-        return self.takes_shortcuts and partition.leader != NO_LEADER and not self.reaches(partition.leader)
+        return self._awaits_successor(partition.leader)
+
+    def is_settled(self, where: PartitionKey) -> bool:
+        """Return True unless the partition exists and `awaits_election`."""
+        partition = self.partition(*where)
+        return partition is None or not self.awaits_election(partition)
+
+    def awaits_any_election(self) -> bool:
+        """Return True if `awaits_election` holds for any partition, without visiting them."""
+        return any(self._awaits_successor(leader) for leader, count in self._partitions_per_leader.items() if count)
+
+    def _awaits_successor(self, leader: int) -> bool:
+        return self.takes_shortcuts and leader != NO_LEADER and not self.reaches(leader)
 
     def put_topic(
         self,
@@ -221,19 +241,23 @@ class MetadataCache:
         topic.version, topic.first_leader_epoch = version, first_leader_epoch
         topic.hashed_partitions = hashed_partitions
         self.topics_per_broker -= Counter(topic.brokers)
+        self._partitions_per_leader.subtract(topic.leaders)
         before = topic.partitions
         topic.partitions = {}
         for number, assigned in sorted(assignments.items()):
             state = before[number].state if number in before else None
             topic.partitions[number] = PartitionMetadata(assigned, state)
         self.topics_per_broker.update(topic.brokers)
+        self._partitions_per_leader.update(topic.leaders)
         self._notify_topic(name)
 
     def remove_topic(self, *names: str) -> None:
         """Remove the named topics. The listeners are called once for all of them."""
         removed = {name: self.topics[name].topic_id for name in names if name in self.topics}
         for name, topic_id in removed.items():
-            self.topics_per_broker -= Counter(self.topics.pop(name).brokers)
+            topic = self.topics.pop(name)
+            self.topics_per_broker -= Counter(topic.brokers)
+            self._partitions_per_leader.subtract(topic.leaders)
             self.names.pop(topic_id, None)
             self.deleted_ms.pop(name, None)  # keep the oldest deletion first
             self.deleted_ms[name] = wall_ms()
@@ -245,9 +269,10 @@ class MetadataCache:
                 listener(removed)
 
     def put_state(self, name: str, number: int, state: PartitionState | None) -> None:
-        topic = self.topics.get(name)
-        if topic is not None and number in topic.partitions:
-            topic.partitions[number].state = state
+        if (partition := self.partition(name, number)) is not None:
+            self._partitions_per_leader[partition.leader] -= 1
+            partition.state = state
+            self._partitions_per_leader[partition.leader] += 1
             self._notify_topic(name)
 
     def partition(self, name: str, number: int) -> PartitionMetadata | None:
@@ -286,6 +311,16 @@ class MetadataCache:
             while not reached():
                 await self._waiting.park()
         return reached()
+
+    async def until_each(self, items: Iterable[T], reached: Callable[[T], bool], timeout_s: float) -> None:
+        """Wait up to `timeout_s` until `reached` has held for each item in turn.
+
+        A failover changes thousands of partitions one by one. With `until`, each change would check them all again.
+        """
+        with trio.move_on_after(timeout_s):
+            for item in items:
+                while not reached(item):
+                    await self._waiting.park()
 
     def _notify_topic(self, name: str) -> None:
         self.notify()

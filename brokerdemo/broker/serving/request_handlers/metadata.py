@@ -45,6 +45,7 @@ from brokerdemo.kafka.api.metadata import (
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.topic_partition import PartitionKey
 from brokerdemo.znodes import NO_LEADER
 
 LIBRDKAFKA = re.compile("rdkafka|confluent-kafka")
@@ -65,8 +66,14 @@ def metadata(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awa
 
 def _awaits_election(apis: KafkaApis, body: MetadataRequest) -> bool:
     cache = apis.metadata
-    topics = cache.topics.values() if body.topics is None else [cache.topics.get(t.name or "") for t in body.topics]
-    return any(cache.awaits_election(p) for topic in topics if topic is not None for p in topic.partitions.values())
+    if not cache.awaits_any_election():
+        return False
+    return body.topics is None or not all(map(cache.is_settled, _named_partitions(apis, body)))
+
+
+def _named_partitions(apis: KafkaApis, body: MetadataRequest) -> list[PartitionKey]:
+    names = (topic.name or "" for topic in body.topics or ())
+    return [(name, number) for name in names for number in apis.metadata.partitions_of(name)]
 
 
 async def _answer_later(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
@@ -74,7 +81,11 @@ async def _answer_later(apis: KafkaApis, request: Request, pending: PendingRespo
         return
     errors = await create_missing_topics(apis, request.body)
     # A response that names a dead leader would cost the client another 100 ms.
-    await apis.metadata.until(lambda: not _awaits_election(apis, request.body), ELECTION_WAIT_S)
+    cache = apis.metadata
+    if request.body.topics is None:
+        await cache.until(lambda: not cache.awaits_any_election(), ELECTION_WAIT_S)
+    else:
+        await cache.until_each(_named_partitions(apis, request.body), cache.is_settled, ELECTION_WAIT_S)
     pending.answer(_response(apis, request, pending, errors))
 
 

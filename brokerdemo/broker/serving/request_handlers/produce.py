@@ -37,6 +37,7 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.kafka.transaction_versions import V2, transaction_version
 from brokerdemo.replication.partition import Role
 from brokerdemo.replication.producer_state_manager import ProducerStateManager
+from brokerdemo.topic_partition import PartitionKey
 
 BATCHES_SINCE = 3  # the first Produce version with record batches instead of message sets
 # Fatal errors that depend on the producer's earlier batches, which a replaced leader may lack.
@@ -53,11 +54,12 @@ def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awai
     producer's batches would be rejected out of order. With `--like-kafka`, no request waits for an election.
     """
     others_wait = apis.produces.waits(pending.connection)
-    if not others_wait and _is_led(apis, request.body) and not apis.verifier.has_doubts(request.body):
+    are_led = all(_is_led(apis, where) for where in _partitions(request.body))
+    if not others_wait and are_led and not apis.verifier.has_doubts(request.body):
         return _Produce(apis, request, pending).run()
 
     async def serve_later() -> None:
-        await apis.metadata.until(partial(_is_led, apis, request.body), ELECTION_WAIT_S)
+        await apis.metadata.until_each(_partitions(request.body), partial(_is_led, apis), ELECTION_WAIT_S)
         rejection = await apis.verifier.check(request)
         if (confirming := _Produce(apis, request, pending, rejection).run()) is not None:
             await confirming
@@ -65,21 +67,22 @@ def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awai
     return apis.produces.serve(pending.connection, serve_later)
 
 
-def _is_led(apis: KafkaApis, body: ProduceRequest) -> bool:
-    """Return True if this broker is not fenced and none of the request's partitions awaits an election."""
-    return apis.replica_manager.may_serve() and not any(
-        _awaits_election(apis, topic.name, data.index) for topic in body.topic_data for data in topic.partition_data
-    )
+def _partitions(body: ProduceRequest) -> list[PartitionKey]:
+    return [(topic.name, data.index) for topic in body.topic_data for data in topic.partition_data]
 
 
-def _awaits_election(apis: KafkaApis, topic: str, number: int) -> bool:
+def _is_led(apis: KafkaApis, where: PartitionKey) -> bool:
+    """Return True if this broker is not fenced and the partition awaits no election."""
+    return apis.replica_manager.may_serve() and not _awaits_election(apis, where)
+
+
+def _awaits_election(apis: KafkaApis, where: PartitionKey) -> bool:
     """Return True if the partition's leader is dead, or is this broker and is handing over its leadership."""
-    known = apis.metadata.partition(topic, number)
-    if known is not None and apis.metadata.awaits_election(known):
+    if not apis.metadata.is_settled(where):
         return True
     if not (apis.replica_manager.stopping and apis.metadata.takes_shortcuts):
         return False
-    replica = apis.replica_manager.replicas.get((topic, number))
+    replica = apis.replica_manager.replicas.get(where)
     return replica is not None and replica.partition.role is Role.LEADER and len(replica.partition.isr) > 1
 
 

@@ -1,16 +1,19 @@
 """A request does no work for the topics that it does not name, and still sees every earlier change."""
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
+import trio.testing
 
 from brokerdemo import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.config.settings_watch import ConfigWatch
 from brokerdemo.broker.metadata.controller_context import ControllerContext
-from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache, PartitionMetadata
 from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
+from brokerdemo.broker.serving.kafka_apis import InOrder
+from brokerdemo.broker.serving.request_handlers import metadata, produce
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.configs import (
     DESCRIBE_CONFIGS,
@@ -29,13 +32,16 @@ from brokerdemo.kafka.api.group_offsets import (
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
+from brokerdemo.kafka.api.metadata import MetadataRequest, MetadataRequestTopic
+from brokerdemo.kafka.api.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.api.reassignments import (
     LIST_PARTITION_REASSIGNMENTS,
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsTopics,
 )
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.znodes import Config, ReplicaAssignment
+from brokerdemo.listeners import PLAINTEXT
+from brokerdemo.znodes import NO_LEADER, Config, PartitionState, ReplicaAssignment, Worker
 from tests.brokerdemo.broker.serving.admin_requests import Client
 
 TOPICS = ["a", "b", "c"]
@@ -174,3 +180,92 @@ def test_the_cache_knows_which_brokers_have_replicas():
         assert cache.absent_brokers() == absent
     cache.remove_topic("a", "b")
     assert cache.absent_brokers() == []
+
+
+MANY = [f"topic-{number}" for number in range(50)]
+
+
+def cache_after_a_death(*, takes_shortcuts):
+    """Return the cache of broker 1. Broker 2 has left, and still leads the only partition of each of `MANY`."""
+    cache = MetadataCache(takes_shortcuts=takes_shortcuts)
+    for broker in 1, 2:
+        cache.put_broker(broker, LiveBroker(broker, Worker("127.0.0.1", broker, "", "owner", "first")))
+    for name in MANY:
+        cache.put_topic(name, name.encode().ljust(16), {0: ReplicaAssignment((2, 1))})
+        cache.put_state(name, 0, PartitionState(2, 0, (2, 1), 1))
+    cache.remove_broker(2)
+    return cache
+
+
+@pytest.fixture
+def visits(monkeypatch):
+    """A mock that is called whenever the leader of a cached partition is read."""
+    visit = Mock(side_effect=PartitionMetadata.leader.fget)
+    monkeypatch.setattr(PartitionMetadata, "leader", property(visit))
+    return visit
+
+
+@pytest.mark.parametrize("takes_shortcuts", [True, False])
+async def test_finding_a_broker_visits_no_other_partition_during_a_failover(takes_shortcuts, visits):
+    cache = cache_after_a_death(takes_shortcuts=takes_shortcuts)
+    visits.reset_mock()
+    assert len(cache.listed_brokers(PLAINTEXT)) == (1 if takes_shortcuts else 2)
+    assert cache.address_of(1, PLAINTEXT) == ("127.0.0.1", 1)
+    assert visits.call_count == 0
+    cache.leader_hint(MANY[0], 0, PLAINTEXT)
+    assert visits.call_count <= 4
+
+
+@pytest.mark.parametrize("takes_shortcuts", [True, False])
+@pytest.mark.parametrize("kind", ["all topics", "named topics", "produce"])
+async def test_a_request_visits_each_partition_a_few_times_during_a_failover(
+    takes_shortcuts, kind, visits, autojump_clock, monkeypatch
+):
+    cache, pending = cache_after_a_death(takes_shortcuts=takes_shortcuts), Mock(listener=PLAINTEXT)
+    pending.connection.client_software, pending.answer.return_value = "", None
+    apis = Mock(metadata=cache, produces=InOrder(), disconnect_if_fenced=AsyncMock(return_value=False))
+    apis.replica_manager.stopping, apis.verifier.check = False, AsyncMock()
+    monkeypatch.setattr(metadata, "create_missing_topics", AsyncMock(return_value={}))
+    monkeypatch.setattr(produce, "_Produce", lambda *_: Mock(run=pending.answer))
+    if kind == "produce":
+        data = [
+            TopicProduceData(name=name, partition_data=[PartitionProduceData(index=0, records=b"")]) for name in MANY
+        ]
+        handler, body = produce.produce, ProduceRequest(acks=1, timeout_ms=0, topic_data=data)
+    else:
+        topics = None if kind == "all topics" else [MetadataRequestTopic(name=name) for name in MANY]
+        handler, body = metadata.metadata, MetadataRequest(topics=topics)
+
+    async def serve():
+        if (waiting := handler(apis, Mock(body=body, version=12), pending)) is not None:
+            await waiting
+
+    visits.reset_mock()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(serve)
+        for name in MANY:
+            await trio.testing.wait_all_tasks_blocked()
+            assert pending.answer.called != takes_shortcuts
+            cache.put_state(name, 0, PartitionState(1, 1, (1,), 1))
+    pending.answer.assert_called_once()
+    assert trio.current_time() == 0
+    assert visits.call_count < 10 * len(MANY)
+
+
+@pytest.mark.parametrize("change", ["elected", "offline", "deleted", "recreated", "without partitions"])
+async def test_the_cache_knows_when_a_dead_broker_leads_nothing(change):
+    cache = cache_after_a_death(takes_shortcuts=True)
+    for name in MANY:
+        assert cache.awaits_any_election()
+        topic_id, assignments = cache.topics[name].topic_id, {0: ReplicaAssignment((2, 1, 3))}
+        cache.put_topic(name, topic_id, assignments)
+        match change:
+            case "elected" | "offline":
+                cache.put_state(name, 0, PartitionState(1 if change == "elected" else NO_LEADER, 1, (1,), 1))
+            case "deleted":
+                cache.remove_topic(name)
+            case "recreated":
+                cache.put_topic(name, topic_id[::-1], assignments)
+            case _:
+                cache.put_topic(name, topic_id, {})
+    assert not cache.awaits_any_election()
