@@ -268,6 +268,7 @@ class Broker:
             self._id, data_dir, self._channel, self.metadata, self._live, nursery, may_serve=self.may_serve
         )
         self.replicas.disk_failed = self._on_disk_failure
+        self.replicas.is_fenced = lambda: self._fence.fenced
         shared = self.replicas, self._timers, nursery
         brokers = BrokerRequests(self._id, self.metadata, nursery)
         transactions = TransactionCoordinatorService(*shared, brokers, self._topics, self._live)

@@ -4,6 +4,9 @@ The leader of each partition of that topic coordinates the groups or transaction
 replays the log and then continues where the previous one stopped. Requests that arrive just before it is ready are
 held briefly, because a rejected client would retry only after 100 ms. With `--like-kafka`, they are rejected.
 
+With `--like-kafka`, a fenced coordinator also keeps serving, although it may have been replaced. Whenever it cannot
+complete a request, it responds with NOT_COORDINATOR, so that the client looks for the successor.
+
 Kafka counterpart: CoordinatorRuntime.
 """
 
@@ -36,6 +39,8 @@ READY_WAIT_S = 0.5
 RECHECK_S = 1.0
 # While the broker is fenced, an expired timer is postponed by this long.
 FENCED_PAUSE_MS = 100
+# How long a fenced coordinator waits for a write to be replicated, like Kafka's `offsets.commit.timeout.ms`.
+FENCED_WRITE_TIMEOUT_S = 5.0
 # Maps the result of a log append to the error code that Kafka clients expect from a coordinator.
 COORDINATOR_ERRORS: Mapping[ErrorCode, ErrorCode] = {
     ErrorCode.NONE: ErrorCode.NONE,
@@ -134,6 +139,10 @@ class StateLog(Generic[State]):
             return written
 
         self._append(write, done)
+
+    def fail_writes(self) -> None:
+        """End the wait of all uncommitted writes, as if this broker had lost the leadership."""
+        self._replicas.fail_unacknowledged(self._replica)
 
     def append_marker(
         self,
@@ -368,7 +377,14 @@ class CoordinatorRuntime(ABC, Generic[State]):
         return None if log is not None or leads_soon else ErrorCode.NOT_COORDINATOR
 
     def _rejection(self, number: int) -> ErrorCode:
-        return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if number in self._logs else ErrorCode.NOT_COORDINATOR
+        return self.not_ready() if number in self._logs else ErrorCode.NOT_COORDINATOR
+
+    def not_ready(self) -> ErrorCode:
+        """Return the error for a request that this coordinator cannot serve yet.
+
+        COORDINATOR_LOAD_IN_PROGRESS tells a client to retry here, where a fenced broker may never become ready.
+        """
+        return ErrorCode.NOT_COORDINATOR if self._replicas.is_fenced() else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
     async def _answer_waiting(self, number: int) -> None:
         await self._metadata.until(lambda: self._find(number) is not None, READY_WAIT_S)
@@ -419,7 +435,20 @@ class CoordinatorRuntime(ABC, Generic[State]):
         log = self._log_of(state)
         if log is None:
             done(ErrorCode.NOT_COORDINATOR)
-        else:
-            log.append(
-                records, lambda error: done(COORDINATOR_ERRORS.get(error, ErrorCode.UNKNOWN_SERVER_ERROR)), *producer
-            )
+            return
+        timer: Timer
+
+        def time_out() -> None:
+            # The followers of a replaced leader fetch from its successor, and it cannot remove them from the ISR.
+            nonlocal timer
+            if self._replicas.is_fenced():
+                log.fail_writes()
+            else:
+                timer = self._timers.call_at(trio.current_time() + FENCED_WRITE_TIMEOUT_S, time_out)
+
+        def acknowledge(error: ErrorCode) -> None:
+            timer.cancel()
+            done(COORDINATOR_ERRORS.get(error, ErrorCode.UNKNOWN_SERVER_ERROR))
+
+        timer = self._timers.call_at(trio.current_time() + FENCED_WRITE_TIMEOUT_S, time_out)
+        log.append(records, acknowledge, *producer)

@@ -89,6 +89,8 @@ class ReplicaManager:
         """Called with the reason whenever a disk read or write fails."""
         self.may_serve = may_serve
         """Returns False while the broker is fenced. Checked before each append and each acknowledgement."""
+        self.is_fenced: Callable[[], bool] = lambda: not may_serve()
+        """Returns True while the broker may have been replaced. With `--like-kafka`, it serves all the same."""
         self.data_dir = data_dir
         self._live = live
         self._settings = live.present, "", log_settings(live.present, ""), replication_settings(live.present, "")
@@ -335,6 +337,11 @@ class ReplicaManager:
     def when_committed(self, replica: Replica, acknowledge: Acknowledge) -> None:
         """Call `acknowledge` once everything currently in the leader's log is committed."""
         replica.partition.wait_for(replica.log.log_end_offset, acknowledge)
+        self._acknowledge_and_notify(replica)
+
+    def fail_unacknowledged(self, replica: Replica) -> None:
+        """Reject the appends that wait for followers with NOT_LEADER_OR_FOLLOWER. Their records stay in the log."""
+        replica.partition.fail_unacknowledged()
         self._acknowledge_and_notify(replica)
 
     def follower_fetched(

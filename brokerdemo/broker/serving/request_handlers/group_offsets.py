@@ -101,7 +101,7 @@ async def _learn_topics(apis: KafkaApis, body: AnyCommit) -> ErrorCode:
     if isinstance(shard, ErrorCode):
         return shard
     known = await apis.groups.topics.learn(_doubtful_topics(apis, body))
-    return ErrorCode.NONE if known else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    return ErrorCode.NONE if known else apis.groups.not_ready()
 
 
 def _commit(
@@ -224,12 +224,7 @@ async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingRespon
         names.add(OFFSETS_TOPIC)
     known = await apis.groups.topics.learn(names)
     found = [
-        _fetch(
-            apis,
-            group,
-            _shard_after_lookup(apis, group, names) if known else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
-            request,
-        )
+        _fetch(apis, group, _shard_after_lookup(apis, group, names) if known else apis.groups.not_ready(), request)
         for group in groups
     ]
     pending.answer(OffsetFetchResponse.of(found))

@@ -19,7 +19,14 @@ from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, HEARTBEAT, FindCoordinatorRequest, HeartbeatRequest
-from brokerdemo.kafka.api.group_offsets import OFFSET_FETCH, OffsetFetchRequest
+from brokerdemo.kafka.api.group_offsets import (
+    OFFSET_COMMIT,
+    OFFSET_FETCH,
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+    OffsetFetchRequest,
+)
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
@@ -70,6 +77,21 @@ class Client:
         data = TopicProduceData(name="orders", partition_data=[PartitionProduceData(index=0, records=batch)])
         request = ProduceRequest(acks=acks, timeout_ms=60_000, topic_data=[data], transactional_id=transactional_id)
         return (await self.ask(PRODUCE, request)).responses[0].partition_responses[0].error_code
+
+    async def commit(self, leader_epoch: int) -> ErrorCode:
+        offset = OffsetCommitRequestPartition(
+            partition_index=0, committed_offset=1, committed_leader_epoch=leader_epoch, committed_metadata=""
+        )
+        topics = [OffsetCommitRequestTopic(name="orders", partitions=[offset])]
+        response = await self.ask(OFFSET_COMMIT, OffsetCommitRequest(group_id="shop", topics=topics))
+        return response.topics[0].partitions[0].error_code
+
+
+def fence(client: Client) -> None:
+    """Fence broker 1 for good, as if it were cut off from the coordination service."""
+    client.broker._fence.lift = Mock()
+    client.broker._fence.fence("the session expired")
+    client.broker._topics.session = None
 
 
 @pytest.fixture
@@ -124,8 +146,10 @@ async def test_a_write_does_not_wait_for_a_dead_transaction_coordinator(cluster:
 async def test_a_loading_coordinator_rejects_requests(cluster: Cluster, client: Client, monkeypatch) -> None:
     monkeypatch.setattr(coordinator_runtime.StateLog, "load", AsyncMock(return_value=False))
     await cluster.topic(OFFSETS_TOPIC, (1,))
-    response = await client.ask(HEARTBEAT, HeartbeatRequest(group_id="shop", generation_id=1, member_id="first"))
-    assert response.error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    heartbeat = HeartbeatRequest(group_id="shop", generation_id=1, member_id="first")
+    assert (await client.ask(HEARTBEAT, heartbeat)).error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    fence(client)
+    assert (await client.ask(HEARTBEAT, heartbeat)).error_code == ErrorCode.NOT_COORDINATOR
 
 
 async def test_a_busy_transaction_rejects_requests(cluster: Cluster, client: Client) -> None:
@@ -158,13 +182,30 @@ async def test_a_replaced_leader_fails_the_writes_that_wait_for_followers(cluste
 async def test_a_fenced_broker_serves_everything_but_committed_offsets(cluster: Cluster, client: Client) -> None:
     await cluster.topic(OFFSETS_TOPIC, (1,))
     await cluster.topic("orders", (1,))
-    client.broker._fence.lift = Mock()
-    client.broker._fence.fence("the session expired")
-    client.broker._topics.session = None
+    fence(client)
     assert await client.write() == ErrorCode.NONE
     assert (await client.ask(METADATA, ORDERS)).topics[0].partitions[0].leader_id == 1
     offsets = await client.ask(OFFSET_FETCH, OffsetFetchRequest(group_id="shop", topics=None), 3)
-    assert offsets.error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert offsets.error_code == ErrorCode.NOT_COORDINATOR
+    assert await client.commit(leader_epoch=-1) == ErrorCode.NOT_COORDINATOR
+    assert await client.commit(leader_epoch=0) == ErrorCode.NONE
+
+
+async def test_a_fenced_coordinator_rejects_writes_that_are_not_replicated(cluster, client, monkeypatch) -> None:
+    monkeypatch.setattr(coordinator_runtime, "FENCED_WRITE_TIMEOUT_S", 0.01)
+    await kill_second_broker(cluster, {"orders": (1, 2), OFFSETS_TOPIC: (1, 2), TRANSACTIONS_TOPIC: (1, 2)})
+    client.broker.replicas.is_fenced = is_fenced = Mock(wraps=client.broker.replicas.is_fenced)
+
+    async def fence_after_two_timeouts() -> None:
+        await until(lambda: is_fenced.call_count >= 2)
+        assert client.broker.replicas.replicas[OFFSETS_TOPIC, 0].partition.has_unacknowledged
+        fence(client)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(fence_after_two_timeouts)
+        assert await client.commit(leader_epoch=0) == ErrorCode.NOT_COORDINATOR
+    request = InitProducerIdRequest(transactional_id="shop", transaction_timeout_ms=60_000)
+    assert (await client.ask(INIT_PRODUCER_ID, request)).error_code == ErrorCode.NOT_COORDINATOR
 
 
 async def test_the_next_request_does_not_end_the_wait_of_a_fetch(cluster: Cluster, client: Client) -> None:
