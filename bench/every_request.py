@@ -63,9 +63,12 @@ def error_codes(value: Any) -> Iterator[int]:
 class Client:
     """A blocking client of three brokers. `times_ms` has the duration of each successful request, by API."""
 
-    def __init__(self, bootstrap: str, stack: ExitStack) -> None:
+    def __init__(self, bootstrap: str, stack: ExitStack, internal_topics: Sequence[str] = ()) -> None:
+        """Connect, and create the measured topic. `LEADER` becomes the coordinator for the `internal_topics`."""
         self.bootstrap = bootstrap
         self.times_ms: dict[str, list[float]] = defaultdict(list)
+        self.frames: dict[str, bytes] = {}
+        """The latest request of each kind."""
         self.repeats = 0
         """How often each request that changes nothing is repeated. A JVM needs thousands to reach its full speed."""
         addresses = zip(REPLICAS, (address.split(":") for address in bootstrap.split(",")), strict=True)
@@ -74,6 +77,8 @@ class Client:
             for broker, (host, port) in addresses
         }
         self._protocol = ClientConnection("bench")
+        for name in internal_topics:
+            self.create(name)
         self._topic_id = self.create(NAME)
         self.commit(NAME, [NAME])
 
@@ -90,7 +95,9 @@ class Client:
                 raise RuntimeError(f"{api_name} keeps failing: {response}")
             time.sleep(RETRY_S)
         repeats = [self._exchange(broker, frame) for _ in range(self.repeats if api_name.startswith(READ_ONLY) else 0)]
-        self.times_ms[f"{api_name} {variant}".strip()] += [took_ms, *(ms for _, ms in repeats)]
+        kind = f"{api_name} {variant}".strip()
+        self.times_ms[kind] += [took_ms, *(ms for _, ms in repeats)]
+        self.frames[kind] = frame
         return response
 
     def _exchange(self, broker: int, frame: bytes) -> tuple[bytes, float]:

@@ -1,7 +1,7 @@
 """Measures every request, and a whole test, on a new cluster, on a full one, and on a full Apache Kafka 4.3.
 
-    python -m bench.request_costs          # seven minutes; compares with Apache Kafka if Java and Maven are there
-    python -m bench.request_costs --quick  # our two clusters only
+    python -m bench.request_costs          # ten minutes; compares with Apache Kafka if Java and Maven are there
+    python -m bench.request_costs --quick  # our clusters only
 
 Each request is about one topic or group (`every_request.py`). A full cluster has 300 other topics of three partitions
 and 300 other groups, and the measured group has offsets for all of those topics. The whole test uses confluent-kafka:
@@ -9,6 +9,9 @@ it creates a topic, writes ten records, reads them in a new group, commits, and 
 
 The clusters have three brokers and no rebalance delay. They run all the time and are measured in turn, so that other
 load on the machine affects all. The table shows medians. The rounds that warm up the JVMs do not count.
+
+A second table has the CPU time of the same requests, and of five that name all topics, while a broker is dead or
+fenced (`requests_in_failures.py`).
 """
 
 import argparse
@@ -23,6 +26,7 @@ from contextlib import ExitStack
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from bench import requests_in_failures
 from bench.every_request import PARTITIONS, TIMEOUT_MS, Client
 from bench.failover import Cluster
 from bench.kafka_peer import JVM, with_kraft
@@ -64,6 +68,11 @@ def send_quick_requests(client: Client) -> None:
         client.use_classic_group()
         client.use_consumer_group()
         client.describe_cluster()
+
+
+def send_all_requests(client: Client) -> None:
+    for step in send_quick_requests, Client.administer_topic, Client.delete_records:
+        step(client)
 
 
 def measure(clients: Sequence[Client], rounds: int, repeats: int = 10) -> None:
@@ -112,7 +121,9 @@ def main(arguments: Sequence[str]) -> int:
             measure([clients["Kafka"]], options.rounds, repeats=200)
         for rounds in 1, options.rounds:
             measure([*clients.values()], rounds)
-    print(*table(clients), f"\nload average: {load_average():.1f}", sep="\n")
+    print(*table(clients), "", sep="\n")
+    print(*requests_in_failures.table(send_all_requests, options.topics, min(options.rounds, 3)), sep="\n")
+    print(f"\nload average: {load_average():.1f}")
     return 0
 
 
