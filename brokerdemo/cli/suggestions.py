@@ -12,7 +12,7 @@ _OF_ANY_KAFKA = ("produce", "consume", "topics", "config", "groups", "reassign",
 """The commands that take `--bootstrap` and `--client-config`."""
 _ON_A_CLUSTER = (
     *_OF_ANY_KAFKA, "up", "down", "status", "ps", "dashboard", "add", "remove", "restart", "kill", "pause", "resume",
-    "cut", "slow", "disk", "on", "heal", "events", "timeline", "logs", "reset", "watch",
+    "cut", "slow", "disk", "on", "heal", "events", "timeline", "logs", "reset", "watch", "zk",
 )  # fmt: skip
 _WORD = r"""(?:[\w/=@%+!-]|[,.:#](?=[^\s`]| -)|(?<=[. ])[,.:]|(?<=-\w)[,.:]|'[^'\n]*'|"[^"\n]*")+"""
 """A word of the shell. Punctuation at its end belongs to the surrounding sentence."""

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
 from coordination.__main__ import main as coordination
@@ -34,4 +35,6 @@ def zk(
     opt.refuse_external("zk")
     connect = opt.client().call(verbs.status())["coordination"]["connect"]
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    raise typer.Exit(coordination(["cli", "-c", connect, *(words or [])]))
+    raise typer.Exit(
+        coordination(["cli", "-c", connect, f"--program={screen.typeable('brokerdemo zk')}", *(words or [])])
+    )

@@ -7,6 +7,7 @@ verbs_write      create, set, delete, setAcl, reconfig ...
 verbs_quota      setquota, listquota, delquota
 verb             option parsing, output and errors, shared by all verbs
 verb_help        the descriptions that `help VERB` prints
+hints            the next command to try after an error
 zkcli_texts      zkCli's output formats
 zkcli_client     a blocking method for every ZooKeeper operation
 zkcli_session    that client's connection, thread and watches

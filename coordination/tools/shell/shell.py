@@ -17,7 +17,8 @@ from coordination import connect_string
 from coordination.closed_pipes import has_reader
 from coordination.errors import CoordinationError, KeeperError
 from coordination.tools.commands import Exit
-from coordination.tools.shell import verbs_quota, verbs_read, verbs_write, zkcli_texts
+from coordination.tools.shell import hints, verbs_quota, verbs_read, verbs_write, zkcli_texts
+from coordination.tools.shell.hints import Hints
 from coordination.tools.shell.verb import Call, OptionError, Output, Verb, VerbError
 from coordination.tools.shell.verb_help import DESCRIPTIONS
 from coordination.tools.shell.zkcli_client import Client, LocalPathError
@@ -54,6 +55,8 @@ class Settings:
     connect_timeout_s: float = 10.0
     state_events: bool = True
     """Also print session state changes, as zkCli does. This is off when running a single command."""
+    program: str = ""
+    """What the user has typed before that single command. Hints repeat it."""
 
 
 class QuitError(Exception):
@@ -109,7 +112,7 @@ class Shell:
             try:
                 self._run(command)
             except KeeperError as error:
-                hint = zkcli_texts.advice(error, command[0])
+                hint = self._hint(error, command)
                 raise VerbError(zkcli_texts.keeper_error(error), zkcli_texts.exit_code(error), hint) from error
             except LocalPathError as error:
                 raise VerbError(str(error), hint="a path is /NAME/NAME..., or / itself") from error
@@ -147,7 +150,14 @@ class Shell:
             raise VerbError(str(error), hint=f"{verb.name} {verb.usage}") from error
         if len(parsed.args) < verb.arguments_min:
             raise VerbError(verb.usage_text())
-        verb.run(Call(verb, parsed, client, self.out, self._stay))
+        verb.run(Call(verb, parsed, client, self.out, self._stay, Hints(client, self.settings.program)))
+
+    def _hint(self, error: KeeperError, command: list[str]) -> str:
+        if command[0] == "redo":  # the history now has the repeated line in its place
+            command = split_line(self.history[self.count])
+        if self.client is None or command[0] == "connect":
+            return hints.for_lost_connection(error, connect_string.parse(self.host))
+        return Hints(self.client, self.settings.program).for_error(error, command)
 
     def _alive_client(self) -> Client:
         if self.client is None or not self.client.state.is_alive:

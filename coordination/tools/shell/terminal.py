@@ -9,14 +9,14 @@ ZooKeeper counterparts: zkCli.sh, and the options and JLine part of ZooKeeperMai
 
 import os
 import sys
-from argparse import REMAINDER
+from argparse import REMAINDER, SUPPRESS
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from coordination.closed_pipes import has_reader
-from coordination.errors import CoordinationError, KeeperError
+from coordination.errors import AuthFailedError, CoordinationError, KeeperError
 from coordination.tools.commands import (
     AUTH_HELP,
     CONNECT_HELP,
@@ -31,6 +31,7 @@ from coordination.tools.commands import (
     tls_context,
 )
 from coordination.tools.shell import zkcli_texts
+from coordination.tools.shell.hints import quoted
 from coordination.tools.shell.shell import OWN_VERBS, USAGES, VERBS, QuitError, Settings, Shell, split_line
 from coordination.tools.shell.verb import Output, as_given
 from coordination.tools.shell.zkcli_client import Client
@@ -68,6 +69,7 @@ def _parser() -> Parser:
     option("--json", action="store_true", help="print one JSON object per command")
     option("-client-configuration", metavar="FILE", help="read TLS settings from a zkCli.sh properties file")
     add_tls_options(parser)
+    option("--program", default="coordination cli", help=SUPPRESS)  # `brokerdemo zk` passes its own name, for the hints
     option("command", nargs=REMAINDER, metavar="COMMAND", help="command and its arguments; omit to open the shell")
     return parser
 
@@ -75,6 +77,7 @@ def _parser() -> Parser:
 def run(argv: list[str]) -> int:
     options = _parser().parse_args(argv)
     command: list[str] = options.command
+    program = _as_typed(options.program, argv[: -len(command)], options.auth) if command else ""
     as_json = bool(options.json)
     if "--json" in command and "--" not in command[: command.index("--json")]:
         command.remove("--json")
@@ -89,7 +92,7 @@ def run(argv: list[str]) -> int:
         return fail(str(error), "coordination cli --help", as_json=as_json)
     out = Output(as_json)
     make_client = partial(Client, session_timeout_ms=session_ms, read_only=options.read_only, tls=tls)
-    settings = Settings(make_client, connect_s, state_events=not command)
+    settings = Settings(make_client, connect_s, state_events=not command, program=program)
     shell = Shell(options.connect, settings, out)
     terminal = not command and sys.stdin.isatty()
     if terminal:
@@ -104,6 +107,15 @@ def run(argv: list[str]) -> int:
         shell.close()
 
 
+def _as_typed(program: str, options: list[str], auths: list[str]) -> str:
+    """Return the command line up to the verb, with a placeholder for each credential."""
+    own = f"--program={program}"
+    words = options[options.index(own) + 1 :] if own in options else options  # that program has added the others
+    for auth in auths:
+        words = [word.replace(auth, f"{auth.partition(':')[0]}:USER:PASSWORD") for word in words]
+    return " ".join([program, *map(quoted, words)])
+
+
 def _connect_and_run(shell: Shell, auths: list[str], command: list[str], terminal: bool) -> int:
     as_json = shell.out.as_json
     try:
@@ -114,8 +126,7 @@ def _connect_and_run(shell: Shell, auths: list[str], command: list[str], termina
             shell.client.add_auth(scheme, as_given(credential))
     except KeeperError as error:
         message = f"no session with {shell.host}: {error.args[0]}"
-        hint = "is the server up? start one: coordination serve --in-memory, or name it: coordination cli -c HOST:PORT"
-        return fail(message, hint, zkcli_texts.exit_code(error), as_json)
+        return fail(message, _hint_without_session(shell, error), zkcli_texts.exit_code(error), as_json)
     except CoordinationError as error:
         return fail(str(error), "coordination cli -c HOST:PORT", as_json=as_json)
     if command:
@@ -124,6 +135,17 @@ def _connect_and_run(shell: Shell, auths: list[str], command: list[str], termina
         except QuitError:
             return Exit.OK
     return run_terminal(shell) if terminal else run_stream(shell)
+
+
+def _hint_without_session(shell: Shell, error: KeeperError) -> str:
+    if isinstance(error, AuthFailedError):
+        return "the server rejected the credentials; correct them: --auth digest:USER:PASSWORD"
+    if shell.host != DEFAULT_CONNECT:
+        return f"is the server up? coordination 4lw srvr {quoted(shell.host)}"
+    return (
+        "is the server up? start one: coordination serve --in-memory, or name it: coordination cli -c HOST:PORT"
+        "; for that of `brokerdemo up`: brokerdemo zk"
+    )
 
 
 def complete(line: str, text: str, children: Callable[[str], list[str]]) -> list[str]:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from coordination.tools.commands import Exit
 from coordination.tools.shell import zkcli_texts
+from coordination.tools.shell.hints import Hints
 from coordination.tools.shell.zkcli_client import Client
 from coordination.wire.records import Stat
 
@@ -238,6 +239,7 @@ class Call:
     out: Output
     stay: Callable[[int], None]
     """Blocks until the given number of watch events has been printed, or for 0 until Ctrl-C."""
+    hints: Hints
 
     @property
     def path(self) -> str:

@@ -13,7 +13,6 @@ from coordination.tools.commands import Exit
 from coordination.tools.shell.verb import Call, Options, Verb, VerbError
 from coordination.tools.shell.verbs_read import walk
 from coordination.tools.shell.zkcli_client import Client
-from coordination.tools.shell.zkcli_texts import quoted
 from coordination.tree import quotas
 
 # option -> (key in the znode, smallest value, error message)
@@ -36,8 +35,8 @@ def _set_quota(call: Call) -> None:
             raise VerbError(word)
         requested[key] = value
     if client.exists(path) is None:
-        raise VerbError(f"{path} does not exist.", Exit.NO_NODE, f"create it first: create {quoted(path)}")
-    _check_no_other(client, path)
+        raise VerbError(f"{path} does not exist.", Exit.NO_NODE, call.hints.create_first(path))
+    _check_no_other(call)
     _make_parents(client, path)
     limit_path, usage_path = quotas.limits_path(path), quotas.usage_path(path)
     if client.exists(limit_path) is None:
@@ -46,20 +45,22 @@ def _set_quota(call: Call) -> None:
             client.create(usage_path, quotas.encode({quotas.COUNT: 0, quotas.BYTES: 0}))
         limits = requested
     else:
-        limits = _read(client, limit_path)
+        limits = _read(call, limit_path)
         limits.update({key: value for key, value in requested.items() if value > -1})
         client.set(limit_path, quotas.encode(limits))
-    _warn(call, limits, _read(client, usage_path))
+    _warn(call, limits, _read(call, usage_path))
     call.out.put(path=path, limits=limits)
 
 
-def _read(client: Client, znode: str) -> dict[str, int]:
+def _read(call: Call, znode: str) -> dict[str, int]:
     """Read and parse a quota's limits or usage znode. Raise `VerbError` if its value is malformed."""
     try:
-        return quotas.parse(client.get(znode)[0])
+        return quotas.parse(call.client.get(znode)[0])
     except MarshallingError as error:
         raise VerbError(
-            f"the quota in {znode} cannot be read: {error}", Exit.REJECTED, f"correct it: set {quoted(znode)} ..."
+            f"the quota in {znode} cannot be read: {error}",
+            Exit.REJECTED,
+            f"reset it: {call.hints.command('set', znode, 'count=-1,bytes=-1')}",
         ) from None
 
 
@@ -70,20 +71,23 @@ def _warn(call: Call, limits: dict[str, int], usage: dict[str, int]) -> None:
             call.out.line(f"[Warning]: the {what} quota you create is less than the existing {what}:{used}")
 
 
-def _check_no_other(client: Client, path: str) -> None:
+def _check_no_other(call: Call) -> None:
+    path, client = call.path, call.client
     own = quotas.QUOTA_ROOT + path
     with suppress(NoNodeError):
         for each in walk(client, own):
             if each != own and each.endswith(f"/{quotas.LIMITS_NAME}") and parent_of(each) != own:
                 holder = parent_of(each)[len(quotas.QUOTA_ROOT) :]
                 raise VerbError(
-                    f"{path} has a child {holder} which has a quota", Exit.REJECTED, f"listquota {quoted(holder)}"
+                    f"{path} has a child {holder} which has a quota",
+                    Exit.REJECTED,
+                    call.hints.command("listquota", holder),
                 )
     above = parent_of(path)
     while above != "/":
         if client.exists(quotas.limits_path(above)) is not None:
             raise VerbError(
-                f"{path} has a parent {above} which has a quota", Exit.REJECTED, f"listquota {quoted(above)}"
+                f"{path} has a parent {above} which has a quota", Exit.REJECTED, call.hints.command("listquota", above)
             )
         above = parent_of(above)
 
@@ -102,11 +106,12 @@ def _list_quota(call: Call) -> None:
     if not call.out.as_json:
         call.out.note(f"absolute path is {quotas.limits_path(path)}")
     try:
-        limits, usage = (_read(call.client, znode) for znode in (quotas.limits_path(path), quotas.usage_path(path)))
+        limits, usage = (_read(call, znode) for znode in (quotas.limits_path(path), quotas.usage_path(path)))
     except NoNodeError:
-        raise VerbError(
-            f"quota for {path} does not exist.", Exit.NO_NODE, f"setquota -n COUNT {quoted(path)}"
-        ) from None
+        hint = call.hints.quota_of(path) or call.hints.command("setquota", "-n", "COUNT", path)
+        if not call.hints.exists(path):
+            hint = call.hints.create_first(path)
+        raise VerbError(f"quota for {path} does not exist.", Exit.NO_NODE, hint) from None
     call.out.line(f"Output quota for {path} {quotas.encode(limits).decode()}")
     call.out.line(f"Output stat for {path} {quotas.encode(usage).decode()}")
     call.out.put(path=path, limits=limits, used=usage)
@@ -122,7 +127,7 @@ def _del_quota(call: Call) -> None:
         return
     lifted = [key for option, (key, _, _) in _LIMITS.items() if call.has(option)]
     if lifted:
-        limits = _read(client, limit_path)
+        limits = _read(call, limit_path)
         limits.update(dict.fromkeys(lifted, -1))
         client.set(limit_path, quotas.encode(limits))
         call.out.put(limits=limits)

@@ -96,7 +96,7 @@ def _delete_all(call: Call) -> None:
                 "Failed to delete some node(s) in the subtree!",
                 zkcli_texts.exit_code(error),
                 f"{zkcli_texts.keeper_error(error)}; {deleted} of {len(tree)} znodes were deleted; "
-                f"the rest: ls -R {zkcli_texts.quoted(call.path)}",
+                f"the rest: {call.hints.command('ls', '-R', call.path)}",
             )
         deleted += 1
         call.out.progress(deleted, len(tree), "deleted")

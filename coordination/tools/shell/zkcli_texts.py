@@ -1,4 +1,4 @@
-"""Formats errors, Stats, ACLs, events and hex dumps as zkCli.sh does, and adds hints to errors.
+"""Formats errors, Stats, ACLs, events and hex dumps as zkCli.sh does.
 
 ZooKeeper counterparts: CliWrapperException, StatPrinter, AclParser, WatchedEvent, KeeperException.
 
@@ -6,12 +6,10 @@ The first line of an error is identical to ZooKeeper's, so that scripts that gre
 """
 
 import base64
-import re
-import shlex
 import time
 from typing import TYPE_CHECKING
 
-from coordination import errors, paths
+from coordination import errors
 from coordination.errors import KeeperError
 from coordination.tools.commands import Exit
 from coordination.wire import opcodes
@@ -79,45 +77,6 @@ def keeper_error(error: KeeperError) -> str:
         return _MESSAGES[kind] + error.path
     name = _CODE_NAMES.get(error.code, f"Unknown error {error.code}")
     return f"KeeperErrorCode = {name}" + (f" for {error.path}" if error.path else "")
-
-
-def quoted(path: str) -> str:
-    """Quote a path in a hint, so that a POSIX shell and, where it can, zkCli's simpler parser read one word."""
-    return f'"{path}"' if "'" in path and not re.search(r'["$`\\!]', path) else shlex.quote(path)
-
-
-def advice(error: KeeperError, verb: str) -> str:
-    """Return a hint for an error, or an empty string."""
-    path = error.path
-    if isinstance(error, (errors.ConnectionLossError, errors.OperationTimeoutError)):
-        why = error.args[0].removesuffix(f": {path}") if path else error.args[0]
-        return f"{why}. Is the server up? coordination 4lw srvr HOST:PORT"
-    if isinstance(error, errors.NoNodeError):
-        parent = quoted(paths.parent_of(path))
-        return f"create its parent first: create {parent}" if verb == "create" else f"list what exists: ls {parent}"
-    if isinstance(error, errors.BadVersionError) and verb == "reconfig":
-        return "show the current version (hexadecimal): config"
-    if isinstance(error, errors.ReconfigDisabledError):
-        return "set reconfigEnabled=true in the server's configuration"
-    text = _ADVICE.get(type(error), "")
-    return text.format(path=quoted(path), parent=quoted(paths.parent_of(path)) if path else "")
-
-
-_ADVICE: dict[type[KeeperError], str] = {
-    errors.NodeExistsError: "change its value: set {path} DATA",
-    errors.NoChildrenForEphemeralsError: "create it under a znode that is not ephemeral",
-    errors.NotEmptyError: "delete it with its descendants: deleteall {path}",
-    errors.BadVersionError: "check dataVersion (aclVersion for setAcl): stat {path}",
-    errors.NoAuthError: "show the ACL: getAcl {path}    authenticate: addauth digest USER:PASSWORD",
-    errors.InvalidACLError: "an ACL is SCHEME:ID:PERMS,... such as world:anyone:cdrwa or auth::cdrwa (after addauth)",
-    errors.AuthFailedError: "the server rejected the credentials and closed the connection; reconnect: connect",
-    errors.SessionExpiredError: "the session expired and its ephemeral znodes are gone; start a new one: connect",
-    errors.QuotaExceededError: "show the limits: listquota {path} (or a parent of it)",
-    errors.NoWatcherError: "removewatches only removes watches that this session has set",
-    errors.UnimplementedError: "TTL znodes need extendedTypesEnabled=true, and reconfig needs an ensemble",
-    errors.NotReadOnlyCallError: "this server has no quorum and is read-only",
-    errors.ThrottledOpError: "it was not executed; try again",
-}
 
 
 def exit_code(error: KeeperError) -> int:

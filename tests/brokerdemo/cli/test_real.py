@@ -219,6 +219,13 @@ def test_an_overwritten_master_znode_still_has_its_controller(cli: Cli, shell: R
     assert status["controller"] == controller
 
 
+def test_the_hints_of_zk_name_the_controller_and_our_znodes(cli: Cli, shell: Run, up: Ran) -> None:
+    controller = cli("status --json").json["controller"]["id"]
+    assert f"try: broker {controller} (session 0x" in shell("zk create -e /master").err
+    hint = shell("zk ls /brokers/ids").err
+    assert re.search(r"Kafka's /brokers/ids is /workers here: \S*brokerdemo zk( --cluster \S+)? ls /workers$", hint)
+
+
 def test_config(cli: Cli, up: Ran) -> None:
     found = cli("config set cluster reassign.delay=9s --json").json
     assert sorted(one["broker"] for one in found["applied"]) == [1, 2, 3]

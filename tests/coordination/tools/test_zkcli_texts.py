@@ -40,14 +40,6 @@ def test_every_error_has_a_message_and_an_exit_code(kind: type[errors.KeeperErro
     assert zkcli_texts.exit_code(error) in (Exit.NO_NODE, Exit.REJECTED, Exit.NO_ANSWER)
 
 
-def test_advice_names_the_next_command() -> None:
-    assert zkcli_texts.advice(errors.NoNodeError("/a/b"), "create") == "create its parent first: create /a"
-    assert zkcli_texts.advice(errors.NoNodeError("/a/b"), "get") == "list what exists: ls /a"
-    lost = errors.ConnectionLossError("/a", "not connected: h:1: connection refused")
-    assert zkcli_texts.advice(lost, "ls").startswith("not connected: h:1: connection refused. Is the server up?")
-    assert "deleteall /a" in zkcli_texts.advice(errors.NotEmptyError("/a"), "delete")
-
-
 def test_acls_are_parsed_and_formatted() -> None:
     acl, complaints = zkcli_texts.parse_acl("world:anyone:cdrwa,digest:u:h=:r,ip:10.0.0.0/8:w")
     assert acl == (Acl(31, "world", "anyone"), Acl(1, "digest", "u:h="), Acl(2, "ip", "10.0.0.0/8"))
