@@ -27,6 +27,7 @@ from coordination.client.operations import (
     Operation,
     Result,
     Stat,
+    checked_bytes,
     create_flags,
     kazoo_acl,
     kazoo_request,
@@ -130,6 +131,7 @@ class Client:
     * After the session ends, every call and watch raises SessionExpiredError until `new_session` is called. After
       `aclose` they raise its subclass ConnectionClosedError.
     * An invalid path raises BadArgumentsError, and an operation that the ACL forbids raises NoAuthError.
+    * A value is bytes. A `str` raises TypeError.
     """
 
     def __init__(
@@ -507,7 +509,7 @@ class Client:
         session = self._session
         while True:
             try:
-                created, stat = await session.call(path, request, value, kazoo_acl(acl), flags)
+                created, stat = await session.call(path, request, checked_bytes(value), kazoo_acl(acl), flags)
                 return session.servers.client_path(created), Stat._make(stat)
             except NoNodeError:
                 if not makepath:
@@ -555,7 +557,7 @@ class Client:
             NoNodeError: The znode does not exist.
         """
         paths.validate(path)
-        return Stat._make(await self._session.call(path, serialization.SetData, value, version))
+        return Stat._make(await self._session.call(path, serialization.SetData, checked_bytes(value), version))
 
     async def set_acl(self, path: str, acl: Sequence[Acl], version: int = ANY_VERSION) -> Stat:
         """Replace a znode's ACL and return its new Stat.

@@ -11,6 +11,7 @@ from enum import Enum
 import trio
 
 from coordination import connect_string
+from coordination.client.operations import checked_bytes
 from coordination.errors import RemoteProtocolError
 from coordination.secret import Secret
 from coordination.wire.client_connection import ClientConnection, Reply
@@ -49,7 +50,7 @@ async def close_session(
     Returns:
         Whether the session was closed, had already expired, or no server could be reached.
     """
-    secret = password.reveal() if isinstance(password, Secret) else password
+    secret = password.reveal() if isinstance(password, Secret) else checked_bytes(password, "password")
     servers = connect_string.parse(hosts).addresses
     deadline = trio.current_time() + timeout_s
     for tried, (host, port) in enumerate(servers):

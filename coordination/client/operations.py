@@ -6,7 +6,7 @@
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from kazoo.protocol import serialization
 from kazoo.protocol.serialization import int_struct, multiheader_struct, write_string
@@ -116,6 +116,16 @@ Operation = Create | Set | Delete | Check
 Result = str | Stat | bool
 
 
+def checked_bytes(value: Any, argument: str = "value") -> bytes:
+    """Return `value`. Raise a TypeError that names the argument if it is not bytes-like, or None for a null value."""
+    try:
+        memoryview(b"" if value is None else value)
+    except TypeError:
+        advice = f"; pass {argument}.encode()" if isinstance(value, str) else ""
+        raise TypeError(f"`{argument}` must be bytes, not {type(value).__name__}{advice}") from None
+    return cast("bytes", value)
+
+
 def create_flags(ephemeral: bool, sequence: bool) -> int:
     if ephemeral:
         return opcodes.EPHEMERAL_SEQUENTIAL if sequence else opcodes.EPHEMERAL
@@ -131,9 +141,10 @@ def kazoo_request(operation: Operation, server_path: Callable[[str], str]) -> An
     match operation:
         case Create(path, value, ephemeral, sequence, acl):
             paths.validate(path + "0" if sequence else path)
-            return serialization.Create(server_path(path), value, kazoo_acl(acl), create_flags(ephemeral, sequence))
+            flags = create_flags(ephemeral, sequence)
+            return serialization.Create(server_path(path), checked_bytes(value), kazoo_acl(acl), flags)
         case Set(path, value, version):
-            return serialization.SetData(server_path(paths.validate(path)), value, version)
+            return serialization.SetData(server_path(paths.validate(path)), checked_bytes(value), version)
         case Delete(path, version):
             return serialization.Delete(server_path(paths.validate(path)), version)
         case Check(path, version):

@@ -149,6 +149,11 @@ async def children_of(zk: Client, path: str) -> list[str]:
         return []
 
 
+def as_bytes(value: bytes | str) -> bytes:
+    """Return the value of a recipe's own znode. As in kazoo's recipes, a `str` is encoded as UTF-8."""
+    return value.encode() if isinstance(value, str) else value
+
+
 async def values_below(zk: Client, directory: str, names: Iterable[str]) -> dict[str, bytes]:
     """Read the named children of `directory`, and return their values by name, in order. Skip missing children."""
 

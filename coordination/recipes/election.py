@@ -49,7 +49,7 @@ class Election(Lock):
         stage: The current `Stage` of this candidate.
     """
 
-    def __init__(self, zk: Client, path: str, identifier: bytes) -> None:
+    def __init__(self, zk: Client, path: str, identifier: bytes | str) -> None:
         super().__init__(zk, path, identifier)
         self.stage = Stage.STOPPED
         self._stages: Publisher[Stage] = Publisher()

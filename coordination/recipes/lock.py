@@ -11,7 +11,7 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.errors import NodeExistsError, NoNodeError
-from coordination.recipes.base import Block, OwnZnode, children_of, in_order, move_on_in_outage, values_below
+from coordination.recipes.base import Block, OwnZnode, as_bytes, children_of, in_order, move_on_in_outage, values_below
 
 
 class Grant(Block):
@@ -162,10 +162,10 @@ class Lock(Grant):
         value: Stored in this client's znode to identify it; see `contenders`.
     """
 
-    def __init__(self, zk: Client, path: str, value: bytes = b"") -> None:
+    def __init__(self, zk: Client, path: str, value: bytes | str = b"") -> None:
         super().__init__(zk)
         self._directory = paths.validate(path)
-        self._value = value
+        self._value = as_bytes(value)
 
     async def contenders(self) -> list[bytes]:
         """Return the `value` of the holder, followed by the values of the waiting clients in queue order."""
@@ -235,10 +235,10 @@ class SimpleLock(Grant):
         value: Stored in the znode to identify the holder.
     """
 
-    def __init__(self, zk: Client, path: str, value: bytes = b"") -> None:
+    def __init__(self, zk: Client, path: str, value: bytes | str = b"") -> None:
         super().__init__(zk)
         self._path = paths.validate(path)
-        self._value = value
+        self._value = as_bytes(value)
 
     async def _obtain(self, deadline_s: float) -> OwnZnode | None:
         while True:
@@ -324,12 +324,12 @@ class Semaphore(Grant):
         value: Stored in this client's znode to identify it.
     """
 
-    def __init__(self, zk: Client, path: str, limit: int, value: bytes = b"") -> None:
+    def __init__(self, zk: Client, path: str, limit: int, value: bytes | str = b"") -> None:
         super().__init__(zk)
         self._leases = paths.join(paths.validate(path), "leases")
         self._lock = Lock(zk, paths.join(path, "locks"))
         self._limit = limit
-        self._value = value
+        self._value = as_bytes(value)
 
     async def _obtain(self, deadline_s: float) -> OwnZnode | None:
         own = None

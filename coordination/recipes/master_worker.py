@@ -20,7 +20,7 @@ from coordination import paths
 from coordination.client.client import Client
 from coordination.client.connection_state import Changes, Publisher
 from coordination.client.exactly_once import exactly_once
-from coordination.client.operations import Create, Delete, Set
+from coordination.client.operations import Create, Delete, Set, checked_bytes
 from coordination.errors import BadVersionError, NodeExistsError, NoNodeError
 from coordination.recipes.base import Block, OwnZnode, background_task, in_each_session
 from coordination.recipes.cache import TreeCache, Znode
@@ -113,7 +113,9 @@ class MasterWorker(Block):
         Raises:
             NodeExistsError: A task with this name already exists.
         """
-        await OwnZnode.create(self._zk, paths.join(self._at("tasks"), task), data, ephemeral=False)
+        await OwnZnode.create(
+            self._zk, paths.join(self._at("tasks"), task), checked_bytes(data, "data"), ephemeral=False
+        )
 
     async def finish(self, task: str) -> None:
         """Remove a task.

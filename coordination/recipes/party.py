@@ -35,7 +35,7 @@ class Party(CacheView[list[bytes]]):
         name: The name of this member's znode, chosen at random.
     """
 
-    def __init__(self, zk: Client, path: str, identifier: bytes | None = None) -> None:
+    def __init__(self, zk: Client, path: str, identifier: bytes | str | None = None) -> None:
         self.name = uuid4().hex
         self._members = ChildrenCache(zk, path)
         self._node = None if identifier is None else PersistentNode(zk, paths.join(path, self.name), identifier)

@@ -8,8 +8,8 @@ import trio
 
 from coordination import paths
 from coordination.client.client import Client
-from coordination.client.operations import Set
-from coordination.recipes.base import Block, OwnZnode, background_task, in_each_session
+from coordination.client.operations import Set, checked_bytes
+from coordination.recipes.base import Block, OwnZnode, as_bytes, background_task, in_each_session
 
 
 class PersistentNode(Block):
@@ -30,9 +30,9 @@ class PersistentNode(Block):
         value: The current value. Change it with `set`.
     """
 
-    def __init__(self, zk: Client, path: str, value: bytes = b"", *, ephemeral: bool = True) -> None:
+    def __init__(self, zk: Client, path: str, value: bytes | str = b"", *, ephemeral: bool = True) -> None:
         self.path = paths.validate(path)
-        self.value = value
+        self.value = as_bytes(value)
         self._zk = zk
         self._ephemeral = ephemeral
         self._own: OwnZnode | None = None
@@ -40,7 +40,7 @@ class PersistentNode(Block):
 
     async def set(self, value: bytes) -> None:
         """Update the znode's value. The new value is also used whenever the znode is recreated."""
-        self.value = value
+        self.value = checked_bytes(value)
         if self._own is not None:
             await self._own.change(lambda version: Set(self.path, self.value, version))
 
