@@ -6,6 +6,7 @@ DatadirCleanupManager.
 
 import gc
 import random
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -221,6 +222,8 @@ A znode takes 3 us, or a few times that on cache misses, so a slice blocks the l
 """
 WRITE_BYTES = 256 << 10
 """The number of snapshot bytes passed to the writing thread at a time. One handover costs as much as one slice."""
+NODE_BYTES = 80
+"""The size of a znode in a snapshot, apart from its path and its value."""
 
 
 class Snapshotter:
@@ -232,6 +235,8 @@ class Snapshotter:
     * Only one snapshot is written at a time. A failure is logged, and the next attempt follows after another snapCount.
       No data is lost, because the txn log has every txn.
     * A txn is applied to the tree only after it has been synced, so the log always covers everything in the snapshot.
+    * As in ZooKeeper, a server takes a snapshot when it starts. It does so while it serves, and only if it has replayed
+      a txn and the disk has room.
     * An empty directory gets snapshot.0 first, because Apache ZooKeeper rejects a txn log without a snapshot.
     """
 
@@ -259,6 +264,16 @@ class Snapshotter:
         self._paused = False
         self._txns_left = 0  # txns remaining until the next snapshot, saved while paused
         self.schedule(store.newest_snapshot_zxid())
+        if pipeline.tree.last_zxid > store.newest_snapshot_zxid() and self._has_room(config):
+            # A member waits for the next txn. Its new epoch begins with a zxid that is in no log, and recovery falls
+            # back from a damaged snapshot only if the log has the txn that it is named after.
+            self._due_at = pipeline.tree.last_zxid - (config.ensemble is None)
+
+    def _has_room(self, config: Config) -> bool:
+        """Return True if a snapshot at the start leaves space for the txn log, without which the server exits."""
+        tree = self._pipeline.tree
+        needed_bytes = tree.data_bytes + NODE_BYTES * len(tree.nodes) + config.prealloc_bytes
+        return shutil.disk_usage(self._store.directory).free > 2 * needed_bytes
 
     def schedule(self, from_zxid: int) -> None:
         """Schedule the next snapshot at 50 to 100 % of the txn count and log size limits, counting from `from_zxid`.
@@ -281,7 +296,7 @@ class Snapshotter:
 
     async def run(self) -> None:
         """Take snapshots until cancelled. An unfinished snapshot is deleted."""
-        self.start_if_due()  # if a long log was replayed, a snapshot makes the next start faster
+        self.start_if_due()
         while True:
             await self._wanted.wait()
             self.schedule(self._pipeline.tree.last_zxid)

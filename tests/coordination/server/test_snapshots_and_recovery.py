@@ -1,21 +1,29 @@
 """Recovery of sessions and ephemerals, undecodable txns, and garbage collector tuning for a large tree."""
 
 import json
+import shutil
 import subprocess
 import sys
+import time
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
-from trio.testing import MockClock
+from trio.testing import MockClock, wait_all_tasks_blocked
 
+from coordination.connect_string import parse
 from coordination.processors.context import Settings
 from coordination.processors.pipeline import Pipeline
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import StorageStats
-from coordination.server.snapshots_and_recovery import recover
+from coordination.server.snapshots_and_recovery import Snapshotter, recover
 from coordination.storage import StorageError, TxnSnapLog
 from coordination.storage.log_file import TXN_HEADER_BYTES
+from coordination.storage.snapshot import snapshot_files
+from coordination.tools.shell.zkcli_client import Client
 from coordination.tree.txn import CloseSessionTxn, decode_entry
+from tests.coordination import forked_server
 
 SESSION_ID, TIMEOUT_MS = 0x1000, 4000
 
@@ -109,3 +117,39 @@ def test_collections_skip_a_large_tree_and_still_free_young_cycles() -> None:
     assert said["collections"] >= 20
     assert said["most"] < 150_000
     assert said["alive"] is False
+
+
+@pytest.mark.parametrize(
+    ("has_txn", "is_member", "free_bytes", "written"),
+    [(True, False, 1 << 40, [1]), (False, False, 1 << 40, []), (True, False, 1 << 20, []), (True, True, 1 << 40, [2])],
+    ids=["replayed", "nothing new", "nearly full", "member"],
+)
+async def test_a_server_takes_a_snapshot_when_it_starts(
+    has_txn, is_member, free_bytes, written, tmp_path, nursery, monkeypatch
+) -> None:
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: Mock(free=free_bytes))
+    config = Mock(snap_count=100_000, snap_log_bytes=0, prealloc_bytes=64 << 20, ensemble=Mock() if is_member else None)
+    pipeline, zxids = Pipeline(Settings(), 0), []
+    pipeline.tree.last_zxid = int(has_txn)
+    with closing(TxnSnapLog.open(tmp_path)) as store:
+        snapshotter = Snapshotter(pipeline, store, Mock(), ServerLog(), StorageStats(), config)
+        snapshotter._take_snapshot = AsyncMock(side_effect=lambda: zxids.append(pipeline.tree.last_zxid))
+        nursery.start_soon(snapshotter.run)
+        for _ in range(3):
+            await wait_all_tasks_blocked()
+            pipeline.tree.last_zxid += 1
+            snapshotter.start_if_due()
+    assert zxids == written
+
+
+@pytest.mark.processes
+def test_the_newest_snapshot_of_a_restarted_server_has_its_znodes(tmp_path: Path) -> None:
+    with forked_server.serve(tmp_path) as server:
+        with Client(parse(server.connect)).start() as client:
+            client.create("/homework", b"")
+        server.restart()
+        deadline_s = time.monotonic() + 30
+        while len(files := snapshot_files(tmp_path / "version-2")) < 2:
+            assert time.monotonic() < deadline_s
+            time.sleep(0.01)
+        assert b"/homework" in files[0][1].read_bytes()
