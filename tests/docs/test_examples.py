@@ -71,6 +71,20 @@ def pytest_pyfunc_call(pyfuncitem):  # runs async tests, as pytest-asyncio would
 """
 
 
+TRIO = "@pytest.mark.trio"
+
+
+@pytest.mark.processes
+def test_the_trio_example_passes_and_its_blocking_form_says_what_to_use(tmp_path: Path) -> None:
+    [example] = [code for page in TEST_PAGES for code in blocks(page) if TRIO in code]
+    (tmp_path / "pytest.ini").write_text("")
+    (tmp_path / "test_async.py").write_text(example)
+    (tmp_path / "test_blocking.py").write_text(example.replace("await zookeeper.until_async", "zookeeper.until"))
+    _, out = run(tmp_path, "-p", "no:hypothesispytest", "-p", "no:anyio", BROKERDEMO_HOME=str(tmp_path / "home"))
+    assert ("1 failed, 1 passed" in out, "FAILED test_blocking.py" in out) == (True, True), out
+    assert "this wait for a leader blocks the trio tasks that could end it; use: await zookeeper.until_async" in out
+
+
 @pytest.mark.long
 @pytest.mark.timeout(400)
 def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,7 +92,7 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     (tmp_path / "shop").chmod(0o755)
     (tmp_path / "pytest.ini").write_text("")
     (tmp_path / "conftest.py").write_text(CONFTEST)
-    examples = [code for page in TEST_PAGES for code in blocks(page)]
+    examples = [code for page in TEST_PAGES for code in blocks(page) if TRIO not in code]
     # Tests in one module share clusters. Only an example that overrides `brokers_arguments` needs a separate module.
     for code in examples:
         with (tmp_path / ("test_override.py" if "brokers_arguments" in code else "test_others.py")).open("a") as module:

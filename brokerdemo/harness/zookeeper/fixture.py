@@ -28,7 +28,7 @@ class ZooKeeper:
 
     The methods that concern a member need `@pytest.mark.brokers(coordination=N)`. Their `target` is a member's id,
     `"leader"`, `"follower"`, `"observer"`, `"dead"`, `"all"`, or a client, which stands for its current member.
-    A method that waits blocks the event loop of an async test, so call it in a thread if other tasks must run.
+    A method that waits blocks the event loop of an async test. To wait for another task, use `until_async`.
     """
 
     hosts: str
@@ -179,14 +179,27 @@ class ZooKeeper:
 
     def until(self, holds: Callable[[], object], what: str = "the condition", *, within: str = "10s") -> None:
         """Wait until `holds` returns a true value. Raise `NotInTime`, which names `what`, if `within` expires."""
+        from brokerdemo.harness.observation.blocked_loop import unless_blocked
         from brokerdemo.harness.zookeeper.members import poll
 
         __tracebackhide__ = True
-        if not callable(holds):
-            raise TypeError(f"until({holds!r}): the condition must be a function, as in `lambda: client.connected`")
-        if inspect.iscoroutine(result := poll(holds, what, within, self._require_injector().members)):
+        _check_is_function(holds)
+        injector = self._require_injector()
+        if not injector.armed:  # a client in another process may trigger an armed fault, which changes its `struck`
+            holds = unless_blocked(holds, what, "await zookeeper.until_async(...)")
+        if inspect.iscoroutine(result := poll(holds, what, within, injector.members)):
             result.close()
-            raise TypeError("the condition of zookeeper.until is async: pass a plain function")
+            raise TypeError("the condition of zookeeper.until is async: await zookeeper.until_async(...) instead")
+
+    async def until_async(
+        self, holds: Callable[[], object], what: str = "the condition", *, within: str = "10s"
+    ) -> None:
+        """Wait as `until` does, while the other tasks of a trio or asyncio test run. `holds` may be async."""
+        from brokerdemo.harness.zookeeper.members import poll_async
+
+        __tracebackhide__ = True
+        _check_is_function(holds)
+        await poll_async(holds, what, within, self._require_injector().members)
 
     def _select(self, *targets: object) -> list[int]:
         chosen: list[int] = []
@@ -303,13 +316,26 @@ class ZooKeeper:
         return explain(injector, test, failure, reports)
 
 
+def _check_is_function(holds: object) -> None:
+    if not callable(holds):
+        raise TypeError(f"until({holds!r}): the condition must be a function, as in `lambda: client.connected`")
+
+
 @contextmanager
 def _connected(hosts: str, **options: Any) -> Iterator[Any]:
     """Yield a started kazoo client. Raise ClusterError if it cannot connect."""
     from kazoo.client import KazooClient
     from kazoo.handlers.threading import KazooTimeoutError
 
+    from brokerdemo.harness.observation.blocked_loop import OWN_THREAD
+
+    def spawn_own(*arguments: Any) -> Any:
+        thread = spawn(*arguments)
+        thread.name = OWN_THREAD
+        return thread
+
     client: Any = KazooClient(hosts, **options)  # type: ignore[no-untyped-call]
+    spawn, client.handler.spawn = client.handler.spawn, spawn_own
     try:
         client.start()
     except KazooTimeoutError:

@@ -1,14 +1,19 @@
 """The processes of the `zookeeper` fixture's ensemble: finds them by role, signals them, and waits for elections."""
 
+import asyncio
+import inspect
 import shutil
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
+import trio
+
 from brokerdemo.client import real_time as time
 from brokerdemo.cluster.processes.coordination_server import INIT_TICKS, SYNC_TICKS, TICK_MS
 from brokerdemo.durations import format_ms, parse_ms
+from brokerdemo.harness.control.asyncio_bridge import in_asyncio
 from brokerdemo.harness.observation.waiting import NotInTime
 from coordination.testing import apache, server
 
@@ -140,12 +145,30 @@ def poll(result_of: Callable[[], _T | None], what: str, within: str, members: Me
     deadline = time.monotonic() + within_ms / 1000
     while not (result := result_of()):
         if time.monotonic() > deadline:
-            error = NotInTime(what, within_ms, [])
-            states = f" ({members.describe()})" if members else ""
-            error.args = (f"waited {format_ms(within_ms)} for {what}{states}",)  # there is no event log to quote
+            error = _not_in_time(what, within_ms, members)
+            if in_asyncio() or trio.lowlevel.in_trio_task():
+                error.add_note("no other task of the test ran during this wait: await zookeeper.until_async(...)")
             raise error
         time.sleep(_POLL_S)
     return result
+
+
+async def poll_async(holds: Callable[[], object], what: str, within: str, members: Members | None) -> None:
+    """Wait as `poll` does for a condition that may be async, under trio or asyncio."""
+    __tracebackhide__ = True
+    within_ms, sleep = parse_ms(within), asyncio.sleep if in_asyncio() else trio.sleep
+    deadline = time.monotonic() + within_ms / 1000
+    while not (await result if inspect.isawaitable(result := holds()) else result):
+        if time.monotonic() > deadline:
+            raise _not_in_time(what, within_ms, members)
+        await sleep(_POLL_S)
+
+
+def _not_in_time(what: str, within_ms: float, members: Members | None) -> NotInTime:
+    error = NotInTime(what, within_ms, [])
+    states = f" ({members.describe()})" if members else ""
+    error.args = (f"waited {format_ms(within_ms)} for {what}{states}",)  # there is no event log to quote
+    return error
 
 
 @contextmanager
