@@ -27,7 +27,7 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector, InjectorEvent
 from brokerdemo.cluster.partition_checks import PartitionChecks
 from brokerdemo.cluster.processes import security_files
-from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
+from brokerdemo.cluster.processes.broker_processes import Addresses, LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import ZygoteClient
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.processes.demo_clients import DemoClients
@@ -150,23 +150,36 @@ class ClusterContext:
     async def give_new_ports(self, broker: LocalBroker) -> None:
         """Give each listener of a broker that is not running another port. Raise ClusterError if none is free."""
         options, place = self.options, self.brokers.next_place
-        while not self._are_ports_free(place, broker.name):
+        while not self._are_ports_free(options.port_users({place: broker.name})):
             place += 1
         # The operating system must not choose, because a link that is cut is known by its port before the start.
-        taken = {port for one in self.brokers.by_id.values() for port in one.start_settings.ports.values()}
+        known = (each for one in self.brokers.by_id.values() for each in (one.addresses, *one.earlier_addresses))
+        taken = {port for addresses in known for port in addresses.ports}
         unused = (port for port in unused_ports(options.host) if port not in taken)
         ports = {listener: port or next(unused) for listener, port in options.ports_at(place).items()}
-        broker.options |= self._addresses(place, ports)
-        broker.place, broker.port = place, broker.options["port"]
+        broker.earlier_addresses.append(broker.addresses)
+        await self._move(broker, Addresses(place, self._addresses(place, ports)))
+
+    async def undo_new_ports(self, broker: LocalBroker, count: int) -> None:
+        """Undo the last `count` calls of `give_new_ports`, unless another program has taken an old port."""
+        earlier = broker.earlier_addresses[-count:]
+        if earlier and self._are_ports_free(dict.fromkeys(earlier[0].ports, broker.name)):
+            del broker.earlier_addresses[-count:]
+            await self._move(broker, earlier[0])
+
+    async def _move(self, broker: LocalBroker, new: Addresses) -> None:
+        options = self.options
+        broker.options |= new.options
+        broker.place, broker.port = new.place, broker.options["port"]
         if secure := options.secure_listener:
             addresses = [host_and_port(*one.start_settings.advertised()[secure]) for one in self.brokers.by_id.values()]
             security_files.write_client_settings(self.paths.security_dir, addresses, options)
         self.prober.learn_address(broker)
         await self.faults.announce_ports()
 
-    def _are_ports_free(self, place: int, name: str) -> bool:
+    def _are_ports_free(self, users: Mapping[int, str]) -> bool:
         try:
-            check_ports_free(self.options.host, self.options.port_users({place: name}))
+            check_ports_free(self.options.host, users)
         except ClusterError as error:
             if error.code != Code.CONFLICT:
                 raise

@@ -72,7 +72,7 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
     """Restart the target processes, and wait until the brokers are in sync. `clean` deletes the brokers' data.
 
     The brokers restart concurrently, or one at a time with `rolling`. Each stays down for `down_for_ms`, and returns
-    on other ports with `new_port`.
+    on other ports with `new_port`. With `undo_new_ports`, it returns on the ports that it had so many changes ago.
     """
     try:
         targets, _state = await context.find_targets(request.targets())
@@ -225,6 +225,8 @@ class _Restart:
             await _wait_until_session_expired(self.context, broker.broker_id)
         if self.request.flag("new_port"):
             await self.context.give_new_ports(broker)
+        elif count := self.request.whole("undo_new_ports"):
+            await self.context.undo_new_ports(broker, count)
         child = await broker.start(self.context.nursery)
         self.context.write_cluster_json()
         entry = RestartedBroker(broker=broker.broker_id, pid=child.pid, registered_ms=None, in_sync_ms=None)

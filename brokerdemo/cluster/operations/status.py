@@ -218,6 +218,8 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
             "local": broker is not None,
             "data_dir": None if broker is None else str(broker.data_dir),
         }
+        if broker is not None and broker.earlier_addresses:
+            entry["port_changes"] = len(broker.earlier_addresses)
         if child is not None:
             entry["uptime_ms"] = round((time.monotonic_ns() - child.started_ns) / 1e6, 1)
             entry["rss_mib"] = _mib(child.pid)

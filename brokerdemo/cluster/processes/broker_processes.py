@@ -17,11 +17,11 @@ import socket
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 
@@ -73,6 +73,18 @@ class _Run:
         return "unknown" if self.was_unregistered_by_client else "session_timeout"
 
 
+class Addresses(NamedTuple):
+    """Where a broker listens: its `LocalBroker.place`, and those of its options that hold addresses."""
+
+    place: int
+    options: Mapping[str, Any]
+
+    @property
+    def ports(self) -> list[int]:
+        ports = self.options["port"], self.options["secure_port"], *self.options["listener_ports"].values()
+        return [port for port in ports if port]
+
+
 class LocalBroker(Process):
     """A broker of this host and its current process."""
 
@@ -93,6 +105,8 @@ class LocalBroker(Process):
         self.place = place
         """The offset of this broker's ports from those of the first broker: 2 for port 19094 if the first has 19092."""
         self.port: int = options["port"]
+        self.earlier_addresses: list[Addresses] = []
+        """The addresses that it had before each `restart --new-port`, oldest first."""
         self.registered_ns: int | None = None
         """When the broker's current process last registered; None if it has not yet."""
         self.change = trio.Lock()
@@ -124,6 +138,11 @@ class LocalBroker(Process):
     def start_settings(self) -> StartSettings:
         """The settings with which the broker starts. They include the ports that the operating system has chosen."""
         return StartSettings(**self.options | {"port": self.port})
+
+    @property
+    def addresses(self) -> Addresses:
+        options = {name: self.options[name] for name in ("secure_port", "listener_ports", "advertise")}
+        return Addresses(self.place, options | {"port": self.port})
 
     async def start(self, nursery: Background) -> Child:
         """Fork the broker's process and monitor it in `nursery`.

@@ -11,7 +11,7 @@ waiting when the new leaders are already serving.
 
 import random
 import uuid
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, cast
@@ -43,6 +43,7 @@ from brokerdemo.harness.observation.view import (
     show_warning,
 )
 from brokerdemo.harness.observation.waiting import Event, NotInTime, NotRecovered
+from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.request_faults import Rule
 from brokerdemo.observe import event_types
 from brokerdemo.observe.event_types import RecordsChecked
@@ -54,6 +55,7 @@ Record = Callable[[str, float, str], None]
 # Timeout for each restart attempt of `heal`. It retries, because a restarted broker may depend on another broker
 # that was still exiting.
 HEAL_STEP_MS = 3_000
+SIZE_OF_OFFSETS_TOPIC = "offsets.topic.num.partitions", "offsets.topic.replication.factor", "default.replication.factor"
 
 
 class Cluster(ClusterObserver):
@@ -93,8 +95,8 @@ class Cluster(ClusterObserver):
         """Reads and changes dynamic settings."""
         self._journal: Journal | None = None
         """If set, notes the topics that this object creates and the settings that it changes."""
-        self._on_cluster_settings: Callable[[Collection[str]], Awaitable[None]] | None = None
-        """If set, awaited with the names of the cluster settings that this object has changed."""
+        self._on_offsets_topic_sized: Callable[[], Awaitable[None]] | None = None
+        """If set, awaited when this object has configured the size of the offsets topic, or is about to create it."""
 
     # --- faults
 
@@ -270,9 +272,12 @@ class Cluster(ClusterObserver):
         """
         return await self._inject(verbs.Call(verb, {"targets": await self._choose(target), **args}))
 
-    async def end(self, faults: tuple[Fault, ...]) -> None:
-        """Heal the faults that `begin` returned. Warn if one names a client that has not connected."""
-        healed = await self._do(verbs.heal(faults=[fault.id for fault in faults]))
+    async def end(self, faults: tuple[Fault, ...], *, broker: int | None = None) -> None:
+        """Heal the faults that `begin` returned. Warn if one names a client that has not connected.
+
+        With `broker`, heal only that broker's part, such as one link of `cut("client:shop")`.
+        """
+        healed = await self._do(verbs.heal(faults=[fault.id for fault in faults], broker=broker))
         if "warning" in healed:
             show_warning(healed["warning"], stacklevel=2)
 
@@ -517,6 +522,8 @@ class Cluster(ClusterObserver):
         Raises:
             ClusterError: If the topic already exists, or an argument is invalid.
         """
+        if name == OFFSETS_TOPIC:
+            await self._offsets_topic_sized()
         if rf is None:
             rf = min(3, len((await self.refresh()).brokers))
         await self._do(
@@ -676,9 +683,9 @@ class Cluster(ClusterObserver):
                 nursery.start_soon(self._ask, call)
         await self.refresh()
 
-    async def _cluster_settings_changed(self, names: Collection[str]) -> None:
-        if self._on_cluster_settings is not None:
-            await self._on_cluster_settings(names)
+    async def _offsets_topic_sized(self) -> None:
+        if self._on_offsets_topic_sized is not None:
+            await self._on_offsets_topic_sized()
 
     async def _undo(self, journal: Journal, report: Report = lambda step: None) -> None:
         await journal.undo(_SupervisedResources(self), report)
@@ -738,8 +745,8 @@ class Config:
         found = await cluster._do(
             verbs.config_set(scope=scope, settings=stored, check=False, within_ms=cluster._timeout_ms(within))
         )
-        if scope == "cluster":
-            await cluster._cluster_settings_changed(stored)
+        if scope == "cluster" and stored.keys() & SIZE_OF_OFFSETS_TOPIC:
+            await cluster._offsets_topic_sized()
         applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}
         for delay_ms in applied.values():
             cluster._record("config_delay_ms", delay_ms, "")

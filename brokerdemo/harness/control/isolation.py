@@ -10,6 +10,7 @@ test may leave invalid ones that keep the brokers from starting. Each config zno
 its data.
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 
@@ -19,8 +20,10 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.client.undo import Settings, Snapshot, Topic
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.cluster import SIZE_OF_OFFSETS_TOPIC, Cluster
+from brokerdemo.harness.observation.view import show_warning
 from brokerdemo.harness.observation.waiting import NotInTime
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC
 from brokerdemo.kafka.api.list_offsets import LATEST
@@ -29,11 +32,6 @@ from brokerdemo.kafka.api.transactions import LIST_TRANSACTIONS, ListTransaction
 _WITHIN_S = 20.0
 _NO_SETTINGS = znodes.Config().encode()
 _DATA = "data"
-_SIZE_OF_OFFSETS_TOPIC = {
-    "offsets.topic.num.partitions",
-    "offsets.topic.replication.factor",
-    "default.replication.factor",
-}
 
 
 def at_start(topics: Mapping[str, Topic], settings: Mapping[str, str]) -> Snapshot:
@@ -51,8 +49,8 @@ async def snapshot(cluster: Cluster) -> Snapshot:
         return await without_groups.with_groups(admin)
 
 
-async def heal(cluster: Cluster, before: Snapshot, *, within: str = "20s") -> bool:
-    """Heal the cluster and restore its settings. Return True if a cluster-wide setting had been changed.
+async def heal(cluster: Cluster, before: Snapshot, *, within: str = "20s") -> None:
+    """Heal the cluster and restore its settings.
 
     The settings are written before any broker is needed, because they may be what keeps the brokers from starting or
     from getting in sync. Afterwards they are written again, and this time every broker has to confirm them.
@@ -67,7 +65,24 @@ async def heal(cluster: Cluster, before: Snapshot, *, within: str = "20s") -> bo
         for znode, data in changed.items():
             if await zk.exists(znode):
                 await _restore_znode(cluster, zk, znode, data)
-    return znodes.CONFIG_CLUSTER in changed
+
+
+def port_changes(cluster: Cluster) -> Counter[int]:
+    """Return how often each broker has got new ports, as of the cluster's last refresh."""
+    return Counter({broker["id"]: broker.get("port_changes", 0) for broker in cluster.view.status["brokers"]})
+
+
+async def restore_ports(cluster: Cluster, before: Counter[int]) -> None:
+    """Restart each broker that has got new ports since `before`, on its old ones. Call it after `heal`."""
+    if not (changes := port_changes(cluster) - before):
+        return
+    within_ms = cluster._timeout_ms("20s")
+    await cluster._do_together(
+        verbs.restart(targets=[broker], undo_new_ports=count, at_once=True, within_ms=within_ms)
+        for broker, count in changes.items()
+    )
+    for broker in port_changes(cluster) - before:
+        show_warning(f"broker {broker} keeps its new ports, because another program has an old one", stacklevel=1)
 
 
 async def restore(cluster: Cluster, before: Snapshot, *, keep_records: bool) -> None:
@@ -92,22 +107,51 @@ async def restore(cluster: Cluster, before: Snapshot, *, keep_records: bool) -> 
             await before.remove_new_groups(admin)
 
 
-async def discard_altered_offsets_topic(cluster: Cluster, *, may_be_resized: bool) -> None:
+async def last_change_zxid(cluster: Cluster) -> int:
+    """Return the zxid of the last change to the cluster's settings or to the set of its brokers.
+
+    Both determine the size of a new offsets topic. Unlike their state, the zxid also shows a change that was undone.
+    """
+    async with coordination.connect(cluster.zookeeper) as zk:
+        settings, brokers = await zk.exists(znodes.CONFIG_CLUSTER), await zk.exists(znodes.DATA_DIRECTORIES)
+    return max(settings.mzxid if settings else 0, brokers.pzxid if brokers else 0)
+
+
+async def discard_altered_offsets_topic(cluster: Cluster, before: Snapshot, change_zxid: int) -> None:
     """Delete the offsets topic if it would affect the next test even without its groups.
 
-    The offsets of an open transaction outlive their group, and would block the next group of that name.
+    `before` and `change_zxid` are from the start of the test. The offsets of an open transaction outlive their group,
+    and would block the next group of that name.
     """
-    if OFFSETS_TOPIC in await _topics(cluster) and (may_be_resized or await _has_open_transaction(cluster)):
-        async with coordination.connect(cluster.zookeeper) as zk:
-            await _delete(zk, [OFFSETS_TOPIC])
+    topic, earlier = (await _topics(cluster)).get(OFFSETS_TOPIC), before.topics.get(OFFSETS_TOPIC)
+    if topic is None:
+        return
+    is_as_usual = _replicas(topic) == _replicas(earlier) if earlier else await _has_default_size(cluster, topic)
+    if not is_as_usual or await last_change_zxid(cluster) != change_zxid or await _has_open_transaction(cluster):
+        await _delete_offsets_topic(cluster)
 
 
-async def resize_unused_offsets_topic(cluster: Cluster, changed_settings: Collection[str]) -> None:
-    """Delete an earlier test's offsets topic if it has no group, and this test has just configured its size."""
-    if _SIZE_OF_OFFSETS_TOPIC.intersection(changed_settings):
-        now = await snapshot(cluster)
-        if not now.groups and not now.groups_incomplete:
-            await discard_altered_offsets_topic(cluster, may_be_resized=True)
+async def discard_unused_offsets_topic(cluster: Cluster) -> None:
+    """Delete an earlier test's offsets topic if it has no group, so that this test can choose its size."""
+    now = await snapshot(cluster)
+    if OFFSETS_TOPIC in now.topics and not now.groups and not now.groups_incomplete:
+        await _delete_offsets_topic(cluster)
+
+
+async def _delete_offsets_topic(cluster: Cluster) -> None:
+    async with coordination.connect(cluster.zookeeper) as zk:
+        await _delete(zk, [OFFSETS_TOPIC])
+
+
+def _replicas(topic: Topic) -> dict[int, tuple[int, ...]]:
+    return {number: replicas for number, (replicas, _leader) in (topic.placement or {}).items()}
+
+
+async def _has_default_size(cluster: Cluster, offsets_topic: Topic) -> bool:
+    """Return False if a test has chosen the size of the offsets topic in a request of its own."""
+    partitions, *factors = [int(await cluster.config.in_force("cluster", name)) for name in SIZE_OF_OFFSETS_TOPIC]
+    possible_rfs = {min(factor, len(cluster.brokers)) for factor in factors}
+    return offsets_topic.partitions == partitions and offsets_topic.rf in possible_rfs
 
 
 async def _has_open_transaction(cluster: Cluster) -> bool:

@@ -142,6 +142,72 @@ def test_the_cleanup_undoes_a_test(test, cluster, clusters):
     assert (clusters.get(**SHAPE), state_of(cluster)) == (cluster, CLEAN)
 
 
+def test_the_cleanup_gives_brokers_the_ports_back_that_they_had_before_the_test(cluster):
+    cluster.restart(1, new_port=True)  # as a session's fixture may
+    cluster.begin_test()
+    bootstrap = cluster.bootstrap
+    cluster.restart("all", new_port=True)
+    cluster.restart(2, new_port=True)
+    cluster.kill(2)
+    assert (cluster.clean_up(), cluster.bootstrap, state_of(cluster)) == ("", bootstrap, CLEAN)
+
+
+@pytest.mark.long
+def test_a_broker_keeps_its_new_port_while_another_program_has_the_old_one(cluster):
+    bootstrap, old_port = cluster.bootstrap, cluster.view().status["brokers"][0]["port"]
+    cluster.restart(1, new_port=True)
+    with socket.create_server(("127.0.0.1", old_port)), pytest.warns(match="broker 1 keeps its new ports"):
+        assert (cluster.clean_up(), state_of(cluster)) == ("", CLEAN)
+    assert (cluster.clean_up(), cluster.bootstrap) == ("", bootstrap)
+
+
+@pytest.fixture
+def kept(clusters):
+    """The cluster of a session, on which a test has begun."""
+    brokers, stack = clusters.start(**SHAPE)
+    with stack:
+        brokers.keep()
+        brokers.begin_test()
+        yield brokers
+
+
+def change_a_setting_and_undo_it(brokers):
+    brokers.configure("cluster", {"offsets.topic.num.partitions": "1"})
+    commit(brokers)
+    brokers.configure("cluster", {"offsets.topic.num.partitions": None})
+
+
+def add_a_broker_and_remove_it(brokers):
+    brokers.remove_broker(brokers.add_broker(), drain=False)
+    commit(brokers)
+
+
+def create_the_offsets_topic(brokers):
+    brokers.create_topic("__consumer_offsets", partitions=2)
+
+
+def replace_an_inherited_offsets_topic(brokers):
+    commit(brokers)
+    assert brokers.clean_up() == ""
+    brokers.begin_test()
+    assert len(brokers.view().topic("__consumer_offsets")) == 8
+    brokers.create_topic("__consumer_offsets", partitions=2)
+
+
+@pytest.mark.parametrize(
+    "test",
+    [
+        change_a_setting_and_undo_it,
+        replace_an_inherited_offsets_topic,
+        pytest.param(add_a_broker_and_remove_it, marks=pytest.mark.long),
+        pytest.param(create_the_offsets_topic, marks=pytest.mark.long),
+    ],
+)
+def test_an_offsets_topic_that_a_test_has_shaped_ends_with_it(test, kept):
+    test(kept)
+    assert (kept.clean_up(), kept.view().status["internal_topics"]) == ("", [])
+
+
 def test_what_a_leftover_client_creates_between_tests_is_deleted(cluster):
     cluster.topic("late", exact=True)
     cluster.begin_test()
@@ -185,9 +251,11 @@ def test_a_report_has_the_requests_and_the_watches_of_the_failed_test_only(clust
 def test_reset_closes_an_open_watch_and_restores_the_settings_first(cluster):
     shell = ShellFixture(state_dir.layout(cluster.name))
     shell.begin_watch({})
+    cluster.restart(2, new_port=True)
     make_the_brokers_unreachable(cluster)
     shell.reset([("orders", 2, 2)])
     assert state_of(cluster) == CLEAN
+    assert [broker.get("port_changes") for broker in cluster.view().status["brokers"]] == [None, None]
     with pytest.raises(ClusterError, match="no watch is open"):
         shell.end_watch({})
 
