@@ -1,5 +1,6 @@
 """The commands `cut`, `slow`, `disk` and `on`, whose faults stay active until `heal` removes them."""
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -217,13 +218,21 @@ def heal(
         list[str] | None,
         typer.Argument(metavar="[FAULT]...", help="Fault ids, such as f7 or r1 (default: all faults)."),
     ] = None,
+    broker: Annotated[
+        str,
+        typer.Option(
+            "--broker", metavar="ID", help="Heal only this broker's part of the fault, such as one link of a client."
+        ),
+    ] = "",
     as_json: opt.Json = False,
 ) -> None:
     """Remove network, disk and request faults.
 
     Killed and paused brokers are not affected; use `restart dead` or `resume all` for them.
     """
-    found = opt.client().call(verbs.heal(faults=faults or None))
+    ended: list[Mapping[str, Any]] = []
+    call = verbs.heal(faults=faults or None, broker=opt.whole_if_given(broker, "--broker"))
+    found = opt.client().call(call, ended.append)
     if "warning" in found:
         screen.warn(found["warning"])
     if as_json:
@@ -232,7 +241,11 @@ def heal(
     screen.out(f"healed: {', '.join(found['healed'])}" if found["healed"] else "there was nothing to heal")
     from brokerdemo.cluster.health import paused_servers  # slow to import
 
+    for answer in ended:
+        screen.say(f"  no longer active: {answer['step']['detail']}")
     status = opt.client().call(verbs.status())
+    for fault in without_further_parts(status.get("faults", ())):
+        screen.say(f"  still active: {fault['fault']}  {lasting_fault(fault)}")
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
         screen.say(f"  {processes_are(dead)} still dead: brokerdemo restart dead")

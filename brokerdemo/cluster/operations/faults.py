@@ -31,7 +31,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.observe.event_types import FaultCause
 from brokerdemo.observe.events import some
-from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT
+from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT, lasting_fault
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
 
@@ -280,13 +280,20 @@ async def disk(context: ClusterContext, request: Request) -> FaultsReply:
 
 async def heal(context: ClusterContext, request: Request) -> HealReply:
     names = [str(name) for name in request.targets("faults")] if request.get("faults") is not None else None
-    if names is not None:
+    if (broker := request.whole("broker")) is not None:
+        names = _parts_at(context, names, broker)
+    elif names is not None:
         names += _other_parts(context, names)
     others = None if names is None else [name for name in names if name not in context.request_faults]
     ending = (fault for fault in context.faults.present if names is None or fault["fault"] in names)
     ends = [peer for fault in ending for peer in fault.get("peers", ())]
     warning = await context.sampler.explain_absence(_client_ids(ends))
+    active = [*context.faults.present, *context.request_faults.present_json()]
     reply: HealReply = {"healed": await context.faults.heal(others) + await context.request_faults.heal(names)}
+    for fault in active:
+        if fault["fault"] in reply["healed"]:
+            part = {key: value for key, value in fault.items() if key != "part_of"}  # name its own link, not all
+            request.step("healed", f"{fault['fault']}  {lasting_fault(part)}")
     if warning:
         reply["warning"] = f"the fault may have had no effect: {warning}"
     return reply
@@ -295,6 +302,22 @@ async def heal(context: ClusterContext, request: Request) -> HealReply:
 def _other_parts(context: ClusterContext, names: list[str]) -> list[str]:
     """Return the ids of the further parts of those clients' faults that have these ids."""
     return [one["fault"] for one in context.faults.present if one.get("part_of") in names and one["fault"] not in names]
+
+
+def _parts_at(context: ClusterContext, names: list[str] | None, broker: int) -> list[str]:
+    """Return the ids of the active faults of `broker` that were injected together with one of these faults."""
+    if not names:
+        raise ClusterError(Code.USAGE, "--broker needs the id of a fault", "", f"brokerdemo heal f1 --broker {broker}")
+    parts = [
+        fault["fault"]
+        for fault in context.faults.present
+        if fault["target"] == broker and not {fault["fault"], *fault.get("injected_with", ())}.isdisjoint(names)
+    ]
+    if not parts:
+        what = f"{', '.join(names)} has no active part at broker {broker}, so nothing was healed"
+        why = "a fault has a part for each of its targets, and that of a client for each broker that was running"
+        raise ClusterError(Code.NOT_FOUND, what, why, "brokerdemo status")
+    return parts
 
 
 def _client_ids(ends: list[Target]) -> list[str]:

@@ -48,6 +48,7 @@ REQUESTS: dict[str, dict[str, Any]] = {
     "on Produce:after:drop --group g --client c": ON | {"group": "g", "client": "c"},
     "on Produce:after:kill_client --pid 4711": ON | {"at": "Produce:after:kill_client", "pid": 4711},
     "heal": {"verb": "heal"},
+    "heal f7 --broker 2": {"verb": "heal", "faults": ["f7"], "broker": 2},
     "heal f7 r1": {"verb": "heal", "faults": ["f7", "r1"]},
     "restart 2": RESTART,
     "restart 2 --rolling --within 7s": RESTART | WITHIN | {"rolling": True},

@@ -134,6 +134,26 @@ def test_a_cut_link_stays_cut_at_a_new_port(run, cli):
     assert cli(produce, b"paid\n").code == 0
 
 
+def test_heal_ends_a_clients_cut_or_one_of_its_links_and_says_which(run, cli):
+    up(run, "-n 3 --load 0 --topic none")
+    run("cut client:shop")
+    ended = [f"no longer active: f{broker}  broker {broker} is cut from client:shop" for broker in (1, 2, 3)]
+    assert re.findall(r"\w.* active: .*", run("heal f1").err) == ended
+    run("cut client:shop")
+    healed = run("heal f4 --broker 1")
+    assert (healed.out, re.findall(r"\w.* active: .*", healed.err)) == (
+        "healed: f4\n",
+        [
+            "no longer active: f4  broker 1 is cut from client:shop",
+            "still active: f5  broker 2 is cut from client:shop",
+            "still active: f6  broker 3 is cut from client:shop",
+        ],
+    )
+    assert run("heal f4 --broker 3 --json").json["healed"] == ["f6"]
+    assert [cli(line).code for line in ("heal f4 --broker 3", "heal --broker 2")] == [3, 2]
+    assert [fault["fault"] for fault in run("status --json").json["faults"]] == ["f5"]
+
+
 @pytest.mark.parametrize("moment", ["broker_stopping", "process_exited"])
 @pytest.mark.tour
 def test_an_interrupted_restart_starts_its_broker_at_once(run, moment):
