@@ -157,9 +157,10 @@ def parse(text: str | int | Iterable[str | int]) -> list[Part]:
 
 def _unreadable(piece: str) -> ClusterError:
     near = difflib.get_close_matches(piece, [*_WORDS, "follower"], 1)
+    hint = f"; did you mean {near[0]}?" if near else ""
     return ClusterError(
         Code.NOT_FOUND,
-        f"{piece!r} is not a target" + (f"; did you mean {near[0]}?" if near else ""),
+        f"{piece!r} is not a target" + ("; write only the broker's id" if piece.startswith("broker") else hint),
         "a target is 3, 1-3, controller, worker, leader, leader:TOPIC/0, follower:TOPIC/0,"
         " coordinator:GROUP, rack:NAME, random, coordination, dead or all;"
         " !controller after it excludes one",

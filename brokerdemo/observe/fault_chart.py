@@ -121,7 +121,7 @@ def _detail(name: str, fault: FaultReport) -> tuple[str, bool]:
         case "controller":
             return _controller(fault)
         case "reassigned" if moved:
-            return some((f"{partition} -> broker {moved[partition]}" for partition in shown), 2), True
+            return _elected(moved, shown), True
         case "reassigned" if fault.get("offline"):
             return "no replica can take over", True
         case "reassigned" if fault.get("led") == []:
@@ -137,6 +137,13 @@ def _detail(name: str, fault: FaultReport) -> tuple[str, bool]:
             return _served(moved, shown), True
     assert name == "first_ack", name
     return "a test write is acknowledged", True
+
+
+def _elected(leaders: Mapping[str, int], shown: Sequence[str]) -> str:
+    """Return the text for the stage `reassigned`, given each partition's new leader and the partitions to name."""
+    if len(shown) == 1:
+        return f"new leader of {shown[0]}: broker {leaders[shown[0]]}"
+    return f"new leaders: {some((f'{partition} on {leaders[partition]}' for partition in shown), 2)}"
 
 
 def _served(leaders: Mapping[str, int], shown: Sequence[str]) -> str:

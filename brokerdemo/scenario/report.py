@@ -320,7 +320,8 @@ def _why_unmeasured(metric: str, run: Run, scenario: Scenario) -> str:
     if metric in scenario.metrics:
         return f"the scenario never calls `cluster.metric({metric!r}, ...)`"
     if metric in OF_AWAITED_FAULTS:
-        return "the scenario never calls `await cluster.recovered(fault)`, which measures it"
+        method = {"writable_ms": "writable", "replicated_ms": "replicated"}.get(metric, "recovered")
+        return f"the scenario never calls `await cluster.{method}(fault)`, which measures it"
     return BUILT_IN[metric].missing or "nothing in the run measured it"
 
 

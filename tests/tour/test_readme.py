@@ -22,8 +22,8 @@ def examples():
 def shape(line):
     """Return a line without what differs between runs: bars, numbers, units, and the length of a list of partitions."""
     line = re.sub(r"[█▏]", "", line)
-    line = re.sub(r"demo/\d( -> broker \d)?(, demo/\d( -> broker \d)?)*( and \d more)?", "PARTITIONS", line)
-    line = re.sub(r"leaders? serves? \d partitions?", "leaders serve", line)
+    line = re.sub(r"demo/\d(, demo/\d)*( and \d more)?", "PARTITIONS", line)
+    line = re.sub(r"new leader.*", "new leaders", line)  # the controller leads one partition or two
     return " ".join(re.sub(r"\d[\d.]*( m?s\b)?", "N", line.replace("up to ", "")).split())
 
 

@@ -69,7 +69,7 @@ _WORDS: Final[Mapping[object, str]] = {
     NoLoss.SO_FAR: "your topics have lost no acknowledged record so far",
     NoLoss.ONLY_LATER: "your topics lost no acknowledged record until the recovery",
     NoLoss.NOT_JUDGED: "losses in your topics are not judged: acknowledgements were not counted",
-    Method.CERTIFICATE: "a death certificate ends a session at once, because the kernel proves the death",
+    Method.CERTIFICATE: "the supervisor ends a dead broker's session at once, because the kernel proves the death",
     Method.TIMEOUT: "a session expires one session timeout after its last heartbeat",
     Method.SIMULATED_POWER_CUT: "the death certificate is simulated: a real power cut costs the session timeout",
     Method.EXIT_SEEN: "the process ended without a command: times count from when that was seen",

@@ -67,6 +67,11 @@ def test_resolves(text: str | int | list[str | int], expected: list[object]) -> 
     assert find(text, VIEW, random.Random(1)) == expected
 
 
+def test_the_word_broker_is_not_taken_for_worker() -> None:
+    with pytest.raises(UnknownTargetError, match="write only the broker's id"):
+        find(["broker", "3"], VIEW, random.Random(1))
+
+
 def test_worker_is_never_the_controller_nor_a_dead_broker() -> None:
     assert find("worker", replace(VIEW, controller=1), random.Random(1)) == [2]
     with pytest.raises(UnknownTargetError, match="no live broker is left that is not the controller"):

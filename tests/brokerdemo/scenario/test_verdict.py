@@ -56,7 +56,8 @@ def test_every_run_must_meet_the_threshold_with_a_value(outcomes, exit_code, tag
 @pytest.mark.parametrize(
     ("metric", "why"),
     [
-        ("writable_ms", "never calls `await cluster.recovered(fault)`"),
+        ("recovery_ms", "never calls `await cluster.recovered(fault)`"),
+        ("writable_ms", "never calls `await cluster.writable(fault)`"),
         ("mine", "never calls `cluster.metric('mine', ...)`"),
         ("rejoin_ms", "it did not restart"),
     ],
