@@ -208,6 +208,15 @@ def test_an_offsets_topic_that_a_test_has_shaped_ends_with_it(test, kept):
     assert (kept.clean_up(), kept.view().status["internal_topics"]) == ("", [])
 
 
+def test_the_changes_of_a_sessions_fixture_that_starts_during_a_test_are_kept(kept):
+    with kept._outliving_test():
+        kept.configure("cluster", {"offsets.topic.num.partitions": "2"})
+        kept.create_topic("__consumer_offsets", partitions=2)
+        kept.restart(1, new_port=True)
+    bootstrap = kept.bootstrap
+    assert (kept.clean_up(), kept.bootstrap, len(kept.view().topic("__consumer_offsets"))) == ("", bootstrap, 2)
+
+
 def test_what_a_leftover_client_creates_between_tests_is_deleted(cluster):
     cluster.topic("late", exact=True)
     cluster.begin_test()
