@@ -3,6 +3,7 @@
 import shutil
 from collections import defaultdict
 from collections.abc import Callable
+from copy import copy as shallow_copy
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -121,6 +122,18 @@ class ReplicationInvariants(Observer):
             model.add_lost(late)
             for listener in (*self.commit_listeners, *self.loss_listeners):
                 listener(model, late)
+
+    def committed_at(self, leader: Replica) -> CommittedLog:
+        """Return the records that a leader may serve.
+
+        Until it hears of an unclean election, a deposed leader still serves what the old ISR has committed, although
+        the election has given that up. `_note_commit_of_deposed_leader` has entered all of it as committed or lost.
+        """
+        model, partition = self.logs[leader.key], leader.partition
+        if partition.state.leader_epoch < self._unclean_epochs.get(leader.key, 0):
+            model, end = shallow_copy(model), partition.high_watermark
+            model.batches, model.end = read_log(leader.log, leader.log.first_offset, end), end
+        return model
 
     def stepped(self, broker: BrokerProcess) -> None:
         before = self._seen[broker]

@@ -22,7 +22,7 @@ class ResponseInvariants(Observer):
 
     def __init__(self, cluster: Cluster, replication: ReplicationInvariants) -> None:
         self._cluster = cluster
-        self._logs = replication.logs
+        self._committed_at = replication.committed_at
 
     def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
         if request.api is FETCH and request.body.replica.replica_id < 0:
@@ -42,7 +42,7 @@ class ResponseInvariants(Observer):
                 number = asked.partition if hasattr(asked, "partition") else asked.partition_index
                 replica = broker.broker.replicas.replicas.get((name, number))
                 if replica is not None and not answer.error_code:
-                    for problem in check(replica, self._logs[replica.key], request.body, asked, answer):
+                    for problem in check(replica, self._committed_at(replica), request.body, asked, answer):
                         kernel.fail(f"{broker.name}'s response to {request.api.name} {problem}")
 
     def _problems_of_deletion(
