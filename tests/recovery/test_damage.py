@@ -19,7 +19,8 @@ pytestmark = pytest.mark.processes
 
 
 @pytest.mark.long
-def test_the_repair_command_of_the_message_works(tmp_path: Path) -> None:
+@pytest.mark.parametrize("number", [19, 10])
+def test_the_repair_command_of_the_message_works(number: int, tmp_path: Path) -> None:
     """Damage in the last record is reported like any other: the record is complete, so it is not a torn write."""
     data = tmp_path / "all data"  # needs quoting in a shell
     with serve(data) as server:
@@ -28,23 +29,22 @@ def test_the_repair_command_of_the_message_works(tmp_path: Path) -> None:
             assert client.error_codes(create(f"/n{i:02}")) == [0]
         client.close()  # without closeSession, so that the last create is the last record
         (path,) = (data / "version-2").glob("log.*")
-        for number in (19, 10):
-            server.kill()
-            content = bytearray(path.read_bytes())
-            content[content.index(b"/n%02d" % number)] ^= 1
-            path.write_bytes(content)
-            with pytest.raises(ServerDied, match=r"is damaged at offset \d+") as caught:
-                server.serve()
-            assert path.read_bytes() == content, "a rejection changes nothing"
-            *_, command = re.findall(r"`(coordination log truncate [^`]*)`", str(caught.value))
-            repair = [sys.executable, "-m", *shlex.split(command), "--yes"]
-            done = subprocess.run(repair, capture_output=True, text=True, timeout=30, check=False)
-            assert done.returncode == 0, done.stderr
+        server.kill()
+        content = bytearray(path.read_bytes())
+        content[content.index(b"/n%02d" % number)] ^= 1
+        path.write_bytes(content)
+        with pytest.raises(ServerDied, match=r"is damaged at offset \d+") as caught:
             server.serve()
-            client = RawClient(server.port)
-            assert client.error_codes(GetData(0, f"/n{number - 1:02}", False)) == [0]
-            assert client.error_codes(GetData(0, f"/n{number:02}", False)) == [-101]
-            client.end_session()
+        assert path.read_bytes() == content, "a rejection changes nothing"
+        *_, command = re.findall(r"`(coordination log truncate [^`]*)`", str(caught.value))
+        repair = [sys.executable, "-m", *shlex.split(command), "--yes"]
+        done = subprocess.run(repair, capture_output=True, text=True, timeout=30, check=False)
+        assert done.returncode == 0, done.stderr
+        server.serve()
+        client = RawClient(server.port)
+        assert client.error_codes(GetData(0, f"/n{number - 1:02}", False)) == [0]
+        assert client.error_codes(GetData(0, f"/n{number:02}", False)) == [-101]
+        client.end_session()
 
 
 def test_a_torn_tail_is_cut_and_logged(tmp_path: Path) -> None:
