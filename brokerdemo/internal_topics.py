@@ -9,6 +9,8 @@ PROBER_TOPIC: Final = "__prober"
 INTERNAL_TOPICS: Final = (OFFSETS_TOPIC, TRANSACTIONS_TOPIC)
 """The topics of the group and transaction coordinators. Clients cannot write to them."""
 OWN_TOPICS: Final = frozenset((*INTERNAL_TOPICS, PROBER_TOPIC))
+DRILL_GROUP: Final = "brokerdemo-drill"
+"""The id and the protocol type of the group that is the lock for drills on an external cluster."""
 
 
 def partition_of(name: str, partitions: int) -> int:

@@ -30,18 +30,31 @@ SCHEMA = "brokerdemo.certification/1"
 Notify = Callable[[Outcome], None]
 
 
-def certify(options: CertifyOptions, directory: Path, notify: Notify) -> list[Outcome]:
+def certify(
+    options: CertifyOptions,
+    directory: Path,
+    notify: Notify,
+    on_drill: Callable[[drill_report.DrillReport], None] = lambda drill: None,
+) -> list[Outcome]:
     """Run the program through the faults, and call `notify` with the outcome of each.
+
+    On an external cluster, `on_drill` gets the record of what was done to it.
 
     The program's output, its requests and the cluster's events are saved in `directory`. Raises ClusterError with
     `Code.USAGE` if the program cannot be started or an expectation is wrong, and with `Code.SCENARIO_BROKEN` if the
     program does not work without a fault.
     """
+
+    def report(drill: drill_report.DrillReport) -> None:
+        on_drill(drill)
+        if drill["stops"]:
+            notices.say("\n".join(drill_report.lines([drill])))
+
     name = f"certify-{os.getpid()}"
     client = AsyncControlClient(state_dir.layout(name).socket_path)
     if options.external:
         cluster = Cluster(client, patience_ms=PATIENCE_MS, client_settings=options.external.client_settings)
-        with supervised(options.external, Needs(brokers=max(one.rf for one in options.topics)), name, 0, _print_drill):
+        with supervised(options.external, Needs(brokers=max(one.rf for one in options.topics)), name, 0, report):
             return certify_on(cluster, options, directory, notify, RunVariables())
     up = replace(
         options.listeners, name=name, brokers=options.brokers, topics=options.topics, base_port=0, certifies=True
@@ -78,8 +91,3 @@ async def _create_topics(cluster: Cluster, options: CertifyOptions) -> None:
         )  # fmt: skip
     for topic in options.topics:
         await cluster.create_topic(topic.name, partitions=topic.partitions, rf=topic.rf)
-
-
-def _print_drill(report: drill_report.DrillReport) -> None:
-    if report["stops"]:
-        notices.say("\n".join(drill_report.lines([report])))

@@ -10,6 +10,7 @@ from brokerdemo.certify.ledger import Count
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import Outcome, on_failures, on_outages, verdict_on
 from brokerdemo.certify.run import OUTPUT
+from brokerdemo.external.drill_report import DrillReport
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.plurals import plural
@@ -53,6 +54,8 @@ class Report:
     directory: Path
     paint: Callable[[str, Any], str] = lambda text, role: text
     outcomes: list[Outcome] = field(default_factory=list)
+    drill: DrillReport | None = None
+    """What the run has done to an external cluster."""
 
     @property
     def verdict(self) -> Verdict:
@@ -161,6 +164,7 @@ class Report:
             "outage_warning": on_outages(self.outcomes) or None,
             "unseen": list(self._unseen()),
             "directory": str(self.directory),
+            **({} if self.drill is None else {"drill": self.drill}),
         }
 
     def certified(self) -> Certified:

@@ -14,7 +14,7 @@ from typer.core import TyperCommand
 
 from brokerdemo.cli import external_options, help_sections, program_options, screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.app import cleaning_up_first
+from brokerdemo.cli.app import Interrupted, cleaning_up_first
 from brokerdemo.cli.up_settings import Setting, chosen_behaviour
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
@@ -23,6 +23,7 @@ from brokerdemo.cluster.up_options import TopicSpec, parse_load
 if TYPE_CHECKING:
     from brokerdemo.certify.outcome import Outcome
     from brokerdemo.certify.report import Report
+    from brokerdemo.external.drill_report import DrillReport
 
 FEED_FROM_RATE = "100/s"
 _HELP_SECTIONS = {
@@ -194,6 +195,7 @@ def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], Non
     """Run the certification, and print each fault's row when it is known. Save JUnit XML also after an error."""
     from brokerdemo.certify import certification
     from brokerdemo.certify.outcome import verdict_on
+    from brokerdemo.external.supervisor import DrillInterrupted
     from brokerdemo.observe.junit import junit_xml
 
     print_line(report.header())
@@ -209,8 +211,15 @@ def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], Non
         for line in report.rows(outcome):
             print_line(line)
 
-    left = "is gone, and the cluster is as it was" if report.options.external else "and its cluster are gone"
+    def keep(drill: "DrillReport") -> None:
+        report.drill = drill
+
+    left = "is gone" if report.options.external else "and its cluster are gone"
     with program_options.saving_junit(junit, xml), cleaning_up_first(f"\nStopped; the program {left}."):
-        certification.certify(report.options, report.directory, show)
+        try:
+            certification.certify(report.options, report.directory, show, keep)
+        except DrillInterrupted as interruption:
+            gone = "The program is gone; a group or topic that it has created itself is kept."
+            raise Interrupted(f"\n{gone}\nStopped; {interruption}") from None
     for line in (*report.remarks(), f"verdict  {report.verdict_text()}"):
         print_line(line)

@@ -163,7 +163,7 @@ def run(
     dry_run: Annotated[
         bool,
         typer.Option(
-            "--dry-run", help="With --bootstrap: change nothing, and show which topics each broker's stop would block."
+            "--dry-run", help="With --bootstrap: change nothing, and show the scenario's plan and what it would block."
         ),
     ] = False,
     as_json: opt.Json = False,
@@ -214,8 +214,9 @@ def run(
     if junit:
         _write_junit(Path(junit), results)  # fail on an unwritable path before running anything
     try:
-        left = "as it was" if bootstrap or on else "gone"
-        with cleaning_up_first(f"\nStopped; the scenario's cluster is {left}."):
+        # Only a run can say in which state it has left an external cluster.
+        left = "" if bootstrap else f"; the scenario's cluster is {'as it was' if on else 'gone'}"
+        with cleaning_up_first(f"\nStopped{left}."):
             for one in found:
                 if len(found) > 1 and wanted.out:
                     wanted = replace(wanted, out=Path(out) / one.name)
@@ -289,7 +290,7 @@ def _run_one(
     one: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]", like_kafka: bool | None
 ) -> int:
     """Run a scenario, print its result and add it to `results`. Return the exit code. `like_kafka` is the option."""
-    from brokerdemo.external.supervisor import InterruptedUnrestored
+    from brokerdemo.external.supervisor import DrillInterrupted
     from brokerdemo.scenario import report, runner
 
     paint, print_line = screen.look().paint, screen.say if as_json else screen.out
@@ -301,7 +302,7 @@ def _run_one(
     shown = replace(one, thresholds=(*one.external_thresholds, *one.thresholds)) if is_slow else one
     try:
         result = runner.run(one, wanted, lambda done: print_line(report.run_line(done, shown, repeat, paint)))
-    except InterruptedUnrestored as interruption:
+    except DrillInterrupted as interruption:
         raise Interrupted(f"\nStopped; {interruption}") from None
     results.append(result)
     for line in report.lines(result, paint):

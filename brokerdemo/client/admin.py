@@ -15,7 +15,7 @@ import trio
 
 from brokerdemo.client.connection import PLAIN_PORT, Address, Connection, ConnectionEnded, Connections
 from brokerdemo.client.security_settings import Login
-from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.internal_topics import DRILL_GROUP, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.configs import (
     DESCRIBE_CONFIGS,
@@ -525,7 +525,8 @@ class AdminClient:
                         continue
                     response = await connection.request(LIST_GROUPS, ListGroupsRequest())
                 _check(response.error_code)
-                groups |= {group.group_id: group for group in response.groups}
+                # The lock of a drill has no consumers, and a test's cleanup must not remove it.
+                groups |= {group.group_id: group for group in response.groups if group.protocol_type != DRILL_GROUP}
             # A group is missed if it moves from a broker that is asked late to one that was asked early.
             if _leaders(await self._metadata_of(OFFSETS_TOPIC)) != coordinators:
                 raise KafkaError(ErrorCode.NOT_COORDINATOR, "the coordinators are changing")

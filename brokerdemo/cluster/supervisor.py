@@ -65,6 +65,7 @@ def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int])
 
 HANDLERS = dict([
     handle(verbs.ping, status.ping),
+    handle(verbs.drill_lock, status.ping),  # only an external cluster has that lock
     handle(verbs.status, status.status),
     handle(verbs.targets, faults.targets),
     handle(verbs.kill, after_sample(faults.kill)),

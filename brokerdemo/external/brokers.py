@@ -18,8 +18,10 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.replies import RestartedBroker
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import guards, notices
-from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
+from brokerdemo.external.commands import PATIENCE_MS, CommandFailed, ExternalOptions
+from brokerdemo.external.drill_lock import DrillLock
 from brokerdemo.external.inspector import Inspector
+from brokerdemo.external.journal import StoppedBroker, WriteJournal
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
 from brokerdemo.external.reconciler import PAUSED_AFTER_S, SLOW_START_S, Broker, Command, Phase, Reconciler
@@ -47,6 +49,8 @@ class BrokerControl:
         log: EventLog,
         nursery: trio.Nursery,
         warnings: notices.Warnings,
+        lock: DrillLock,
+        write_journal: WriteJournal,
     ) -> None:
         self.session_timeout_ms = 0
         """How long the cluster's controller waits for a broker's heartbeat, or 0 if that is unknown."""
@@ -69,6 +73,10 @@ class BrokerControl:
         self._log = log
         self._nursery = nursery
         self._warnings = warnings
+        self._lock = lock
+        self._write_journal = write_journal
+        self._journalled: list[Phase] = []
+        """The phases of the brokers when the journal was last written."""
 
     @property
     def paused(self) -> set[int]:
@@ -77,6 +85,24 @@ class BrokerControl:
     @property
     def running(self) -> set[int]:
         return self._metadata.live - self._metadata.away - self._absent
+
+    def not_back(self) -> list[StoppedBroker]:
+        """Return the journal's entry for each broker that a command has stopped or may stop."""
+        return [
+            StoppedBroker(
+                broker=number,
+                is_paused=broker.is_paused,
+                may_still_stop=broker.phase in (Phase.STOPPING, Phase.MISSED),
+                undo=self.undo_command(broker),
+            )
+            for number, broker in sorted(self.states.items())
+            if broker.stop is not None and broker.phase not in (Phase.SERVING, Phase.RETURNED)
+        ]
+
+    def undo_command(self, broker: Broker) -> str:
+        """Return the user's command that brings a broker back."""
+        may_pause = broker.phase is Phase.MISSED and broker.stop is not None and broker.stop.name == "pause"
+        return self._options.command_to_type("resume" if broker.is_paused or may_pause else "restart", broker.id)
 
     # --- the loop
 
@@ -101,6 +127,9 @@ class BrokerControl:
             self._tell_model(broker)
             if self.stops.note_broker(broker, trio.current_time()):
                 self._observer.ask_for_all_topics()
+        if (phases := [broker.phase for broker in self.states.values()]) != self._journalled:
+            self._journalled = phases
+            self._write_journal(sync=False)
         self._stepped.set()
         self._stepped = trio.Event()
 
@@ -109,7 +138,7 @@ class BrokerControl:
         try:
             background = await self._options.run(command.name, command.broker)
         except ClusterError as error:
-            command.error = error
+            command.error, background = error, error.background if isinstance(error, CommandFailed) else None
             notices.say(f"error: {error.what}")  # it may still have an effect, for which the request waits
         command.exited_s = trio.current_time()
         if background is None:
@@ -118,7 +147,7 @@ class BrokerControl:
             self._nursery.start_soon(_await_background, command, background)
 
     async def _run_repair(self, command: Command) -> None:
-        broker, text = self.states[command.broker], self._options.command(command.name, command.broker)
+        broker, text = self.states[command.broker], self._options.command_to_type(command.name, command.broker)
         self.stops.note_start(broker.id)
         await self._run_command(command)
         if command.error is not None:
@@ -177,6 +206,12 @@ class BrokerControl:
 
     # --- stopping
 
+    async def hold_lock(self) -> None:
+        """Wait for any other drill to end, and make sure that none begins."""
+        # While a broker is down, the guards of other drills refuse every stop, and the lock may have no coordinator.
+        if not any(not broker.is_up and broker.phase is not Phase.FOREIGN for broker in self.states.values()):
+            await self._lock.acquire(joins=True)
+
     async def check_each(self, brokers: Iterable[int]) -> None:
         """Raise ClusterError if the guards refuse the stop of any one of these brokers."""
 
@@ -198,9 +233,12 @@ class BrokerControl:
             return guards.check_stop(reading, set(brokers), is_shared=self._options.shared)
 
         async with self._admitting:
+            await self.hold_lock()
             reading = await self.inspector.read_until_safe(check)
             for sentence, harm in guards.blocked_by(reading, set(brokers)).warnings(brokers):
                 self._warnings.add(sentence, harm)
+            if self._lock.why_only_here is not None and not self.stops.rows():
+                notices.say(f"other drills are locked out {self._lock.reach}")
             self.stops.min_isr = reading.min_isr
             now_s, at = trio.current_time(), datetime.now().astimezone().isoformat(timespec="seconds")
             commands = [self._core.stop(name, broker, now_s) for broker in sorted(brokers)]
@@ -208,6 +246,10 @@ class BrokerControl:
                 self.stops.begin(Stop(command.broker, action, at, now_s))
                 self._restarting.discard(command.broker)
                 self._tell_model(self.states[command.broker])
+            self._write_journal(sync=True)
+            for command in commands:
+                undo = self.undo_command(self.states[command.broker])
+                notices.say(f"if this run is killed, bring broker {command.broker} back with: {undo}")
                 self._nursery.start_soon(self._run_command, command)
             return commands
 

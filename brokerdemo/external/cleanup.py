@@ -3,7 +3,6 @@
 The brokers come first, because everything else needs them. A step that fails does not keep the others from running.
 """
 
-import shlex
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -15,8 +14,9 @@ from brokerdemo.client.admin import AdminClient
 from brokerdemo.client.connection import ConnectionEnded
 from brokerdemo.errors import ClusterError
 from brokerdemo.external.brokers import BrokerControl, for_all
-from brokerdemo.external.commands import ExternalOptions
-from brokerdemo.external.drill_report import FinalState, health_of
+from brokerdemo.external.commands import ExternalOptions, own_command
+from brokerdemo.external.guards import Reading
+from brokerdemo.external.journal import Leftover, settings_repairs
 from brokerdemo.external.observer import Observer
 from brokerdemo.external.reconciler import Phase
 from brokerdemo.external.resources import RunResources
@@ -40,12 +40,13 @@ class Cleanup:
     ) -> None:
         self.leaders: Mapping[TopicPartition, int] = {}
         """The leader of each partition at the start of the run."""
-        self.final_state: FinalState | None = None
+        self.reading: Reading | None = None
+        """The state after the cleanup, if it could be read."""
+        self.undone: list[str] = []
         self._problems: list[str] = []
-        self._undone: list[str] = []
         self._not_back: dict[int, str] = {}
         """Why each broker could not be restored."""
-        self._options = options
+        self._command = partial(own_command, options.bootstrap, options.client_config)
         self._observer = observer
         self._admin = admin
         self._brokers = brokers
@@ -57,18 +58,16 @@ class Cleanup:
         await self._restore_brokers()
         await self._attempt("replicas are out of sync", self._brokers.await_replicas)
         for scope, settings in list(journal.settings.items()):
-            repairs = [
-                self._command("config", *(("unset", scope, key) if value is None else ("set", scope, f"{key}={value}")))
-                for key, value in settings.items()
-            ]
-            restore = partial(journal.restore_settings, resources, scope, self._undone.append)
+            repairs = settings_repairs(scope, settings, self._command)
+            restore = partial(journal.restore_settings, resources, scope, self.undone.append)
             await self._attempt(f"{scope} has the run's settings", restore, *repairs)
         repairs = [self._command("topics", "delete", topic) for topic in resources.created_topics()]
-        delete = partial(journal.delete_topics, resources, self._undone.append)
+        delete = partial(journal.delete_topics, resources, self.undone.append)
         await self._attempt("the run's topics are not deleted", delete, *repairs)
         await self._restore_brokers()  # a command may have acted late
         await self._attempt("partitions have other leaders", self._restore_leaders, self._command("elect"))
-        await self._verify()
+        with trio.move_on_after(VERIFY_WITHIN_S), suppress(ClusterError, KafkaError):
+            self.reading = await self._brokers.inspector.read()
         return [*self._broker_problems(), *self._problems]
 
     async def _attempt(self, what: str, work: Callable[[], Awaitable[object]], *repairs: str) -> None:
@@ -90,20 +89,13 @@ class Cleanup:
             tried |= absent
             await for_all(absent, restore)
 
-    async def _verify(self) -> None:
-        with trio.move_on_after(VERIFY_WITHIN_S), suppress(ClusterError, KafkaError):
-            reading = await self._brokers.inspector.read()
-            partitions = sorted(reading.partitions.items())
-            moved = [str(key) for key, now in partitions if now.leader != self.leaders.get(key, now.leader)]
-            self.final_state = {**health_of(reading), "other_leaders": moved, "undone": self._undone}
-
     def _broker_problems(self) -> list[str]:
         """Name each broker that a command has stopped or may have stopped, unless it was just seen serving."""
-        serving = [] if self.final_state is None else self.final_state["serving"]
+        serving = () if self.reading is None else self.reading.serving
         targets = {stop["broker"] for stop in self._brokers.stops.rows()}
         problems = []
         for number, broker in sorted(self._brokers.states.items()):
-            repair = self._options.command_to_type("resume" if broker.is_paused else "restart", number)
+            repair = self._brokers.undo_command(broker)
             if number not in serving and (number in targets or broker.stop is not None):
                 what = f"broker {number} is {'paused' if broker.is_paused else 'not back'}"
                 problems.append(
@@ -113,11 +105,6 @@ class Cleanup:
                 why = f"its {broker.stop.name} command is still running in the background"
                 problems.append(_problem(f"broker {number} may still stop", why, repair))
         return problems
-
-    def _command(self, *words: str) -> str:
-        """Return a brokerdemo command for this cluster."""
-        login = ["--client-config", self._options.client_config] if self._options.client_config else []
-        return shlex.join(["brokerdemo", *words, "--bootstrap", self._options.bootstrap, *login])
 
     async def _restore_leaders(self) -> None:
         """Elect the preferred leader in new partitions, and in partitions that it led before the run."""
@@ -140,4 +127,4 @@ class Cleanup:
 
 def _problem(what: str, error: str, *repairs: str) -> str:
     reason = "; ".join(line.strip() for line in error.splitlines())
-    return "\n    try: ".join([f"{what}: {reason}", *filter(None, repairs)])
+    return Leftover(f"{what}: {reason}", [*repairs]).lines()

@@ -5,6 +5,7 @@ The commands kill, stop, restart, pause and resume a broker, for example `docker
 
 import os
 import re
+import shlex
 import signal
 import tempfile
 from contextlib import suppress
@@ -29,6 +30,12 @@ PATIENCE_MS = 180_000
 Apache Kafka takes 9 s or 18 s to notice a dead broker, and up to two minutes to start one.
 """
 COMMANDS = ("kill", "restart", "pause", "resume", "stop")
+
+
+class CommandFailed(ClusterError):
+    """A command has exited with an error. What it has begun may still take effect."""
+
+    background: trio.abc.ReceiveStream | None = None
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)  # a traceback of pytest would show the secrets in the commands
@@ -100,21 +107,26 @@ class ExternalOptions:
     async def run(self, name: str, broker: int) -> trio.abc.ReceiveStream | None:
         """Run the user's command `name` for a broker. Raise ClusterError if it is missing, fails or times out.
 
-        If the command has left processes in the background, return a stream that ends when they have all exited.
+        If the command has left processes in the background, return a stream that ends when they have all exited. If it
+        has also failed, that stream is the `background` of a `CommandFailed`.
         """
         self.need(name)
         reader, writer = os.pipe()  # every process of the command inherits the writing end
         with open(reader, "rb", buffering=0) as pipe:  # noqa: ASYNC230 - it is read without blocking
             try:
-                await self._run(name, broker, writer)
+                failure = await self._run(name, broker, writer)
             except OSError as error:
                 raise ClusterError(Code.ENVIRONMENT, f"the {name} command could not be run", str(error)) from None
             finally:
                 os.close(writer)
             os.set_blocking(reader, False)
-            return None if pipe.read(1) == b"" else trio.lowlevel.FdStream(os.dup(reader))
+            background = None if pipe.read(1) == b"" else trio.lowlevel.FdStream(os.dup(reader))
+        if failure is not None:
+            failure.background = background
+            raise failure
+        return background
 
-    async def _run(self, name: str, broker: int, inherited_fd: int) -> None:
+    async def _run(self, name: str, broker: int, inherited_fd: int) -> CommandFailed | None:
         command, shell = self.command(name, broker), ["/bin/sh", "-c", getattr(self, name).replace(BROKER, str(broker))]
         notices.say(f"running the {name} command for broker {broker}")
         # Use a file for stderr, because a broker that the command starts would keep a pipe open.
@@ -137,8 +149,14 @@ class ExternalOptions:
                 )  # fmt: skip
             errors.seek(0)
             output = redaction.redact_output(errors.read().decode(errors="replace").strip(), self._secrets)
-        if process.returncode:
-            raise ClusterError(Code.ENVIRONMENT, f"{command!r} ended with exit code {process.returncode}", output)
+        what = f"{command!r} ended with exit code {process.returncode}"
+        return CommandFailed(Code.ENVIRONMENT, what, output) if process.returncode else None
+
+
+def own_command(bootstrap: str, client_config: str, *words: str) -> str:
+    """Return a brokerdemo command for an external cluster."""
+    login = ["--client-config", client_config] if client_config else []
+    return shlex.join(["brokerdemo", *words, "--bootstrap", bootstrap, *login])
 
 
 def parse_bootstrap(text: str) -> list[tuple[str, int]]:

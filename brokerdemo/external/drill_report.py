@@ -33,6 +33,8 @@ class FinalState(ClusterHealth):
     """The partitions whose leader is not the one from before the run."""
     undone: list[str]
     """Each deletion of a topic and each change of a setting, once it was read back."""
+    may_still_stop: list[str]
+    """A sentence for each broker that serves, although a command was run to stop it."""
 
 
 class Setup(TypedDict):
@@ -41,6 +43,12 @@ class Setup(TypedDict):
     cluster_id: str | None
     bootstrap: str
     began: str
+    operator: str
+    """The user and the machine that have run it."""
+    lock: str
+    """Where other drills were excluded."""
+    left_by_earlier_runs: list[str]
+    """A sentence for each thing that an earlier run has not undone, according to its journal and the cluster."""
     commands: dict[str, str]
     """The user's commands by name, without secrets."""
     shared: bool
@@ -51,13 +59,15 @@ class Setup(TypedDict):
 class DrillReport(Setup):
     """One run on an external cluster."""
 
+    ended: str | None
+    """When the cleanup has ended. Null if it has not."""
     stops: list[DatedStop]
     run_topics: list[str]
     """The topics that the metrics cover."""
     outage_resolution_ms: float
     """The longest time between two reads of all topics, beyond the usual poll."""
     after: FinalState | None
-    """Null if the cluster could not be read."""
+    """Null if the cluster could not be read, or has not been read yet."""
 
 
 def health_of(reading: Reading) -> ClusterHealth:
@@ -77,14 +87,18 @@ def health_of(reading: Reading) -> ClusterHealth:
     )
 
 
-def setup_lines(setup: Setup) -> list[str]:
+def setup_lines(setup: Setup, ended: str | None = None) -> list[str]:
     """Format the cluster, the date, the commands and what cannot be seen."""
     rows = [
         ("cluster", f"{setup['cluster_id'] or 'without an id'} at {setup['bootstrap']}"),
+        ("operator", setup["operator"]),
         ("date", setup["began"]),
+        *([("ended", ended)] if ended else []),
         *((f"--{name}", command) for name, command in setup["commands"].items()),
         *([("--shared", "a stop that would block other people's topics is refused")] if setup["shared"] else []),
+        ("lock", setup["lock"]),
         *(("limit", sentence) for sentence in setup["unseen"]),
+        *(("warning", sentence) for sentence in setup["left_by_earlier_runs"]),
     ]
     return [f"  {label:<11}{text}" for label, text in rows]
 
@@ -116,7 +130,7 @@ def lines(reports: Sequence[DrillReport], most_topics: int = 3) -> list[str]:
 def _stop_lines(reports: Sequence[DrillReport], most_topics: int) -> list[str]:
     """Format the setup and the stops of a scenario's runs."""
     stops = [_others_first(stop, report["run_topics"]) for report in reports for stop in report["stops"]]
-    lines = ["DRILL", *setup_lines(reports[0])]
+    lines = ["DRILL", *setup_lines(reports[0], reports[-1]["ended"])]
     if topics := sorted({topic for report in reports for topic in report["run_topics"]}):
         lines.append(f"  {'metrics':<11}cover only the run's topics: {some(topics, most_topics)}")
     if not stops:
@@ -144,4 +158,4 @@ def final_lines(after: FinalState | None) -> list[str]:
         lines.append(f"  other leaders than before: {some(after['other_leaders'])}")
     elif after["partitions"]:
         lines.append("  the leaders are the same as before")
-    return lines + [f"  {step}" for step in after["undone"]]
+    return lines + [f"  {step}" for step in (*after["undone"], *after["may_still_stop"])]

@@ -5,15 +5,21 @@ Requests that only a brokerdemo cluster supports are rejected with an error that
 The cluster must be healthy at the start, and `leave` restores that state.
 """
 
+import getpass
 import os
 import random
+import socket
 from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 import trio
 
 from brokerdemo.client.admin import CHANGED_TIMEOUT_MS, AdminClient
+from brokerdemo.client.undo import Settings
 from brokerdemo.cluster import event_log, targets
 from brokerdemo.cluster.control_socket.server import Handler, Request
 from brokerdemo.cluster.control_socket.verbs import VERBS
@@ -32,12 +38,15 @@ from brokerdemo.cluster.replies import (
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.cluster.waiting import Timeout, retry
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import guards, notices
+from brokerdemo.external import guards, journal, notices
 from brokerdemo.external.brokers import BrokerControl, for_all
 from brokerdemo.external.cleanup import Cleanup
 from brokerdemo.external.commands import COMMANDS, ExternalOptions, only_here
-from brokerdemo.external.drill_report import DrillReport, Setup
+from brokerdemo.external.drill_lock import DrillLock
+from brokerdemo.external.drill_report import DrillReport, FinalState, Setup
+from brokerdemo.external.journal import Evidence, JournalFile, Record
 from brokerdemo.external.load import Load
+from brokerdemo.external.machine_lock import MachineLock
 from brokerdemo.external.observer import Observer, StickyConnections
 from brokerdemo.external.requirements import ONLY_HERE
 from brokerdemo.external.resources import RunResources
@@ -54,20 +63,44 @@ from brokerdemo.observe.model.settings import MIN_ISR
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Owner:
+    """The process that has started a run, and the run's files."""
+
+    name: str
+    pid: int
+    journal: JournalFile
+    lock_directory: Path
+
+
 class ExternalCluster:
     """The request handlers for an external cluster.
 
     Call `arrive` before the first request and `leave` after the last.
     """
 
-    def __init__(self, options: ExternalOptions, rng: random.Random, log: EventLog, nursery: trio.Nursery) -> None:
+    def __init__(
+        self,
+        options: ExternalOptions,
+        rng: random.Random,
+        log: EventLog,
+        nursery: trio.Nursery,
+        owner: Owner | None = None,
+    ) -> None:
+        """Without an `owner`, as for a dry run, nothing is written to this machine's disk."""
         self.log = log
         self._observer = Observer(options, log, nursery)
         self._metadata = self._observer.metadata
         self._admin = AdminClient(StickyConnections(options, self._metadata, nursery))
         self._warnings = notices.Warnings()
-        self._brokers = BrokerControl(options, self._observer, self._admin, log, nursery, self._warnings)
-        self._resources = RunResources(self._admin, self._observer, log)
+        self._owner = owner
+        holder = f"{operator()} ({owner.name if owner else 'dry run'}, since {datetime.now():%H:%M:%S})"
+        machine_lock = None if owner is None else MachineLock(owner.lock_directory, holder, owner.pid)
+        self.lock = DrillLock(options, self._metadata, nursery, holder, machine_lock)
+        self._brokers = BrokerControl(
+            options, self._observer, self._admin, log, nursery, self._warnings, self.lock, self._write_journal
+        )
+        self._resources = RunResources(options, self._admin, self._observer, log, self._write_journal)
         self._load = Load(log, options.login, nursery)
         self._checks = PartitionChecks(log, self._observer, self._load)
         self._options = options
@@ -77,7 +110,10 @@ class ExternalCluster:
         self.setup = Setup(
             cluster_id=None,
             bootstrap=options.bootstrap,
-            began=datetime.now().astimezone().isoformat(timespec="seconds"),
+            began=_now(),
+            operator=operator(),
+            lock=self.lock.reach,
+            left_by_earlier_runs=[],
             commands={name: options.command(name) for name in COMMANDS if options.command(name)},
             shared=options.shared,
             unseen=[],
@@ -85,17 +121,44 @@ class ExternalCluster:
         self._limits: list[str] = []
         self._leaving = trio.Lock()
         self._problems: list[str] | None = None
+        self._ended: str | None = None
+        self._after: FinalState | None = None
+        self._other_leaders: dict[str, int] = {}
         log.listeners += [self._load.listen, self._announce_recoveries, self._checks.listen]
 
     # --- setup and cleanup
 
-    async def arrive(self, brokers: int, away: int, controller: bool = False, owns_new_topics: bool = False) -> None:
-        """Start to observe the cluster. Raise ClusterError if it is unhealthy, or does not meet the run's `Needs`."""
-        reading = await self.inspect()
-        self.check_fit(brokers, away, controller)
+    async def arrive(
+        self,
+        brokers: int,
+        away: int,
+        controller: bool = False,
+        owns_new_topics: bool = False,
+        locks_per_test: bool = False,
+    ) -> None:
+        """Take the lock, and start to observe the cluster.
+
+        Raise ClusterError if the cluster is unhealthy, or does not meet the run's `Needs`.
+        """
+        await self._observer.begin(self._options.bootstrap)
+        await self.lock.acquire(joins=not locks_per_test)
+        self.setup["began"] = _now()
+        try:
+            reading = await self.inspect()
+            if self._owner is not None:
+                for sentence in await self.read_earlier_journals(self._owner.journal.path.parent, removes=True):
+                    self._warnings.add(sentence)
+            self.check_fit(brokers, away, controller)
+        except ClusterError:
+            await self.lock.release()
+            raise
+        if locks_per_test:
+            await self.lock.release()
         for sentence in self._limits:
             self._warnings.add(sentence)
-        self._cleanup.leaders = {key: partition.leader for key, partition in reading.partitions.items()}
+        partitions = reading.partitions.items()
+        self._cleanup.leaders = {key: partition.leader for key, partition in partitions}
+        self._other_leaders = {str(key): p.leader for key, p in partitions if p.leader != p.replicas[0]}
         self._metadata.follows_new_topics = owns_new_topics
         await self._nursery.start(self._brokers.run)
         self._nursery.start_soon(self._observer.run)
@@ -103,7 +166,7 @@ class ExternalCluster:
 
     async def inspect(self) -> guards.Reading:
         """Read the cluster for the first time, and complete `setup`. Raise ClusterError if it cannot be read."""
-        await self._observer.begin(self._options.bootstrap)
+        await self._observer.begin(self._options.bootstrap)  # again, if the run has waited for the lock
         inspector, unseen = self._brokers.inspector, self.setup["unseen"]
         inspector.earlier_topics = set(self._metadata.topic_ids)
         self.setup["cluster_id"] = self._metadata.cluster_id
@@ -128,6 +191,7 @@ class ExternalCluster:
         listed = f"its metadata lists {processes_name(sorted(live))}"
         if down := sorted({broker for partition in partitions.values() for broker in partition.replicas} - live):
             listed = f"{processes_are(down)} down"
+        listed = "\n  ".join([listed, *self.setup["left_by_earlier_runs"]])
         if len(live) < brokers:
             raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(live)}", listed)
         if short := [str(key) for key, p in partitions.items() if set(p.replicas) - set(p.isr)]:
@@ -159,21 +223,89 @@ class ExternalCluster:
         async with self._leaving:
             if self._problems is None:
                 self._load.stop()
-                self._problems = await self._cleanup.run()
+                if not self.lock.is_held:
+                    await self.lock.acquire(joins=False)
+                problems = await self._cleanup.run()
+                if (reading := self._cleanup.reading) is not None:
+                    record = self.record()  # only its file is limited to the leaders that are not the preferred ones
+                    record["other_leaders"] = {str(key): leader for key, leader in self._cleanup.leaders.items()}
+                    self._after = journal.final_state(record, reading, self._cleanup.undone)
+                self._problems, self._ended = problems, _now()
+                self._write_journal(sync=False)
+                await self.lock.release()
             return self._problems
 
     async def down(self, request: Request) -> JSON:
         began = trio.current_time()
         with trio.CancelScope(shield=True):
-            problems = await self.leave()
+            await self.leave()
+        return {**self.record(), "ms": (trio.current_time() - began) * 1000}
+
+    async def drill_lock(self, request: Request) -> JSON:
+        await (self.lock.acquire(joins=False) if request.flag("held") else self.lock.release())
+        return await self.ping(request)
+
+    # --- the journal
+
+    def record(self) -> Record:
+        """Return what the run has done, and what it has yet to undo."""
         drill: DrillReport = {
             **self.setup,
+            "lock": self.lock.reach,
+            "ended": self._ended,
             "stops": self._brokers.stops.rows(),
             "run_topics": sorted(self._resources.measured),
             "outage_resolution_ms": self._observer.all_topics_every_s * 1000,
-            "after": self._cleanup.final_state,
+            "after": self._after,
         }
-        return {"problems": problems, "drill": drill, "ms": (trio.current_time() - began) * 1000}
+        return Record(
+            drill=drill,
+            addresses=self._metadata.named_addresses(),
+            client_config=self._options.client_config and os.path.abspath(self._options.client_config),
+            brokers=self._brokers.not_back(),
+            topics=self._resources.topics_to_delete(),
+            settings=self._resources.journal.settings,
+            other_leaders=self._other_leaders,
+            problems=self._problems,
+        )
+
+    def _write_journal(self, *, sync: bool) -> None:
+        try:
+            if self._owner is not None:
+                self._owner.journal.write(self.record(), sync=sync)
+        except OSError as error:  # the output still has the commands, and the cleanup must not fail
+            self._warnings.add(f"the journal cannot be written, so only the output says what to undo: {error.strerror}")
+
+    async def read_evidence(self, record: Record) -> Evidence:
+        """Read what a journal lists. Raise ClusterError or KafkaError if the cluster cannot be read."""
+        if not self._metadata.live:
+            await self._observer.begin(self._options.bootstrap)
+        reading, settings = await self._brokers.inspector.read(), dict[str, Settings]()
+        for scope, earlier in record["settings"].items():
+            try:
+                settings[scope] = await self._admin.own_settings(scope)
+            except KafkaError as error:
+                if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # its settings were deleted with it
+                    settings[scope] = {key: value for key, value in earlier.items() if value is not None}
+        topic_ids = {name: journal.id_text(topic_id) for name, topic_id in self._metadata.topic_ids.items()}
+        return Evidence(reading=reading, topic_ids=topic_ids, settings=settings)
+
+    async def read_earlier_journals(self, directory: Path, *, removes: bool) -> list[str]:
+        """Return what ended runs have left on this cluster. With `removes`, delete the journals that leave nothing."""
+        sentences = self.setup["left_by_earlier_runs"]
+        for file, record in journal.of_ended_runs(
+            directory, self._metadata.cluster_id, self._metadata.named_addresses()
+        ):
+            left, evidence = [], None
+            if not journal.is_settled(record):
+                with suppress(ClusterError, KafkaError):
+                    evidence = await self.read_evidence(record)
+                left = list(journal.leftovers(record, evidence))
+            who = f"the drill of {record['drill']['operator']} at {record['drill']['began']}"
+            sentences += [f"{who} has not cleaned up: {leftover.sentence()}" for leftover in left]
+            if removes and not left:
+                file.remove()
+        return sentences
 
     async def ping(self, request: Request) -> JSON:
         return {"pid": os.getpid(), "external": True}
@@ -207,6 +339,7 @@ class ExternalCluster:
 
     async def _prepare_fault(self, request: Request) -> None:
         """Bring the state up to date, and count the topics that the targets name among the run's."""
+        await self._brokers.hold_lock()  # first, because another drill would change who has which role
         # A scenario may hit its own topics while a replica is catching up, but nobody else's.
         await self._brokers.await_replicas(ignored_topics=self._metadata.followed)
         for part in targets.parse(request.targets()):
@@ -364,6 +497,19 @@ class ExternalCluster:
         return reply
 
 
+def operator() -> str:
+    """Return the user and the machine that run this process."""
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):  # in a container, the uid may have no name
+        user = f"uid-{os.getuid()}"
+    return f"{user}@{socket.gethostname()}"
+
+
+def _now() -> str:
+    return datetime.now().astimezone().isoformat(timespec="seconds")
+
+
 def _not_a_broker(controller: int) -> ClusterError:
     what = f"this stops the controller, and node {controller} is a controller that is not a broker"
     return _unfit(what, "the commands for an external cluster control only its brokers")
@@ -389,6 +535,7 @@ _COMMAND_OF_SIGNAL: dict[str, StopAction] = {"KILL": "kill", "TERM": "stop"}
 _NEED_OF_VERB = {"cut": "network", "slow": "network", "disk": "disk", "on": "requests"}
 _SUPPORTED: dict[str, Handler[Any]] = {
     "ping": ExternalCluster.ping,
+    "drill_lock": ExternalCluster.drill_lock,
     "status": ExternalCluster.status,
     "kill": ExternalCluster.kill,
     "pause": ExternalCluster.pause,

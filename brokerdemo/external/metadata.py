@@ -53,6 +53,10 @@ class StateFromMetadata:
         """Return the partitions of the run's topics."""
         return dict(self._announced)
 
+    def named_addresses(self) -> list[str]:
+        """Return the address of each broker seen so far, as HOST:PORT."""
+        return [f"{host}:{port}" for host, port in self.addresses.values()]
+
     def apply(self, response: MetadataResponse, t_ns: int, *, has_all_topics: bool = True) -> list[Event]:
         """Update the state from a Metadata response, and return an event for each change."""
         self.state.read_ns, self.cluster_id = t_ns, response.cluster_id

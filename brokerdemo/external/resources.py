@@ -1,6 +1,7 @@
 """The topics and settings of a run on an external cluster, and the journal that undoes them."""
 
 from collections.abc import Collection, Mapping
+from functools import partial
 
 import trio
 
@@ -8,7 +9,9 @@ from brokerdemo.client.admin import AdminClient
 from brokerdemo.client.undo import Journal, Settings
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.commands import only_here
+from brokerdemo.external import notices
+from brokerdemo.external.commands import ExternalOptions, only_here, own_command
+from brokerdemo.external.journal import WriteJournal, id_text, settings_repairs
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -21,7 +24,14 @@ from brokerdemo.settings.definitions import SETTINGS
 class RunResources:
     """Creates topics and changes settings, and notes each change. The journal is undone through the same guards."""
 
-    def __init__(self, admin: AdminClient, observer: Observer, log: EventLog) -> None:
+    def __init__(
+        self,
+        options: ExternalOptions,
+        admin: AdminClient,
+        observer: Observer,
+        log: EventLog,
+        write_journal: WriteJournal,
+    ) -> None:
         self.broker_settings: Mapping[str, str] = {}
         """All settings that a broker of this cluster has, with their values at the start."""
         self.journal = Journal()
@@ -32,6 +42,13 @@ class RunResources:
         self._observer = observer
         self._metadata = observer.metadata
         self._log = log
+        self._write_journal = write_journal
+        self._command = partial(own_command, options.bootstrap, options.client_config)
+        self._creating: set[str] = set()
+
+    def topics_to_delete(self) -> dict[str, str | None]:
+        """Return the journal's entries for the topics that the run has created or is creating."""
+        return dict.fromkeys(self._creating) | {name: id_text(one) for name, one in self.journal.topics.items()}
 
     def created_topics(self) -> list[str]:
         """Return the topics that the run has created, except those that were deleted or replaced since."""
@@ -58,6 +75,9 @@ class RunResources:
         self.measured.add(name)
         await self._observer.refresh()  # an earlier topic of this name may have just been deleted
         is_new = True
+        if name not in self._metadata.topic_ids:
+            self._creating.add(name)
+            self._write_journal(sync=True)
         with trio.CancelScope(shield=True):  # an interruption must not leave a topic that nobody remembers
             try:
                 await self._admin.create_topic(name, partitions, rf, config)
@@ -66,6 +86,8 @@ class RunResources:
                 if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise
                 is_new = False
+            finally:
+                self._creating.discard(name)
 
         def is_led() -> bool:
             leaders = [p.leader for key, p in self._metadata.run_partitions().items() if key.topic == name]
@@ -74,6 +96,7 @@ class RunResources:
         await self._observer.until(is_led, f"the leaders of topic {name}")
         if is_new:
             self.journal.topics[name] = self._metadata.topic_ids.get(name)
+        self._write_journal(sync=False)
         await self.read_min_isr()
         return is_new
 
@@ -85,6 +108,7 @@ class RunResources:
         if name in topic_ids:
             await self._admin.delete_topic(name)
         self.journal.note_deletion(name)
+        self._write_journal(sync=False)
         await self._observer.refresh()
         deleted = name, topic_ids.get(name)
         await self._observer.until(lambda: deleted not in self._metadata.topic_ids.items(), f"the deletion of {name}")
@@ -120,10 +144,16 @@ class RunResources:
                 if before[key] is None:
                     what = f"the setting {key} of {scope} could not be restored after the run"
                     raise ClusterError(Code.SCENARIO_BROKEN, what, "the cluster hides its present value")
+            newly_changed = wanted.keys() - self.journal.settings.get(scope, {}).keys()
             self.journal.note_settings(scope, wanted, before)
+            self._write_journal(sync=True)
+            if newly_changed and scope.removeprefix("topic:") not in self.journal.topics:
+                undo = settings_repairs(scope, {key: before.get(key) for key in sorted(newly_changed)}, self._command)
+                notices.say(f"if this run is killed, restore the settings of {scope} with: {' && '.join(undo)}")
             await self.change_settings(scope, wanted)
             # Forget the settings that have their earlier values again. Somebody else may change them later.
             self.journal.settings[scope] = dict(self.journal.settings[scope].items() - wanted.items())
+            self._write_journal(sync=False)
         return only_ours
 
     async def change_settings(self, scope: str, settings: Settings) -> None:

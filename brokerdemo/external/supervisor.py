@@ -3,18 +3,22 @@
 It serves a control socket, so that scenarios, tests and commands work as they do on a brokerdemo cluster. It exits on
 `down`, or when the process that started it exits for any reason, and restores the cluster first. It runs in its own
 session, so Ctrl-C interrupts neither it nor a command that is restarting a broker.
+
+If the supervisor itself is killed, or nobody waits for it any longer, its journal says what is left.
 """
 
 import fcntl
 import json
 import os
 import random
+import secrets
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
+from pathlib import Path
 from typing import Any, cast
 
 import trio
@@ -25,11 +29,18 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.control_socket.server import ControlServer, listen
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.state_dir import StateDir
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import notices
+from brokerdemo.errors import ClusterError
+from brokerdemo.external import journal, notices
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.drill_report import DrillReport
-from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
+from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster, Owner
+from brokerdemo.external.journal import Evidence, JournalFile, Record
+from brokerdemo.external.journal import NotRestored as NotRestored
+from brokerdemo.kafka.errors import KafkaError
+
+READ_WITHIN_S = 20.0
+READ_IN_A_HURRY_S = 1.5
+"""How long the cluster is read after a second interruption. GitHub Actions sends SIGKILL 2.5 s after that one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,18 +54,22 @@ class Needs:
     """Whether the controller is the target of a fault, so that it must be one of the brokers."""
     owns_new_topics: bool = False
     """Whether every topic that appears during the run belongs to it, as on a dedicated cluster."""
+    locks_per_test: bool = False
+    """Whether the owner takes the lock for each test, so that other runs may use the cluster in between."""
 
 
-class NotRestored(ClusterError):
-    """An external cluster could not be restored to its state before the run."""
-
-    def __init__(self, problems: list[str]) -> None:
-        why = "\n  ".join(problems)
-        super().__init__(Code.UNHEALTHY, "the cluster could not be restored", why)
+class DrillInterrupted(KeyboardInterrupt):
+    """A run on an external cluster was interrupted. The message says in which state it has left the cluster."""
 
 
-class InterruptedUnrestored(KeyboardInterrupt):
+class InterruptedUnrestored(DrillInterrupted):
     """A run was interrupted, and its external cluster is not restored. The message says what remains."""
+
+
+def new_journal(name: str, result: Path | None = None) -> JournalFile:
+    """Return the place for the journal of the supervisor `name`."""
+    path = journal.directory() / f"{name}-{secrets.token_hex(4)}.json"
+    return JournalFile(path=path, supervisor_lock=state_dir.layout(name).lock, result=result)
 
 
 @contextmanager
@@ -64,49 +79,121 @@ def supervised(
     name: str,
     seed: int,
     on_report: Callable[[DrillReport], object] = lambda report: None,
+    journal_file: JournalFile | None = None,
 ) -> Iterator[StateDir]:
-    """Run a supervisor for an external cluster during a `with` block. Call `on_report` after the cleanup.
+    """Run a supervisor for an external cluster during a `with` block. Call `on_report` however the block ends.
 
-    Raises ClusterError on entry if the cluster is unfit for faults, and `NotRestored` on exit if the cleanup fails.
-    That error replaces any exception of the block. After Ctrl-C it is `InterruptedUnrestored`.
+    Entry waits for any other drill on the cluster, and raises ClusterError if the cluster is unfit for faults. Exit
+    raises `NotRestored` if the cleanup fails. That error replaces any exception of the block. Ctrl-C is raised as
+    `DrillInterrupted`.
     """
-    place = state_dir.layout(name)
+    place, file = state_dir.layout(name), journal_file or new_journal(name)
+    request = {"options": asdict(options), "needs": asdict(needs), "seed": seed, "journal": asdict(file)}
     with state_dir.own(place):
-        process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "brokerdemo.external.supervisor", name],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True,
-        )  # fmt: skip
-        assert process.stdin is not None
-        assert process.stdout is not None
-        with process.stdin as to, process.stdout as answers:
-            to.write(client.encode({"options": asdict(options), "needs": asdict(needs), "seed": seed}))
-            to.close()
-            answer = client.decode(answers.readline() or b'{"error": {"what": "the supervisor has died"}}')
-        if "error" in answer:
-            process.wait()
-            shutil.rmtree(place.state_dir, ignore_errors=True)
-            raise ClusterError.from_json(answer["error"])
+        process = _start(place, request)
+        error: BaseException | None = None
         try:
             yield place
-        finally:
-            is_interrupted = isinstance(sys.exception(), KeyboardInterrupt)
-            if is_interrupted:
-                notices.say(notices.INTERRUPTED)
-            try:
-                reply = ControlClient(place.socket_path).call(verbs.down())
-                problems = reply["problems"]
-                on_report(cast("DrillReport", reply.get("drill")))
-            except KeyboardInterrupt:
-                raise InterruptedUnrestored(
-                    "the cluster is not restored yet; that continues in the background"
-                ) from None
-            except ClusterError as error:
-                problems = [f"its state is unknown, because the supervisor has ended: {error.what}"]
-                process.kill()
-            process.wait()
-            shutil.rmtree(place.state_dir, ignore_errors=True)
-            if problems:
-                raise InterruptedUnrestored(str(NotRestored(problems))) if is_interrupted else NotRestored(problems)
+        except BaseException as raised:
+            error = raised
+        _finish(options, place, process, file, on_report, is_interrupted=_is_interruption(error))
+        if error is not None:
+            raise error
+
+
+def _is_interruption(error: BaseException | None) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return error.subgroup(KeyboardInterrupt) is not None
+    return isinstance(error, KeyboardInterrupt)
+
+
+def _start(place: StateDir, request: dict[str, Any]) -> "subprocess.Popen[bytes]":
+    """Start a supervisor, and wait until it holds the lock and has found the cluster fit."""
+    process = subprocess.Popen(
+        [sys.executable, "-P", "-m", "brokerdemo.external.supervisor", place.name],
+        stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True,
+    )  # fmt: skip
+    assert process.stdin is not None
+    assert process.stdout is not None
+    try:
+        with process.stdin as to, process.stdout as answers:
+            to.write(client.encode({**request, "pid": os.getpid()}))
+            to.close()
+            answer = client.decode(answers.readline() or b'{"error": {"what": "the supervisor has died"}}')
+    except KeyboardInterrupt:
+        process.kill()
+        _reap(place, process)
+        raise DrillInterrupted("this run has not begun, and has changed nothing") from None
+    if "error" in answer:
+        _reap(place, process)
+        raise ClusterError.from_json(answer["error"])
+    return process
+
+
+def _reap(place: StateDir, process: "subprocess.Popen[bytes]") -> None:
+    process.wait()
+    shutil.rmtree(place.state_dir, ignore_errors=True)
+
+
+def _finish(
+    options: ExternalOptions,
+    place: StateDir,
+    process: "subprocess.Popen[bytes]",
+    file: JournalFile,
+    on_report: Callable[[DrillReport], object],
+    *,
+    is_interrupted: bool,
+) -> None:
+    """Have the cluster restored, report on the run, and raise as `supervised` says."""
+    record: Record | None
+    try:
+        if is_interrupted:
+            notices.say(notices.INTERRUPTED)
+        try:
+            record = cast("Record", ControlClient(place.socket_path).call(verbs.down()))
+        except ClusterError as error:
+            process.kill()
+            record = _read_back(options, file, f"the supervisor has ended: {error.what}", READ_WITHIN_S)
+        _reap(place, process)
+    except KeyboardInterrupt:
+        is_interrupted = True
+        why = "that continues in the background" if process.poll() is None else "the supervisor has ended"
+        record = _read_back(options, file, f"the cleanup has not ended; {why}", READ_IN_A_HURRY_S)
+    if record is None:
+        unknown = NotRestored([f"its state is unknown, because the cleanup has not ended, and {file.path} is missing"])
+        raise InterruptedUnrestored(str(unknown)) if is_interrupted else unknown
+    on_report(record["drill"])
+    if journal.is_settled(record):
+        file.remove()
+    if is_interrupted:
+        raise (InterruptedUnrestored if record["problems"] else DrillInterrupted)(journal.conclusion(record))
+    if record["problems"]:
+        raise NotRestored(record["problems"])
+
+
+def _read_back(options: ExternalOptions, file: JournalFile, why: str, within_s: float) -> Record | None:
+    """Return a journal. If its cleanup has not ended, complete it with `why` and a fresh reading of the cluster."""
+    if (record := file.read()) is None or record["problems"] is not None:
+        return record
+    evidence = None
+    try:
+        evidence = trio.run(_read_evidence, options, record, within_s)
+    except* (ClusterError, KafkaError, KeyboardInterrupt):
+        pass  # every entry is then reported
+    if evidence is not None:
+        record["drill"]["after"] = journal.final_state(record, evidence.reading, [])
+    doubts = [] if record["drill"]["after"] is None else record["drill"]["after"]["may_still_stop"]
+    record["problems"] = [why, *doubts, *(leftover.lines() for leftover in journal.leftovers(record, evidence))]
+    return record
+
+
+async def _read_evidence(options: ExternalOptions, record: Record, within_s: float) -> Evidence | None:
+    evidence = None
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.relative_deadline = within_s
+        evidence = await ExternalCluster(options, random.Random(0), EventLog(), nursery).read_evidence(record)
+        nursery.cancel_scope.cancel()
+    return evidence
 
 
 def main() -> int:
@@ -120,27 +207,37 @@ def main() -> int:
 
 
 def _answer(message: dict[str, Any]) -> None:
-    with os.fdopen(1, "wb") as out:
+    with suppress(BrokenPipeError), os.fdopen(1, "wb") as out:  # `_end_with_owner` deals with an owner that has exited
         out.write(client.encode(message))
 
 
 async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
-    log, stopped = EventLog(), trio.Event()
+    log, stopped, owner_exited = EventLog(), trio.Event(), trio.Event()
     log.write_to(place.events)
+    file = JournalFile(**{name: path and Path(path) for name, path in request["journal"].items()})
+    # The directory of the sockets is the same for all of a user's state directories.
+    owner = Owner(name=place.name, pid=request["pid"], journal=file, lock_directory=place.socket_path.parent)
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(_watch_owner, place, owner_exited, arriving := trio.CancelScope())
         try:
-            options, rng = ExternalOptions(**request["options"]), random.Random(request["seed"])
-            cluster = ExternalCluster(options, rng, log, nursery)
-            await cluster.arrive(**request["needs"])
+            with arriving:
+                options, rng = ExternalOptions(**request["options"]), random.Random(request["seed"])
+                cluster = ExternalCluster(options, rng, log, nursery, owner)
+                await cluster.arrive(**request["needs"])
         except ClusterError as error:
             _answer({"error": error.to_json()})
+            nursery.cancel_scope.cancel()
+            return
+        if arriving.cancelled_caught:
+            await cluster.lock.release()
+            shutil.rmtree(place.state_dir, ignore_errors=True)
             nursery.cancel_scope.cancel()
             return
         listener = listen(place)
         server = ControlServer(cluster, HANDLERS, stopped)
         nursery.start_soon(log.write)
         nursery.start_soon(trio.serve_listeners, server.serve, [listener])
-        nursery.start_soon(_end_with_owner, place, cluster, stopped)
+        nursery.start_soon(_end_with_owner, place, cluster, file, owner_exited, stopped)
         _answer({"ok": True})
         await stopped.wait()
         nursery.cancel_scope.cancel()
@@ -148,13 +245,23 @@ async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
     place.socket_path.unlink(missing_ok=True)
 
 
-async def _end_with_owner(place: StateDir, cluster: ExternalCluster, stopped: trio.Event) -> None:
-    """Restore the cluster and stop if the owner process exits. No client is left, so the outcome goes to stderr."""
+async def _watch_owner(place: StateDir, exited: trio.Event, arriving: trio.CancelScope) -> None:
     await trio.to_thread.run_sync(state_dir.wait_owner, place, abandon_on_cancel=True)
+    exited.set()
+    arriving.cancel()
+
+
+async def _end_with_owner(
+    place: StateDir, cluster: ExternalCluster, file: JournalFile, owner_exited: trio.Event, stopped: trio.Event
+) -> None:
+    """Restore the cluster and stop if the owner process exits. No client is left, so the outcome goes to stderr."""
+    await owner_exited.wait()
     notices.say("the run has ended abruptly; restoring the cluster")
     with trio.CancelScope(shield=True):  # a `down` whose client has left may stop the supervisor meanwhile
-        problems = await cluster.leave()
-    notices.say(str(NotRestored(problems)) if problems else "the cluster is restored")
+        await cluster.leave()
+    notices.say(journal.conclusion(record := cluster.record()))
+    if journal.is_settled(record):
+        file.remove()
     shutil.rmtree(place.state_dir, ignore_errors=True)
     stopped.set()
 

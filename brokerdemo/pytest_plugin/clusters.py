@@ -255,7 +255,7 @@ class ExternalClusters(Clusters):
     def _supervise(self, seed: int, *, is_dedicated: bool) -> "ExternalBrokers":
         from brokerdemo.external import drill_report
         from brokerdemo.external.supervisor import Needs, supervised
-        from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers, one_at_a_time
+        from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers
         from brokerdemo.observe.events import some
 
         def report(drill: drill_report.DrillReport) -> None:
@@ -265,10 +265,9 @@ class ExternalClusters(Clusters):
         name = f"pytest-external-{os.getpid()}"
         state_dir.pin(name)
         # The supervisor inherits the terminal, so that its warnings and steps appear while they matter.
-        with one_at_a_time(self._options), summary.uncaptured(self._config):
-            self._stack.enter_context(
-                supervised(self._options, Needs(owns_new_topics=is_dedicated), name, seed, report)
-            )
+        with summary.uncaptured(self._config):
+            needs = Needs(owns_new_topics=is_dedicated, locks_per_test=True)
+            self._stack.enter_context(supervised(self._options, needs, name, seed, report))
         brokers = ExternalBrokers(name, seed, self._options)
         if topics := cast("list[str]", brokers.view().status.get("unreplicated_topics")):
             self._warn(f"these topics have one replica, and are offline while its broker is down: {some(topics)}")
@@ -279,7 +278,7 @@ class ExternalClusters(Clusters):
 
     def close(self) -> None:
         """Restore the cluster to its original state. Fail the last test's teardown if that is not possible."""
-        from brokerdemo.harness.fixtures.external_brokers import one_at_a_time
+        from brokerdemo.external.supervisor import DrillInterrupted
 
         if self._brokers is not None:
             self._brokers.stop_services()
@@ -287,7 +286,10 @@ class ExternalClusters(Clusters):
                 warnings = cast("list[str]", self._brokers.view().status.get("warnings"))
                 summary.add(self._config, *(f"warning: {sentence}" for sentence in warnings))
         try:
-            with stable_home(), one_at_a_time(self._options):
+            with stable_home():
                 self._stack.close()
+        except DrillInterrupted as interruption:
+            summary.warn_now(self._config, str(interruption))  # pytest may not get as far as its summary
+            raise
         except ClusterError as error:
             raise pytest.fail.Exception(str(error), pytrace=False) from None

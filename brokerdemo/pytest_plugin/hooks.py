@@ -1,6 +1,7 @@
 """The plugin's hooks: they collect `scenarios/` as tests, skip impossible tests, and add diagnostics to failed ones."""
 
 from collections.abc import Callable, Generator, Iterable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -53,6 +54,7 @@ class ScenarioItem(pytest.Item):
         self.obj = self.runtest
 
     def runtest(self) -> None:
+        from brokerdemo.external import drill_report
         from brokerdemo.scenario import report, runner
 
         option = self.config.getoption
@@ -63,7 +65,11 @@ class ScenarioItem(pytest.Item):
         scenario, like_kafka = self.scenario, chosen_like_kafka(self.config)
         if like_kafka and external is None:
             scenario = scenario.with_behaviour(defaults={"like_kafka": True}, overrides={})
-        result = runner.run(scenario, options)
+        # The log must have the command that undoes each stop, even if pytest is killed before it shows captured output.
+        with nullcontext() if external is None else summary.uncaptured(self.config):
+            result = runner.run(scenario, options)
+        if any(drill["stops"] for drill in result.drills()) and not result.trouble:
+            summary.add(self.config, "\n".join([f"scenario {self.name}:", *drill_report.lines(result.drills())]))
         for metric, samples in result.samples().items():
             self.user_properties.append((metric, [sample.value for sample in samples]))
         self.user_properties.append(("brokerdemo_result", str(result.directory / "result.json")))

@@ -15,10 +15,10 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.replies import ExternalStatus
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import dry_run, requirements
+from brokerdemo.external import dry_run, journal, requirements
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.external.drill_report import DrillReport
-from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, supervised
+from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, new_journal, supervised
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.report import Result, Run
@@ -78,11 +78,17 @@ def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Pat
 
     def keep(report: DrillReport) -> None:
         run.drill = report
+        run.warnings += [] if report["after"] is None else report["after"]["may_still_stop"]
 
     if error := _why_impossible(scenario, options):
         raise error
+    name = f"external-{os.getpid()}-{run.number}"
+    file = new_journal(name, result.directory.absolute() / "result.json")
+    # While result.json names the journal, the supervisor copies the journal's record into it.
+    result.environment["journal"] = str(file.path)
+    result.write()
     try:
-        with supervised(options, _needs_of(scenario), f"external-{os.getpid()}-{run.number}", run.seed, keep) as place:
+        with supervised(options, _needs_of(scenario), name, run.seed, keep, file) as place:
             client = ControlClient(place.socket_path)
             _create_topics(scenario, client)
             status = _status(client)
@@ -100,6 +106,10 @@ def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Pat
     except (NotRestored, InterruptedUnrestored) as not_restored:
         result.not_restored = str(not_restored)
         raise
+    finally:
+        del result.environment["journal"]
+        with journal.locked(result.directory):
+            result.write()
 
 
 def _status(client: ControlClient) -> ExternalStatus:

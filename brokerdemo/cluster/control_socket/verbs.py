@@ -53,6 +53,9 @@ class Verb(Generic[_Arguments, Reply]):
 # fmt: off
 @Verb
 def ping() -> replies.PingReply: ...
+# `drill_lock` waits for and takes, or releases, the lock that allows one drill at a time on an external cluster.
+@Verb
+def drill_lock(*, held: bool) -> replies.PingReply: ...
 @Verb
 def status() -> replies.Status: ...
 @Verb

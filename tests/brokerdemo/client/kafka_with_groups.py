@@ -30,7 +30,9 @@ class KafkaWithGroups(FakeKafka):
     def respond(self, broker, api, request):
         if api is LIST_GROUPS:
             (offsets,) = self.topics[OFFSETS_TOPIC]
-            listed = [Message(group_id=name) for name in self.group_ids if broker == offsets.leader]
+            listed = [
+                Message(group_id=name, protocol_type="consumer") for name in self.group_ids if broker == offsets.leader
+            ]
             if self.moves_coordinator:
                 offsets.leader = 1
             return Message(error_code=self.listing_error, groups=listed)

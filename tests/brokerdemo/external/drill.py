@@ -1,5 +1,7 @@
 """A run on a fake Kafka cluster, for tests under trio's mock clock."""
 
+import copy
+import itertools
 import random
 
 import pytest
@@ -11,10 +13,21 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import brokers, observer, witness
 from brokerdemo.external.commands import COMMANDS, ExternalOptions
-from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
+from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster, Owner
+from brokerdemo.external.journal import JournalFile
 from tests.brokerdemo.external.fake_kafka import FakeKafka
 
 BY_DEFAULT = {name: f"{name} {{broker}}" for name in COMMANDS if name != "stop"}
+
+_UNUSED_PIDS = itertools.count(1 << 23)
+
+
+def owner_on(machine, pid=None):
+    """Return the owner of a run on a machine, which is a directory."""
+    machine.mkdir(exist_ok=True)
+    name = f"run-{(number := next(_UNUSED_PIDS))}"
+    journal = JournalFile(path=machine / f"{name}.json", supervisor_lock=machine / "unlocked")
+    return Owner(name=name, pid=pid or number, journal=journal, lock_directory=machine)
 
 
 class Drill:
@@ -57,10 +70,28 @@ class Drill:
         self._nursery.start_soon(run)
         return reader
 
-    async def begin(self, brokers=1, away=1, controller=False, **commands):
+    def another(self):
+        """Return a second run on the same cluster."""
+        run = copy.copy(self)
+        run.log = EventLog()
+        return run
+
+    async def begin(self, brokers=1, away=1, controller=False, machine=None, locks_per_test=False, **commands):
+        """Start the run. `machine` is the directory for its journal and its file locks."""
         options = ExternalOptions(bootstrap=self.kafka.bootstrap, **BY_DEFAULT | commands)
-        self.cluster = ExternalCluster(options, random.Random(0), self.log, self._nursery)
-        await self.cluster.arrive(brokers, away, controller)
+        self.owner = None if machine is None else owner_on(machine)
+
+        async def process(task_status):
+            async with trio.open_nursery() as nursery:
+                self.process = nursery.cancel_scope
+                task_status.started(ExternalCluster(options, random.Random(0), self.log, nursery, self.owner))
+                await trio.sleep_forever()
+
+        self.cluster = await self._nursery.start(process)
+        await self.cluster.arrive(brokers, away, controller, locks_per_test=locks_per_test)
+
+    def kill_process(self):
+        self.process.cancel()
 
     async def __call__(self, verb, targets=None, **arguments):
         return await HANDLERS[verb](

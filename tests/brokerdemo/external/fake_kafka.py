@@ -48,8 +48,15 @@ class Node:
 
 @dataclass
 class Group:
+    """A group with at most one member, which is all that the lock of a drill needs."""
+
     kind: str = "classic"
     protocol_type: str = ""
+    protocol: str = ""
+    member: Message | None = None
+    session_s: float = 0
+    heard_s: float = 0
+    coordinator_epoch: int = 0
 
 
 @dataclass
@@ -61,6 +68,7 @@ class FakeConnection:
     hangs: bool = False
     is_busy: bool = False
     versions: dict = field(default_factory=dict)
+    client_id: str = ""
 
     @property
     def ended(self):
@@ -81,6 +89,7 @@ class FakeConnection:
         self.hangs = False
         if self.ended:
             raise ConnectionEnded
+        self.kafka.client_id = self.client_id
         return self.kafka.respond(self.broker, api, body)
 
 
@@ -94,10 +103,12 @@ class FakeKafka:
         self.voters, self.controller = voters, voters[0] if voters else 3
         self.topics, self.topic_ids, self.settings, self.moves = {}, {}, {}, []
         self.groups = {}
+        self.client_id = ""
+        """The sender of the request that is being answered."""
         self.hidden_topics = set()
         """The topics whose settings the client may not describe."""
         self.denied = set()
-        """What else the client may not do: "quorum", "topics", "settings" or "elect"."""
+        """What else the client may not do: "quorum", "topics", "settings", "elect", "groups" or "join"."""
         self.dead_voters = {}
         """When each separate controller has died."""
         self.start_s, self.linger_s, self.boot_s = START_S, 0, 1
@@ -109,7 +120,7 @@ class FakeKafka:
         """The largest number of brokers that were down at the same time."""
         self._nursery = nursery
 
-        async def connect(_pool, address):
+        async def connect(pool, address):
             await trio.sleep(0.001)
             node = self.nodes[address[1]]
             while self.is_behind_proxy and node.state == "dead":  # noqa: ASYNC110 - the proxy retries its backend
@@ -117,7 +128,7 @@ class FakeKafka:
             if node.state == "dead":
                 raise ConnectionEnded("connection refused")
             versions = {metadata.DESCRIBE_QUORUM.key: 0} if self.voters else {}
-            return FakeConnection(self, address[1], node.starts, versions=versions)
+            return FakeConnection(self, address[1], node.starts, versions=versions, client_id=pool._client_id)
 
         monkeypatch.setattr(Connections, "_new_connection", connect)
 
@@ -256,6 +267,11 @@ class FakeKafka:
             reassignments.LIST_PARTITION_REASSIGNMENTS.key: lambda _: _result(topics=self.moves),
             groups.LIST_GROUPS.key: lambda _: self._list_groups(broker),
             groups.DESCRIBE_GROUPS.key: lambda request: self._describe_group(broker, request),
+            groups.DELETE_GROUPS.key: self._delete_group,
+            group_membership.JOIN_GROUP.key: lambda request: self._join(broker, request),
+            group_membership.SYNC_GROUP.key: lambda request: self._sync(broker, request),
+            group_membership.HEARTBEAT.key: lambda request: self._heartbeat(broker, request),
+            group_membership.LEAVE_GROUP.key: lambda request: self._leave(broker, request),
             group_membership.FIND_COORDINATOR.key: self._find_coordinator,
         }[api.key](request)
 
@@ -277,7 +293,59 @@ class FakeKafka:
 
     def _describe_group(self, broker, request):
         (name,) = request.groups
-        return Message(groups=[groups.DescribedGroup(group_id=name)])
+        error = 0 if broker == self._coordinator() else ErrorCode.NOT_COORDINATOR
+        operations = 0 if "join" in self.denied else metadata.ON_GROUP
+        described = groups.DescribedGroup(error_code=error, group_id=name, authorized_operations=operations)
+        if not error and (member := self._member_of(name)):
+            described.members, described.group_state = [member], "Stable"
+        return Message(groups=[described])
+
+    def _member_of(self, name):
+        """Return a group's member unless its session has expired. A new coordinator starts the session anew."""
+        if (group := self.groups.get(name)) is None:
+            return None
+        if (epoch := self.topics[OFFSETS_TOPIC][0].epoch) != group.coordinator_epoch:
+            group.coordinator_epoch, group.heard_s = epoch, trio.current_time()
+        if trio.current_time() > group.heard_s + group.session_s:
+            group.member = None
+        return group.member
+
+    def _join(self, broker, request):
+        if "join" in self.denied or broker != self._coordinator():
+            return _result(ErrorCode.GROUP_AUTHORIZATION_FAILED if "join" in self.denied else ErrorCode.NOT_COORDINATOR)
+        (protocol,) = request.protocols
+        if self._member_of(request.group_id) and self.groups[request.group_id].protocol != protocol.name:
+            return _result(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        member = Message(member_id=uuid.uuid4().hex, client_id=self.client_id)
+        self.groups[request.group_id] = Group(
+            protocol_type=request.protocol_type, protocol=protocol.name, member=member,
+            session_s=request.session_timeout_ms / 1000, heard_s=trio.current_time(),
+            coordinator_epoch=self.topics[OFFSETS_TOPIC][0].epoch,
+        )  # fmt: skip
+        return _result(member_id=member.member_id, generation_id=1)
+
+    def _sync(self, broker, request):
+        is_complete = request.protocol_type and request.protocol_name
+        return self._heartbeat(broker, request) if is_complete else _result(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+
+    def _heartbeat(self, broker, request):
+        if broker != self._coordinator():
+            return _result(ErrorCode.NOT_COORDINATOR)
+        if (member := self._member_of(request.group_id)) is None or member.member_id != request.member_id:
+            return _result(ErrorCode.UNKNOWN_MEMBER_ID)
+        self.groups[request.group_id].heard_s = trio.current_time()
+        return _result()
+
+    def _leave(self, broker, request):
+        if not (response := self._heartbeat(broker, request)).error_code:
+            self.groups[request.group_id].member = None
+        return response
+
+    def _delete_group(self, request):
+        (name,) = request.groups_names
+        if not self._member_of(name):
+            self.groups.pop(name, None)
+        return Message(results=[_result()])
 
     def _metadata(self, request):
         def described(name):

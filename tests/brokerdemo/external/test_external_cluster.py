@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import signal
 import socket
 import subprocess
 import sys
@@ -319,6 +320,121 @@ def test_a_broker_that_stays_dead_is_reported_with_its_command(elsewhere, tmp_pa
     assert ("interrupted; restoring the cluster\nrunning the restart command" in done.stdout) == (code == 130)
 
 
+HOLDS_A_BROKER_DOWN = """
+import os, sys, trio
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=3, topics={"mine": (1, 3)})
+async def drill(cluster):
+    await cluster.kill(2)
+    print("supervisor", (await cluster._client.call("ping"))["pid"], flush=True)
+    await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
+"""
+
+
+@contextmanager
+def drill_in_background(directory, options, **environment):
+    """Start a drill that keeps broker 2 down until its stdin is closed. Its results are in `out`."""
+    directory.mkdir(exist_ok=True)
+    (directory / "drill.py").write_text(HOLDS_A_BROKER_DOWN)
+    command = [sys.executable, "-m", "brokerdemo", "scenario", "run", "drill.py", "--out=out", *as_words(options)]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen(command, cwd=directory, env=os.environ | environment, text=True, **pipes) as process:
+        yield process
+
+
+def read_until(process, beginning):
+    """Return the lines of a process up to the first one with this beginning."""
+    lines = []
+    for line in process.stdout:
+        lines.append(line.strip())
+        if lines[-1].startswith(beginning):
+            return lines
+    pytest.fail("\n".join(lines))
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("ending", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.long)])
+def test_a_signal_to_all_processes_of_a_drill_leaves_the_command_to_undo_it(elsewhere, tmp_path, capsys, ending):
+    _, options = elsewhere
+    undo = options["restart"].format(broker=2)
+    with drill_in_background(tmp_path, options) as process:
+        lines = read_until(process, "supervisor")
+        os.kill(int(lines[-1].split()[1]), ending)
+        process.send_signal(ending)
+        last_words = process.stdout.read()
+    assert lines.index(f"if this run is killed, bring broker 2 back with: {undo}") < lines.index(
+        "running the kill command for broker 2"
+    )
+    assert (f"broker 2 is down\n    try: {undo}" in last_words) == (ending == signal.SIGTERM), last_words
+    result = json.loads((tmp_path / "out/result.json").read_text())
+    assert [stop["broker"] for stop in result["runs"][0]["drill"]["stops"]] == [2]
+    assert undo in result["not_restored"]
+
+    code, following = run(capsys, options, "kill_leader_under_load")
+    assert code == 11
+    assert f"broker 2 is down; try: {undo}" in following["trouble"]["message"]
+    assert "the topic mine is left behind" in following["trouble"]["message"]
+
+
+@pytest.mark.long
+def test_a_second_interruption_ends_the_wait_and_names_the_broker(elsewhere, tmp_path):
+    _, options = elsewhere
+    os.mkfifo(gate := tmp_path / "gate")
+    with drill_in_background(tmp_path, options | {"restart": f"cat {gate}; {options['restart']}"}) as process:
+        read_until(process, "supervisor")
+        process.send_signal(signal.SIGTERM)
+        read_until(process, "running the restart command")
+        process.send_signal(signal.SIGTERM)
+        assert read_until(process, "try: cat")[-2].startswith("broker 2 ")
+        process.stdin.close()
+        assert process.wait() == 130
+        gate.write_text("")
+        assert process.stdout.read().splitlines()[-1] == "the cluster is as it was"
+    assert "try: cat" in json.loads((tmp_path / "out/result.json").read_text())["not_restored"]
+
+
+@pytest.mark.processes
+def test_a_drill_waits_for_one_with_another_state_directory(elsewhere, tmp_path):
+    client, options = elsewhere
+    home = os.environ["BROKERDEMO_HOME"]
+    options = options | {name: f"BROKERDEMO_HOME={home} {options[name]}" for name in ("kill", "restart")}
+    assert main(["groups", "reset-offsets", "billing", "--to=end", "--topic=demo"]) == 0  # it creates the offsets topic
+    with drill_in_background(tmp_path / "first", options) as first:
+        read_until(first, "supervisor")
+        with drill_in_background(tmp_path / "second", options, BROKERDEMO_HOME=str(tmp_path / "home")) as second:
+            assert f"external-{first.pid}-1" in read_until(second, "waiting for the drill of")[-1]
+            outputs = [process.communicate()[0] for process in (first, second)]
+    assert (first.returncode, second.returncode) == (0, 0), outputs
+    assert all("by membership of the group brokerdemo-drill" in output for output in outputs)
+    assert client.call("sample")["groups"].keys() == {"billing"}
+    assert [*Path(home, "drills").iterdir(), *(tmp_path / "home/drills").iterdir()] == []
+
+
+NESTED_DRILLS = """
+import subprocess, sys, pytest
+
+@pytest.mark.brokers(topics={{}})
+@pytest.mark.parametrize("again", range(2))
+def test_it(brokers, again):
+    brokers.restart(1)
+    command = [sys.executable, "-m", "brokerdemo", "scenario", "run", "drill.py", *{words!r}]
+    subprocess.run(command, check=True, input=b"")
+"""
+
+
+@pytest.mark.long
+def test_neither_xdist_nor_a_drill_inside_a_test_waits_for_ever(elsewhere, tmp_path):
+    _, options = elsewhere
+    assert main(["groups", "reset-offsets", "billing", "--to=end", "--topic=demo"]) == 0
+    (tmp_path / "pyproject.toml").write_text("")
+    (tmp_path / "drill.py").write_text(HOLDS_A_BROKER_DOWN)
+    (tmp_path / "test_shop.py").write_text(NESTED_DRILLS.format(words=as_words(options)))
+    where = [f"--brokers-{name}={value}" for name, value in options.items()]
+    code, out = run_pytest(tmp_path, "-p", "no:cacheprovider", "-n", "2", *where)
+    assert (code, "2 passed" in out) == (0, True), out
+
+
 @pytest.mark.processes
 def test_commands_during_a_run_and_the_settings_of_others(elsewhere, capsys):
     client, options = elsewhere
@@ -447,4 +563,21 @@ def test_certify_counts_outputs_in_topics_of_its_own_and_lists_what_it_skips(els
     assert result["faults"][0]["at_risk"] is None
     assert result["skipped_faults"][0] == {"fault": "pause_leader", "why": "it needs --pause and --resume"}
     assert "passed; pause_leader and cut_leader could not be tried" in done.stderr
+    assert result["drill"]["after"]["serving"] == [1, 2, 3]
     assert not {"orders", "invoices"} & {topic["name"] for topic in client.call("status")["topics"]}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_restored", [True, False])
+def test_a_cancelled_certify_says_what_it_has_read_back(elsewhere, is_restored):
+    _, options = elsewhere
+    options = options if is_restored else options | {"restart": "false {broker}"}
+    command = [sys.executable, "-m", "brokerdemo", "certify", SHOP, "--reads=orders", "--writes=invoices"]
+    command += ["--fault=output_outage", *as_words(options)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        broker = read_until(process, "running the kill command")[-1].split()[-1]
+        process.terminate()
+        last_words = process.stdout.read()
+    assert process.returncode == 130
+    assert last_words.endswith("Stopped; the cluster is as it was\n") == is_restored, last_words
+    assert (f"try: false {broker}" in last_words) != is_restored

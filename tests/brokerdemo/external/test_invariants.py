@@ -1,11 +1,15 @@
 """Random drills with unreliable commands keep the invariants of `reconciler.py` and `guards.py`.
 
 The supervisor's real code runs against the fake cluster, whose true state judges each command when it begins.
+The run's process may be killed at any moment, and a second drill may start on another machine.
 """
 
+import re
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import trio
@@ -13,10 +17,13 @@ import trio.testing
 from hypothesis import given, note, settings
 from hypothesis import strategies as st
 
+from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import brokers, observer
+from brokerdemo.external import brokers, notices, observer
 from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.external.external_cluster import ExternalCluster
 from brokerdemo.external.reconciler import CommandTimedOut
+from brokerdemo.internal_topics import OFFSETS_TOPIC
 from tests.brokerdemo.external.drill import Drill
 from tests.example_counts import at_most
 
@@ -47,6 +54,8 @@ class Plan:
     behaviours: list
     """How each command behaves, in the order in which they are run. Further ones block."""
     steps: list
+    killed_after_s: float | None = None
+    rival_after_s: float | None = None
 
 
 MISHAPS = st.tuples(st.sampled_from(["kill", "term", "deny", "Ctrl-C"]), BROKER, MOMENT_S)
@@ -58,11 +67,13 @@ PLANS = st.builds(
     linger_s=st.sampled_from([0, 8]),
     behaviours=st.lists(st.sampled_from(WORKING) | st.sampled_from(BROKEN), max_size=5),
     steps=st.lists(STEPS, min_size=1, max_size=4),
+    killed_after_s=st.none() | MOMENT_S | st.floats(0, 30),
+    rival_after_s=st.none() | MOMENT_S,
 )
 
 
 class RandomDrill(Drill):
-    def __init__(self, plan, nursery, monkeypatch):
+    def __init__(self, plan, nursery, monkeypatch, directory):
         super().__init__(nursery, monkeypatch)
         self.plan, self.behaviours = plan, iter(plan.behaviours)
         self.kafka.voters, self.kafka.start_s, self.kafka.linger_s = plan.voters, plan.start_s, plan.linger_s
@@ -73,7 +84,17 @@ class RandomDrill(Drill):
         self.foreign = {}
         """When somebody else has stopped each broker, unless a command of the run could have done so."""
         self.has_broken_command = self.has_crashed = False
-        monkeypatch.setattr(ExternalOptions, "run", self.run_command)
+        self.kafka.add_topic(OFFSETS_TOPIC, [1, 2, 3])
+        self.directory, self.said, self.has_ended, self.is_judged = directory, [], False, trio.Event()
+
+        async def run(options, name, broker):
+            if options.kill.endswith("# rival"):
+                return await self.run_rivals_command(name, broker)
+            with trio.CancelScope(shield=True):  # a command outlives the run's process
+                return await self.run_command(name, broker)
+
+        monkeypatch.setattr(ExternalOptions, "run", run)
+        monkeypatch.setattr(notices, "say", self.said.append)
         monkeypatch.setattr(observer, "ASK_QUORUM_S", 0.5)
         monkeypatch.setattr(brokers, "PATIENCE_MS", 60_000)
 
@@ -116,6 +137,9 @@ class RandomDrill(Drill):
                 assert node.boots_s > seen_s - 1.5, "it repeats the start of a broker that the controllers can see"
             return
         self.targets.add(broker)
+        undo = f"{'resume' if name == 'pause' else 'restart'} {broker}"
+        assert undo in [stopped["undo"] for stopped in self.owner.journal.read()["brokers"]], "it is not written down"
+        assert any(line.endswith(f"back with: {undo}") for line in self.said), "the log lacks the command to undo it"
         assert all(stopped_s > seen_s for stopped_s in self.foreign.values()), "it stops a broker beside a foreign one"
         self.foreign.clear()
         if self.plan.shared or len(kafka.voters) == 3:
@@ -140,20 +164,66 @@ class RandomDrill(Drill):
                 self.foreign[broker] = trio.current_time()
             await self.kafka.execute(f"{what} {broker}")
 
+    async def rival(self):
+        """Start a drill on another machine. It must wait for the first one, and stop no second broker."""
+        await trio.sleep(self.plan.rival_after_s)
+        rival = self.another()
+        with suppress(ClusterError):
+            await rival.begin(machine=self.directory / "rival", kill="kill {broker} # rival")
+            assert self.has_ended or self.cluster.record()["drill"]["ended"], "two drills run at once"
+            await self.is_judged.wait()
+            await rival("kill", 1)
+
+    async def run_rivals_command(self, name, broker):
+        seen_s = trio.current_time() - UNSEEN_S
+        assert all(self.kafka.nodes[other].lost_s > seen_s for other in self.kafka.down()), "it stops a second broker"
+        await self.kafka.execute(f"{name} {broker}")
+
     async def play(self):
         plan = self.plan
-        await self.begin(shared=plan.shared, stop="stop {broker}" if plan.has_stop else "")
-        async with trio.open_nursery() as mishaps:
-            with trio.CancelScope() as story:
-                for step in plan.steps:
-                    if step.mishap:
-                        mishaps.start_soon(self.suffer, *step.mishap, story)
-                    if step.verb == "restart" and not plan.shared:
-                        self.named.add(step.broker)
-                    with suppress(ClusterError):
-                        await self(step.verb, step.broker)
-            problems = await self.cluster.leave()
-            mishaps.cancel_scope.cancel()
+        await self.begin(machine=self.directory, shared=plan.shared, stop="stop {broker}" if plan.has_stop else "")
+        await self("topics_create", name="mine", partitions=1, rf=3)
+        async with trio.open_nursery() as rivals:
+            if plan.rival_after_s is not None:
+                rivals.start_soon(self.rival)
+            problems = None
+            async with trio.open_nursery() as mishaps:
+                with trio.move_on_after(inf if plan.killed_after_s is None else plan.killed_after_s):
+                    await self.take_steps(mishaps)
+                    problems = await self.cluster.leave()
+                self.has_ended = True
+                mishaps.cancel_scope.cancel()
+            await (self.check_journal() if problems is None else self.check_cleanup(problems))
+            self.is_judged.set()
+
+    async def take_steps(self, mishaps):
+        with trio.CancelScope() as story:
+            for step in self.plan.steps:
+                if step.mishap:
+                    mishaps.start_soon(self.suffer, *step.mishap, story)
+                if step.verb == "restart" and not self.plan.shared:
+                    self.named.add(step.broker)
+                with suppress(ClusterError):
+                    await self(step.verb, step.broker)
+
+    async def check_journal(self):
+        """Kill the run's process. The next run must name what it has left, and nothing else."""
+        self.kill_process()
+        note(f"{trio.current_time():.1f} killed")
+        await trio.sleep(150)  # until its commands have acted
+        if len(down := set(self.kafka.down())) == len(self.kafka.nodes):
+            return
+        next_run = ExternalCluster(ExternalOptions(bootstrap=self.kafka.bootstrap), None, EventLog(), self._nursery)
+        await next_run.inspect()
+        said = await next_run.read_earlier_journals(self.directory, removes=True)
+        named = {int(match[1]) for sentence in said if (match := re.search(r"broker (\d) is .*; try: ", sentence))}
+        assert named <= down
+        if not self.has_crashed and not self.has_broken_command:
+            assert named == down
+        assert any("the topic mine is left" in sentence for sentence in said) == ("mine" in self.kafka.topics)
+
+    async def check_cleanup(self, problems):
+        plan = self.plan
         note(f"{trio.current_time():.1f} {problems}")
         if not self.has_crashed:
             await trio.sleep(10)  # no command may still be about to act
@@ -170,9 +240,9 @@ class RandomDrill(Drill):
 
 def check(plan):
     async def main():
-        with pytest.MonkeyPatch.context() as monkeypatch, trio.fail_after(3600):
+        with pytest.MonkeyPatch.context() as monkeypatch, TemporaryDirectory() as directory, trio.fail_after(3600):
             async with trio.open_nursery() as nursery:
-                await RandomDrill(plan, nursery, monkeypatch).play()
+                await RandomDrill(plan, nursery, monkeypatch, Path(directory)).play()
                 nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
