@@ -208,7 +208,8 @@ def run(
         what = f"{option} cannot change the running cluster of {'--on' if on else '--bootstrap'}"
         raise opt.usage(what, "leave out one of the two options")
     if dry_run and wanted.external is not None:
-        raise typer.Exit(max([_dry_run(one, wanted.external, as_json) for one in found], default=0))
+        runs = 1 if self_test or wanted.only_run else wanted.repeat
+        raise typer.Exit(max([_dry_run(one, wanted.external, runs, as_json) for one in found], default=0))
     codes = []
     results: list[Result] = []
     if junit:
@@ -271,12 +272,12 @@ def _write_junit(path: Path, results: "list[Result]") -> None:
         raise ClusterError(Code.ENVIRONMENT, f"--junit: {path} cannot be written", str(error.strerror)) from None
 
 
-def _dry_run(one: "Scenario", external: "ExternalOptions", as_json: bool) -> int:
+def _dry_run(one: "Scenario", external: "ExternalOptions", runs: int | None, as_json: bool) -> int:
     """Print what a scenario would find on an external cluster. Return the exit code."""
     from brokerdemo.external import dry_run
     from brokerdemo.scenario import external_run
 
-    result = external_run.foresee(one, external)
+    result = external_run.foresee(one, external, runs)
     if as_json:
         screen.emit({"name": one.name, **result}, schema=dry_run.SCHEMA)
     else:

@@ -62,7 +62,14 @@ from brokerdemo.kafka.api.groups import (
     ListGroupsRequest,
 )
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataResponse, MetadataResponsePartition
+from brokerdemo.kafka.api.metadata import (
+    METADATA,
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
+    MetadataResponsePartition,
+    MetadataResponseTopic,
+)
 from brokerdemo.kafka.api.reassignments import (
     ALTER_PARTITION_REASSIGNMENTS,
     ELECT_LEADERS,
@@ -298,17 +305,27 @@ class AdminClient:
         metadata = await self._retrying(partial(self._metadata_of, topic))
         return any(one.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED for one in metadata.topics)
 
+    async def described_topics(self, names: Collection[str]) -> list[MetadataResponseTopic]:
+        """Return the metadata of these topics, with the operations that the client is authorized for. Create none."""
+        topics = [MetadataRequestTopic(name=name) for name in sorted(names)]
+        request = MetadataRequest(
+            topics=topics, allow_auto_topic_creation=False, include_topic_authorized_operations=True
+        )
+        return list((await self.ask(METADATA, request, lambda _: ())).topics) if topics else []
+
     async def topic_ids(self) -> dict[str, bytes]:
         """Return the id of each topic, which tells it from an earlier topic with the same name."""
         return {str(topic.name): topic.topic_id for topic in (await self.cluster())[0].topics}
 
-    async def create_topic(self, name: str, partitions: int, rf: int, config: Mapping[str, str]) -> None:
+    async def create_topic(
+        self, name: str, partitions: int, rf: int, config: Mapping[str, str], *, validate_only: bool = False
+    ) -> None:
         """Create a topic. Its partitions may have no leaders yet when this returns."""
         configs = [CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
         topic = CreatableTopic(
             name=name, num_partitions=partitions, replication_factor=rf, assignments=[], configs=configs
         )
-        request = CreateTopicsRequest(topics=[topic], timeout_ms=CHANGED_TIMEOUT_MS)
+        request = CreateTopicsRequest(topics=[topic], timeout_ms=CHANGED_TIMEOUT_MS, validate_only=validate_only)
         await self.ask(CREATE_TOPICS, request, lambda response: response.topics, CHANGED_WITHIN_S)
 
     async def create_partitions(self, topic: str, count: int) -> None:
@@ -403,8 +420,11 @@ class AdminClient:
         _, source = _SCOPES[scope.partition(":")[0]]
         return {one.name: one.value for one in await self.settings(scope, broker) if one.config_source == source}
 
-    async def topic_setting(self, topics: Collection[str], key: str) -> dict[str, str]:
-        """Return the effective value of one setting, for each of these topics that the client may describe."""
+    async def topic_setting(self, topics: Collection[str], key: str, *, only_own: bool = False) -> dict[str, str]:
+        """Return the effective value of one setting, for each of these topics that the client may describe.
+
+        With `only_own`, omit the topics that inherit it.
+        """
         resources = [
             DescribeConfigsResource(resource_type=ConfigResource.TOPIC, resource_name=topic, configuration_keys=[key])
             for topic in topics
@@ -414,7 +434,7 @@ class AdminClient:
             result.resource_name: config.value
             for result in response.results
             for config in result.configs
-            if config.name == key and config.value
+            if config.name == key and config.value and (config.config_source == ConfigSource.TOPIC or not only_own)
         }
 
     async def change_settings(self, scope: str, settings: Mapping[str, str | None]) -> dict[int, float]:
@@ -422,18 +442,9 @@ class AdminClient:
 
         A broker that has not shown it within `ANSWER_WITHIN_S`, for example because it is paused, is left out.
         """
-        kind, _, name = scope.partition(":")
-        changes = [
-            ConfigChange(
-                name=key, config_operation=ConfigOperation.DELETE if value is None else ConfigOperation.SET, value=value
-            )
-            for key, value in settings.items()
-        ]
-        resource = ConfigChanges(resource_type=_SCOPES[kind][0], resource_name=name, configs=changes)
-        request = IncrementalAlterConfigsRequest(resources=[resource], validate_only=False)
         owner, delays_ms = _owner_of(scope), dict[int, float]()
         before, began_s = await self.own_settings(scope), trio.current_time()
-        await self.ask(INCREMENTAL_ALTER_CONFIGS, request, lambda response: response.responses, broker=owner)
+        await self._alter_configs(scope, settings, validate_only=False)
 
         async def await_change(broker: int) -> None:
             with trio.move_on_after(ANSWER_WITHIN_S), suppress(KafkaError):
@@ -447,6 +458,22 @@ class AdminClient:
                 if owner in (None, broker.node_id):
                     nursery.start_soon(await_change, broker.node_id)
         return delays_ms
+
+    async def validate_settings(self, scope: str, settings: Mapping[str, str | None]) -> None:
+        """Raise `KafkaError` if `change_settings` would fail. Change nothing."""
+        await self._alter_configs(scope, settings, validate_only=True)
+
+    async def _alter_configs(self, scope: str, settings: Mapping[str, str | None], *, validate_only: bool) -> None:
+        kind, _, name = scope.partition(":")
+        changes = [
+            ConfigChange(
+                name=key, config_operation=ConfigOperation.DELETE if value is None else ConfigOperation.SET, value=value
+            )
+            for key, value in settings.items()
+        ]
+        resource = ConfigChanges(resource_type=_SCOPES[kind][0], resource_name=name, configs=changes)
+        request = IncrementalAlterConfigsRequest(resources=[resource], validate_only=validate_only)
+        await self.ask(INCREMENTAL_ALTER_CONFIGS, request, lambda response: response.responses, broker=_owner_of(scope))
 
     # --- replicas and leaders
 

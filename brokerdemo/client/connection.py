@@ -35,6 +35,9 @@ ASK_ANOTHER_AFTER_S = 0.5
 # Longer than the 30 s for which our requests allow a broker to wait. Kafka counterpart: request.timeout.ms.
 REQUEST_TIMEOUT_S = 35.0
 
+ON_THROTTLE = trio.lowlevel.RunVar[Callable[[int], None]]("on_throttle", lambda throttle_ms: None)
+"""Called with the delay whenever a broker's quota throttles any connection of this `trio.run`."""
+
 Address = tuple[str, int]
 Request = TypeVar("Request")
 Response = TypeVar("Response")
@@ -145,6 +148,8 @@ class Connection:
                         asked = self._waiting.popleft()
                         asked.response = response
                         asked.over.set()
+                        if (throttle_ms := getattr(response, "throttle_time_ms", 0)) > 0:
+                            ON_THROTTLE.get()(throttle_ms)
                     self._restart_timeout()
         except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError):
             pass

@@ -24,7 +24,15 @@ from brokerdemo.external.inspector import Inspector
 from brokerdemo.external.journal import StoppedBroker, WriteJournal
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
-from brokerdemo.external.reconciler import PAUSED_AFTER_S, SLOW_START_S, Broker, Command, Phase, Reconciler
+from brokerdemo.external.reconciler import (
+    DEFAULT_SESSION_S,
+    PAUSED_AFTER_S,
+    SLOW_START_S,
+    Broker,
+    Command,
+    Phase,
+    Reconciler,
+)
 from brokerdemo.external.stop_log import Stop, StopLog
 from brokerdemo.external.witness import Witness
 from brokerdemo.observe.broker_stops import StopAction
@@ -53,7 +61,9 @@ class BrokerControl:
         write_journal: WriteJournal,
     ) -> None:
         self.session_timeout_ms = 0
-        """How long the cluster's controller waits for a broker's heartbeat, or 0 if that is unknown."""
+        """A broker's setting for how long the controller waits for a heartbeat, or 0 if that is unknown."""
+        self.confirmed_timeout_ms: int | None = None
+        """The same, if it is the setting that counts."""
         self._core = Reconciler(options.command, is_shared=options.shared)
         self._witness = Witness(options.login, observer, nursery)
         self.states = self._core.brokers
@@ -86,6 +96,11 @@ class BrokerControl:
     def running(self) -> set[int]:
         return self._metadata.live - self._metadata.away - self._absent
 
+    @property
+    def longest_session_s(self) -> float:
+        """How long the controller may take to drop a silent broker."""
+        return (self.confirmed_timeout_ms or max(self.session_timeout_ms, DEFAULT_SESSION_S * 1000)) / 1000
+
     def not_back(self) -> list[StoppedBroker]:
         """Return the journal's entry for each broker that a command has stopped or may stop."""
         return [
@@ -108,7 +123,7 @@ class BrokerControl:
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
         """Feed the reconciler with sightings, and run its commands, until cancelled."""
-        self._core.session_s = self.session_timeout_ms / 1000 or self._core.session_s
+        self._core.session_s = self.longest_session_s
         self._witness.on_refusal = self._step
         self._observer.on_all_topics = partial(self.stops.note_partitions, brokers=self.states)
         self._step()
@@ -272,8 +287,8 @@ class BrokerControl:
         commands = await self._begin_stop(name, name, brokers)
         faults = self._record_faults(name, brokers, has_prober=has_prober)
         await self._await_stop(commands)
-        if name != "stop" and self.session_timeout_ms:
-            notices.say(f"the cluster may take its session timeout of {self.session_timeout_ms / 1000:g} s to notice")
+        if name != "stop" and self.confirmed_timeout_ms:
+            notices.say(f"the cluster may take its session timeout of {self.longest_session_s:g} s to notice")
         return faults
 
     def _record_faults(self, name: str, brokers: list[int], *, has_prober: bool) -> list[Fault]:

@@ -1,5 +1,6 @@
 """The record of a run on an external cluster, as a change ticket needs it: what was done, and what it has left."""
 
+import sys
 from collections.abc import Sequence
 from typing import TypedDict
 
@@ -10,6 +11,9 @@ from brokerdemo.observe import broker_stops
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.plurals import plural
+
+_SHARED = "a stop that would block other people's topics is refused; a kill or pause still stalls them"
+THROTTLED = "a quota of the cluster has throttled the run's client, so the measured times may be too long"
 
 
 class ClusterHealth(TypedDict):
@@ -45,6 +49,10 @@ class Setup(TypedDict):
     began: str
     operator: str
     """The user and the machine that have run it."""
+    kafka_version: str | None
+    """The release of the brokers, such as `4.3`. Null if they do not report one."""
+    session_timeout_ms: int | None
+    """After how long the controller drops a silent broker. Null if the controller's setting cannot be read."""
     lock: str
     """Where other drills were excluded."""
     left_by_earlier_runs: list[str]
@@ -66,6 +74,8 @@ class DrillReport(Setup):
     """The topics that the metrics cover."""
     outage_resolution_ms: float
     """The longest time between two reads of all topics, beyond the usual poll."""
+    throttled_ms: int | None
+    """The longest delay that a quota has imposed on the run's client. Null if there was none."""
     after: FinalState | None
     """Null if the cluster could not be read, or has not been read yet."""
 
@@ -91,11 +101,12 @@ def setup_lines(setup: Setup, ended: str | None = None) -> list[str]:
     """Format the cluster, the date, the commands and what cannot be seen."""
     rows = [
         ("cluster", f"{setup['cluster_id'] or 'without an id'} at {setup['bootstrap']}"),
+        ("Kafka", setup["kafka_version"] or "the brokers report no version"),
         ("operator", setup["operator"]),
         ("date", setup["began"]),
         *([("ended", ended)] if ended else []),
         *((f"--{name}", command) for name, command in setup["commands"].items()),
-        *([("--shared", "a stop that would block other people's topics is refused")] if setup["shared"] else []),
+        *([("--shared", _SHARED)] if setup["shared"] else []),
         ("lock", setup["lock"]),
         *(("limit", sentence) for sentence in setup["unseen"]),
         *(("warning", sentence) for sentence in setup["left_by_earlier_runs"]),
@@ -133,6 +144,8 @@ def _stop_lines(reports: Sequence[DrillReport], most_topics: int) -> list[str]:
     lines = ["DRILL", *setup_lines(reports[0], reports[-1]["ended"])]
     if topics := sorted({topic for report in reports for topic in report["run_topics"]}):
         lines.append(f"  {'metrics':<11}cover only the run's topics: {some(topics, most_topics)}")
+    if throttled_ms := max(report["throttled_ms"] or 0 for report in reports):
+        lines.append(f"  {'warning':<11}{THROTTLED}; the longest delay was {throttled_ms} ms")
     if not stops:
         return [*lines, "  no broker was stopped"]
     clock = ["time", *(stop["at"].partition("T")[2][: len("00:00:00")] for stop in stops)]
@@ -142,6 +155,16 @@ def _stop_lines(reports: Sequence[DrillReport], most_topics: int) -> list[str]:
     if (resolution_s := max(report["outage_resolution_ms"] for report in reports) / 1000) >= 1:
         lines.append(f"  with this many partitions, an outage may have ended up to {resolution_s:.0f} s earlier")
     return lines
+
+
+def outage_lines(reports: Sequence[DrillReport]) -> list[str]:
+    """Format a line for each stop that had outages, with all their topics."""
+    stops = [_others_first(stop, report["run_topics"]) for report in reports for stop in report["stops"]]
+    return [
+        f"outage at the {stop['action']} of broker {stop['broker']}: {broker_stops.cells([stop], sys.maxsize)[1][-1]}"
+        for stop in stops
+        if stop["outages"]
+    ]
 
 
 def _others_first(stop: DatedStop, run_topics: Sequence[str]) -> DatedStop:

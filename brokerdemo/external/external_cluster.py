@@ -9,16 +9,16 @@ import getpass
 import os
 import random
 import socket
-from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 import trio
 
-from brokerdemo.client.admin import CHANGED_TIMEOUT_MS, AdminClient
+from brokerdemo.client.admin import AdminClient
+from brokerdemo.client.connection import ON_THROTTLE
 from brokerdemo.client.undo import Settings
 from brokerdemo.cluster import event_log, targets
 from brokerdemo.cluster.control_socket.server import Handler, Request
@@ -43,15 +43,14 @@ from brokerdemo.external.brokers import BrokerControl, for_all
 from brokerdemo.external.cleanup import Cleanup
 from brokerdemo.external.commands import COMMANDS, ExternalOptions, only_here
 from brokerdemo.external.drill_lock import DrillLock
-from brokerdemo.external.drill_report import DrillReport, FinalState, Setup
+from brokerdemo.external.drill_report import THROTTLED, DrillReport, FinalState, Setup
 from brokerdemo.external.journal import Evidence, JournalFile, Record
 from brokerdemo.external.load import Load
 from brokerdemo.external.machine_lock import MachineLock
 from brokerdemo.external.observer import Observer, StickyConnections
 from brokerdemo.external.requirements import ONLY_HERE
 from brokerdemo.external.resources import RunResources
-from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
-from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
+from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.event_types import BaseEvent, RecordsChecked
@@ -91,27 +90,30 @@ class ExternalCluster:
         self.log = log
         self._observer = Observer(options, log, nursery)
         self._metadata = self._observer.metadata
-        self._admin = AdminClient(StickyConnections(options, self._metadata, nursery))
+        self.admin = AdminClient(StickyConnections(options, self._metadata, nursery))
         self._warnings = notices.Warnings()
         self._owner = owner
         holder = f"{operator()} ({owner.name if owner else 'dry run'}, since {datetime.now():%H:%M:%S})"
         machine_lock = None if owner is None else MachineLock(owner.lock_directory, holder, owner.pid)
         self.lock = DrillLock(options, self._metadata, nursery, holder, machine_lock)
         self._brokers = BrokerControl(
-            options, self._observer, self._admin, log, nursery, self._warnings, self.lock, self._write_journal
+            options, self._observer, self.admin, log, nursery, self._warnings, self.lock, self._write_journal
         )
-        self._resources = RunResources(options, self._admin, self._observer, log, self._write_journal)
+        self.resources = RunResources(options, self.admin, self._observer, log, self._write_journal)
+        self.inspector = self._brokers.inspector
         self._load = Load(log, options.login, nursery)
         self._checks = PartitionChecks(log, self._observer, self._load)
         self._options = options
         self._rng = rng
         self._nursery = nursery
-        self._cleanup = Cleanup(options, self._observer, self._admin, self._brokers, self._resources)
+        self._cleanup = Cleanup(options, self._observer, self.admin, self._brokers, self.resources)
         self.setup = Setup(
             cluster_id=None,
             bootstrap=options.bootstrap,
             began=_now(),
             operator=operator(),
+            kafka_version=None,
+            session_timeout_ms=None,
             lock=self.lock.reach,
             left_by_earlier_runs=[],
             commands={name: options.command(name) for name in COMMANDS if options.command(name)},
@@ -122,6 +124,7 @@ class ExternalCluster:
         self._leaving = trio.Lock()
         self._problems: list[str] | None = None
         self._ended: str | None = None
+        self._throttled_ms: int | None = None
         self._after: FinalState | None = None
         self._other_leaders: dict[str, int] = {}
         log.listeners += [self._load.listen, self._announce_recoveries, self._checks.listen]
@@ -143,18 +146,19 @@ class ExternalCluster:
         await self._observer.begin(self._options.bootstrap)
         await self.lock.acquire(joins=not locks_per_test)
         self.setup["began"] = _now()
+        ON_THROTTLE.set(self._note_throttle)
         try:
             reading = await self.inspect()
             if self._owner is not None:
-                for sentence in await self.read_earlier_journals(self._owner.journal.path.parent, removes=True):
-                    self._warnings.add(sentence)
+                await self.read_earlier_journals(self._owner.journal.path.parent, removes=True)
             self.check_fit(brokers, away, controller)
-        except ClusterError:
+        except ClusterError as error:
             await self.lock.release()
-            raise
+            why = "\n  ".join(filter(None, [error.why, *self.setup["left_by_earlier_runs"]]))
+            raise ClusterError(error.code, error.what, why, error.do) from None
         if locks_per_test:
             await self.lock.release()
-        for sentence in self._limits:
+        for sentence in (*self.setup["left_by_earlier_runs"], *self._limits):
             self._warnings.add(sentence)
         partitions = reading.partitions.items()
         self._cleanup.leaders = {key: partition.leader for key, partition in partitions}
@@ -164,26 +168,45 @@ class ExternalCluster:
         self._nursery.start_soon(self._observer.run)
         self._nursery.start_soon(self._checks.run)
 
+    def _note_throttle(self, throttle_ms: int) -> None:
+        self._throttled_ms = max(throttle_ms, self._throttled_ms or 0)
+        self._warnings.add(THROTTLED)
+
     async def inspect(self) -> guards.Reading:
         """Read the cluster for the first time, and complete `setup`. Raise ClusterError if it cannot be read."""
         await self._observer.begin(self._options.bootstrap)  # again, if the run has waited for the lock
-        inspector, unseen = self._brokers.inspector, self.setup["unseen"]
+        inspector, unseen = self.inspector, self.setup["unseen"]
         inspector.earlier_topics = set(self._metadata.topic_ids)
         self.setup["cluster_id"] = self._metadata.cluster_id
         try:
             reading = await inspector.read()
-            self._limits = await inspector.limits()
-            settings = await self._resources.read_broker_settings(min(reading.serving or self._metadata.live))
+            self.setup["kafka_version"] = await inspector.read_release()
+            self._limits = await inspector.limits(reading.serving)
+            # In KRaft mode, only the controller's session timeout counts, and only a broker describes its settings.
+            controller = None if self._metadata.state.controller is None else self._metadata.state.controller.broker
+            broker = controller if controller in reading.serving else min(reading.serving or self._metadata.live)
+            assert broker is not None
+            settings = await self.resources.read_broker_settings(broker)
         except KafkaError as error:
             raise _unfit("the cluster cannot be inspected", str(error)) from None
         unseen += self._limits
         if topics := sorted(inspector.earlier_topics - reading.min_isr.keys()):
             unseen.append(f"{MIN_ISR} is unknown for {some(topics)} (the client lacks DescribeConfigs on them)")
+        name = "broker.session.timeout.ms" if self._observer.is_kraft else "zookeeper.session.timeout.ms"
+        timeout_ms = self._brokers.session_timeout_ms = int(
+            settings.get(name) or settings.get("session.timeout.ms") or 0
+        )
         if not settings:
             unseen.append("the session timeout is unknown (the client lacks DescribeConfigs on the cluster)")
-        timeout = "broker.session.timeout.ms" if self._observer.is_kraft else "zookeeper.session.timeout.ms"
-        self._brokers.session_timeout_ms = int(settings.get(timeout) or settings.get("session.timeout.ms") or 0)
-        return reading
+        elif self._observer.is_kraft and broker != controller:
+            unseen.append(
+                f"the session timeout is unknown: the brokers have {timeout_ms} ms, but the controller's counts"
+            )
+        elif timeout_ms:
+            self.setup["session_timeout_ms"] = self._brokers.confirmed_timeout_ms = timeout_ms
+        if ibp := settings.get("inter.broker.protocol.version"):
+            self.setup["kafka_version"] = self.setup["kafka_version"] or f"inter.broker.protocol.version {ibp}"
+        return replace(reading, hidden=inspector.hidden)
 
     def check_fit(self, brokers: int, away: int, controller: bool) -> None:
         """Raise ClusterError if the cluster is unhealthy, or does not meet the run's `Needs`."""
@@ -191,7 +214,6 @@ class ExternalCluster:
         listed = f"its metadata lists {processes_name(sorted(live))}"
         if down := sorted({broker for partition in partitions.values() for broker in partition.replicas} - live):
             listed = f"{processes_are(down)} down"
-        listed = "\n  ".join([listed, *self.setup["left_by_earlier_runs"]])
         if len(live) < brokers:
             raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(live)}", listed)
         if short := [str(key) for key, p in partitions.items() if set(p.replicas) - set(p.isr)]:
@@ -199,17 +221,6 @@ class ExternalCluster:
         guards.check_planned_stops(self._observer.voters, live, away, is_hidden=self._observer.is_quorum_hidden)
         if controller:
             self._check_controller_is_broker()
-
-    async def check_creatable(self, topics: Iterable[str]) -> None:
-        """Raise ClusterError if the client may not create one of these topics. Create none."""
-        wanted = [
-            CreatableTopic(name=name, num_partitions=1, replication_factor=1, assignments=[], configs=[])
-            for name in topics
-        ]
-        request = CreateTopicsRequest(topics=wanted, timeout_ms=CHANGED_TIMEOUT_MS, validate_only=True)
-        results = (await self._admin.ask(CREATE_TOPICS, request, lambda _: ())).topics if wanted else []
-        if denied := sorted(one.name for one in results if one.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED):
-            raise _unfit(f"the run's topics cannot be created: {some(denied)}", "the client lacks Create on them")
 
     def _check_controller_is_broker(self) -> None:
         controller = self._metadata.state.controller
@@ -254,8 +265,9 @@ class ExternalCluster:
             "lock": self.lock.reach,
             "ended": self._ended,
             "stops": self._brokers.stops.rows(),
-            "run_topics": sorted(self._resources.measured),
+            "run_topics": sorted(self.resources.measured),
             "outage_resolution_ms": self._observer.all_topics_every_s * 1000,
+            "throttled_ms": self._throttled_ms,
             "after": self._after,
         }
         return Record(
@@ -263,8 +275,8 @@ class ExternalCluster:
             addresses=self._metadata.named_addresses(),
             client_config=self._options.client_config and os.path.abspath(self._options.client_config),
             brokers=self._brokers.not_back(),
-            topics=self._resources.topics_to_delete(),
-            settings=self._resources.journal.settings,
+            topics=self.resources.topics_to_delete(),
+            settings=self.resources.journal.settings,
             other_leaders=self._other_leaders,
             problems=self._problems,
         )
@@ -280,10 +292,10 @@ class ExternalCluster:
         """Read what a journal lists. Raise ClusterError or KafkaError if the cluster cannot be read."""
         if not self._metadata.live:
             await self._observer.begin(self._options.bootstrap)
-        reading, settings = await self._brokers.inspector.read(), dict[str, Settings]()
+        reading, settings = await self.inspector.read(), dict[str, Settings]()
         for scope, earlier in record["settings"].items():
             try:
-                settings[scope] = await self._admin.own_settings(scope)
+                settings[scope] = await self.admin.own_settings(scope)
             except KafkaError as error:
                 if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # its settings were deleted with it
                     settings[scope] = {key: value for key, value in earlier.items() if value is not None}
@@ -354,20 +366,22 @@ class ExternalCluster:
             named = INTERNAL_TOPICS if part.kind == "coordinator" else [part.topic]
             existing = self._metadata.topic_ids.keys() & named
             if self._options.shared:  # somebody else may have created one since the start
-                self._brokers.inspector.earlier_topics |= existing - self._metadata.followed
-            await self._resources.follow(existing)
+                self.inspector.earlier_topics |= existing - self._metadata.followed
+            await self.resources.follow(existing)
 
     async def _find_live(self, request: Request) -> list[int]:
         """Resolve the targets of a fault. If the holder of a role has just died, wait for its successor."""
         await self._prepare_fault(request)
-        await self._resources.read_min_isr()
-        timeout = Timeout(self._brokers.session_timeout_ms + targets.ELECTION_S * 1000)
+        await self.resources.read_min_isr()
+        timeout = Timeout((self._brokers.longest_session_s + targets.ELECTION_S) * 1000)
         return await retry(self.log, lambda: self._find(request, successors=True), targets.VacantRoleError, timeout)
 
     async def _find(self, request: Request, *, successors: bool = False) -> list[int]:
         wanted = request.targets()
         state = self._metadata.state
-        coordinators = {name: await self._admin.coordinator(name) for name in targets.coordinated(wanted)}
+        coordinators = {name: await self.admin.coordinator(name) for name in targets.coordinated(wanted)}
+        for name in (name for name, broker in coordinators.items() if broker is None):
+            await self.check_coordinators_visible(name)
         # The target `leader` is the broker that leads most of the run's partitions.
         partitions = self._metadata.run_partitions()
         if any(part.topic for part in targets.parse(wanted)) or all(key.topic == PROBER_TOPIC for key in partitions):
@@ -385,6 +399,12 @@ class ExternalCluster:
             coordinators={name: broker for name, broker in coordinators.items() if broker is not None},
         )
         return [target for target in targets.find(wanted, view, self._rng) if isinstance(target, int)]
+
+    async def check_coordinators_visible(self, name: str) -> None:
+        """Raise ClusterError if the client cannot find out whether the cluster has any group."""
+        if await self.admin.is_forbidden(OFFSETS_TOPIC):
+            why = f"the client lacks Describe on {OFFSETS_TOPIC}"
+            raise ClusterError(Code.NOT_FOUND, f"the coordinator of {name} cannot be found", why, "grant that ACL")
 
     async def kill(self, request: Request) -> FaultsReply:
         signal = request.text("signal", "KILL")
@@ -428,7 +448,7 @@ class ExternalCluster:
         self._options.need("restart", *(["stop"] if down_for_ms else []))
         earlier_stops = len(self._brokers.stops.rows())
         await self._prepare_fault(request)
-        await self._resources.read_min_isr()
+        await self.resources.read_min_isr()
         brokers = await self._find(request)
         # A user who asks for a particular broker has decided to start it, even if a colleague has stopped it.
         is_asked_for = not request.flag("is_cleanup") and all(p.kind != "all" for p in targets.parse(request.targets()))
@@ -450,7 +470,7 @@ class ExternalCluster:
 
     async def load(self, request: Request) -> JSON:
         rate_per_s, topic = request.whole("rate_per_s", 0, most=LOAD_PER_S_MAX), request.text("topic", PROBER_TOPIC)
-        if rate_per_s and topic != PROBER_TOPIC and topic not in self._resources.created_topics():
+        if rate_per_s and topic != PROBER_TOPIC and topic not in self.resources.created_topics():
             raise _unfit(f"the load would write to {topic}, a topic that this run has not created")
         self._load.stop()
         if rate_per_s:
@@ -458,7 +478,7 @@ class ExternalCluster:
                 brokers = len(self._metadata.live)
                 # By default, Apache Kafka acknowledges a record that only one replica has.
                 config = {"min.insync.replicas": str(min(2, brokers))}
-                await self._resources.ensure_topic(topic, brokers, min(3, brokers), config)
+                await self.resources.ensure_topic(topic, brokers, min(3, brokers), config)
             partitions = sum(key.topic == topic for key in self._metadata.run_partitions())
             await self._load.start(topic, partitions, rate_per_s, list(self._metadata.addresses.values()))
         return {"topic": topic, "rate_per_s": rate_per_s}
@@ -471,27 +491,27 @@ class ExternalCluster:
     async def create_topic(self, request: Request) -> JSON:
         name, partitions, rf = request.text("name"), request.whole("partitions", 6), request.whole("rf", 3)
         began = trio.current_time()
-        if not await self._resources.ensure_topic(name, partitions, rf, request.mapping("configs")):
+        if not await self.resources.ensure_topic(name, partitions, rf, request.mapping("configs")):
             raise ClusterError(Code.CONFLICT, f"topic {name} exists already", "", "choose another name")
         return {"topic": name, "ms": (trio.current_time() - began) * 1000}
 
     async def delete_topic(self, request: Request) -> JSON:
         name = request.text("name")
-        await self._resources.delete_topic(name)
+        await self.resources.delete_topic(name)
         return {"deleted": name}
 
     async def config_get(self, request: Request) -> JSON:
         scope = request.text("scope", "cluster")
         if key := request.text("key", ""):
-            value = (await self._resources.in_force(scope)).get(key)
+            value = (await self.resources.in_force(scope)).get(key)
             return {"scope": scope, "settings": [{"name": key, "value": value}]}
-        own = await self._admin.own_settings(scope)
+        own = await self.admin.own_settings(scope)
         return {"scope": scope, "config": {name: value for name, value in own.items() if value is not None}}
 
     async def config_set(self, request: Request) -> JSON:
         scope, settings = request.text("scope"), request.mapping("settings", required=True)
         reply = {"scope": scope, "znode": scope, "settings": settings, "applied": [], "rejected": []}
-        if only_ours := await self._resources.apply_settings(scope, settings):
+        if only_ours := await self.resources.apply_settings(scope, settings):
             reply["warning"] = warning = f"this cluster has no such setting: {some(only_ours)} (not applied)"
             self._warnings.add(warning)
         return reply

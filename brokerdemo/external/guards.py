@@ -58,6 +58,8 @@ class Reading:
     """The setting of each topic for which the client may read it."""
     own_topics: AbstractSet[str]
     earlier_topics: AbstractSet[str]
+    hidden: Mapping[TopicPartition, AbstractSet[int]]
+    """The brokers that store each partition that the client may not describe. Its ISR is unknown."""
 
 
 class Refusal(NamedTuple):
@@ -94,6 +96,9 @@ def blocked_by(reading: Reading, brokers: AbstractSet[int]) -> Blocked:
         if topic not in reading.own_topics and not brokers.isdisjoint(partition.isr):
             left = sum(broker in remaining for broker in partition.isr)
             left_in_sync[topic] = min(left, left_in_sync.get(topic, left))
+    for (topic, _), replicas in reading.hidden.items():
+        if remaining.isdisjoint(replicas) and not brokers.isdisjoint(replicas):
+            left_in_sync[topic] = 0
     blocked = Blocked([], [], [])
     for topic, left in sorted(left_in_sync.items()):
         if not left:

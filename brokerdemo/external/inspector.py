@@ -1,7 +1,8 @@
 """Takes fresh readings of an external cluster, and finds out what the client may not see. It changes nothing."""
 
 import secrets
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 
 import trio
@@ -12,14 +13,26 @@ from brokerdemo.external.notices import Progress
 from brokerdemo.external.observer import Observer
 from brokerdemo.external.reconciler import Phase, Reconciler
 from brokerdemo.external.witness import Witness
+from brokerdemo.kafka.api import API_VERSIONS, ApiVersionsRequest
 from brokerdemo.kafka.api.metadata import (
     ALTER,
     DESCRIBE_CLUSTER,
+    DESCRIBE_LOG_DIRS,
     DescribeClusterRequest,
+    DescribeLogDirsRequest,
 )
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.observe.events import some
 from brokerdemo.observe.model.settings import MIN_ISR
+from brokerdemo.topic_partition import TopicPartition
 
 READ_AGAIN_S = 0.5
+LOG_DIRS_WITHIN_S = 10.0
+_RELEASES = {
+    4: "3.3", 8: "3.4", 9: "3.5", 12: "3.6", 15: "3.7", 20: "3.8", 21: "3.9", 22: "4.0", 26: "4.1", 28: "4.2",
+    30: "4.3", 31: "4.4 or later",
+}  # fmt: skip
+"""The releases of Apache Kafka, by the first level of the feature `metadata.version` that each has added."""
 
 
 class Inspector:
@@ -28,6 +41,10 @@ class Inspector:
     def __init__(self, observer: Observer, witness: Witness, admin: AdminClient, reconciler: Reconciler) -> None:
         self.earlier_topics: AbstractSet[str] = frozenset()
         """The topics that existed before the run. They are somebody else's, even if a target names them."""
+        self.hidden: Mapping[TopicPartition, AbstractSet[int]] = {}
+        """The brokers that stored each partition of a hidden topic when `limits` was called."""
+        self.may_elect = True
+        self._api_keys: AbstractSet[int] = frozenset()
         self._observer = observer
         self._metadata = observer.metadata
         self._witness = witness
@@ -53,6 +70,7 @@ class Inspector:
             min_isr={topic: int(value) for topic, value in min_isr.items()},
             own_topics=metadata.followed - self.earlier_topics,
             earlier_topics=self.earlier_topics,
+            hidden={key: brokers for key, brokers in self.hidden.items() if key.topic not in metadata.topic_ids},
         )
 
     def _absent(self) -> set[int]:
@@ -79,20 +97,66 @@ class Inspector:
             await trio.sleep(READ_AGAIN_S)
         return reading
 
-    async def limits(self) -> list[str]:
+    async def read_release(self) -> str | None:
+        """Return the release of Apache Kafka that a broker runs, or None if its features do not show one."""
+        request = ApiVersionsRequest(client_software_name="brokerdemo", client_software_version="0")
+        response = await self._admin.ask(API_VERSIONS, request)
+        self._api_keys = {api.api_key for api in response.api_keys}
+        levels = [feature.max_version for feature in response.supported_features if feature.name == "metadata.version"]
+        return next((name for first, name in reversed(_RELEASES.items()) if first <= max(levels, default=0)), None)
+
+    async def limits(self, serving: AbstractSet[int]) -> list[str]:
         """Return a sentence for each thing that the guards or the cleanup need, and the client may not see or do."""
         limits = []
+        hidden = await self._read_hidden(serving)
+        self.hidden = hidden or {}
+        if topics := sorted({key.topic for key in self.hidden}):
+            limits.append(
+                f"a stop may block topics that the client cannot see: {some(topics)} (it lacks Describe on them)"
+            )
         # Kafka omits forbidden topics from a listing without an error, so ask for a name that only a wildcard matches.
-        if await self._admin.is_forbidden(f"{secrets.token_hex(8)}.brokerdemo"):
+        elif await self._admin.is_forbidden(f"{secrets.token_hex(8)}.brokerdemo"):
             limits.append("a stop may block topics that the client cannot see (it lacks Describe on all topics)")
+        elif hidden is None:
+            why = "DescribeLogDirs would show them, and needs Describe on the cluster"
+            limits.append(f"a stop may block topics that their ACLs keep hidden from the client ({why})")
         if self._observer.is_quorum_hidden:
+            self.may_elect = False  # Alter would imply Describe
             limits.append(
                 "the controllers' quorum cannot be checked, so only one broker may be down at a time "
                 "(the client lacks Describe on the cluster)"
             )
         elif self._observer.is_kraft and not await self._may_elect():
+            self.may_elect = False
             limits.append("the leaders cannot be restored after the run (the client lacks Alter on the cluster)")
         return limits
+
+    async def _read_hidden(self, brokers: AbstractSet[int]) -> dict[TopicPartition, set[int]] | None:
+        """Return the replicas that these brokers store, and the metadata omits. Return None if they do not tell.
+
+        With `allow.everyone.if.no.acl.found`, only the topics that have an ACL are hidden, and nothing else shows it.
+        """
+        if DESCRIBE_LOG_DIRS.key not in self._api_keys:
+            return None
+        replicas: dict[TopicPartition, set[int]] = defaultdict(set)
+        request = DescribeLogDirsRequest(topics=None)
+        for broker in sorted(brokers):
+            try:
+                response = await self._admin.ask(
+                    DESCRIBE_LOG_DIRS, request, answer_within_s=LOG_DIRS_WITHIN_S, broker=broker
+                )
+            except KafkaError:
+                return None
+            if not response.results:  # before Kafka 3.2, this is how the request is denied
+                return None
+            for topic in (topic for directory in response.results for topic in directory.topics):
+                for partition in topic.partitions:
+                    replicas[TopicPartition(topic.name, partition.partition_index)].add(broker)
+        await self._observer.read_all_topics()  # a topic may have been created meanwhile
+        unlisted = await self._admin.described_topics({key.topic for key in replicas} - self._metadata.topic_ids.keys())
+        # The directories of a deleted topic outlast its metadata.
+        hidden = {topic.name for topic in unlisted if topic.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+        return {key: stored_by for key, stored_by in replicas.items() if key.topic in hidden}
 
     async def _may_elect(self) -> bool:
         request = DescribeClusterRequest(include_cluster_authorized_operations=True)

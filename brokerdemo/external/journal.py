@@ -211,7 +211,7 @@ class JournalFile:
             return  # the scenario's process has reported on this run, or another run has replaced the file
         problems = record["problems"]
         if problems is None:
-            problems = [leftover.lines() for leftover in leftovers(record, None)]
+            problems = ["the cleanup has not ended", *(leftover.lines() for leftover in leftovers(record, None))]
         result["runs"][-1]["drill"] = record["drill"]
         result["not_restored"] = str(NotRestored(problems)) if problems else None
         replace_file(path, json.dumps(result, indent=1) + "\n", sync=False)

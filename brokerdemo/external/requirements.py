@@ -5,9 +5,13 @@ scenario declares, and the calls that its function is certain to make. Any other
 """
 
 import ast
+import sys
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
+from brokerdemo.cluster import targets
 from brokerdemo.errors import ClusterError
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.syntax_trees import definition_of
@@ -77,9 +81,7 @@ def certain_needs(function: object, cluster: str = "") -> Iterator[str]:
     for call in filter(None, _steps(function, cluster)):
         method, target = _method(call), _literal(call.args[0]) if call.args else None
         keywords = {keyword.arg: _literal(keyword.value) for keyword in call.keywords}
-        need = _OF_METHODS.get(method)
-        if need == "kill" and "signal" in keywords:
-            need = {"KILL": "kill", "TERM": "terminate"}.get(str(keywords["signal"]))
+        need = _need(call)
         if method == "event" and target in UNREPORTED_EVENTS:
             yield f"{_EVENT}{target}"
         if need in _COMMANDS and any(keywords.get(damage) for damage in _DAMAGES):
@@ -105,6 +107,101 @@ def awaits_replica_moves(function: object) -> bool:
         if is_dead and _method(call) in ("replicated", "in_sync", "steady"):
             return True
     return False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stops:
+    """The stops that a function may cause, as far as its source shows."""
+
+    needs: frozenset[str] | None = None
+    """Which of `kill`, `terminate`, `restart` and `pause` it may call. None if other code gets the cluster."""
+    brokers: frozenset[int] | None = None
+    """The brokers that it may stop, or None for any."""
+    at_once: int = 0
+    """How many brokers it is certain to have down at the same time."""
+    certain_targets: tuple[targets.Part, ...] = ()
+
+
+def stops_of(function: object) -> Stops:
+    """Return what the source of a scenario's function says about its stops."""
+    steps, calls = _steps(function, ""), _all_calls(function)
+    certain = tuple(part for call in steps if call and _is_stop(call) for part in _parts(call) or ())
+    if calls is None:
+        return Stops(at_once=_most_down(steps), certain_targets=certain)
+    if sum(map(_restores, calls)) == sum(map(_restores, filter(None, steps))):
+        steps = [*filter(None, steps)]  # no other code can bring a broker back
+    stops = [call for call in calls if _is_stop(call)]
+    named = [_parts(call) for call in stops]
+    parts = [part for parts_of_call in named for part in parts_of_call or ()]
+    are_ids = None not in named and all(part.kind in ("ids", "dead") for part in parts)
+    return Stops(
+        needs=frozenset(_need(call) or "kill" for call in stops),
+        brokers=frozenset(broker for part in parts for broker in part.ids) if are_ids else None,
+        at_once=_most_down(steps),
+        certain_targets=certain,
+    )
+
+
+def _most_down(steps: Iterable[Step]) -> int:
+    most = killed = 0
+    for call in steps:
+        if call is None or _restores(call):
+            killed = 0
+        if call is None or not _is_stop(call):
+            continue
+        parts = _parts(call)
+        sizes = {"all": sys.maxsize, "dead": 0}
+        count = 1 if parts is None else sum(sizes.get(part.kind, len(part.ids) or 1) for part in parts)
+        if any(keyword.arg == "rolling" and _literal(keyword.value) is not False for keyword in call.keywords):
+            count = min(count, 1)
+        most = max(most, killed + count)
+        if _OF_METHODS[_method(call)] in ("kill", "terminate"):  # a pause or a restart may end by itself
+            killed += count
+    return most
+
+
+def _is_stop(call: ast.Call) -> bool:
+    return _OF_METHODS.get(_method(call)) in _COMMANDS
+
+
+def _restores(call: ast.Call) -> bool:
+    return _method(call) in ("restart", "heal")
+
+
+def _parts(call: ast.Call) -> list[targets.Part] | None:
+    """Return the targets of a stop, or None unless each is written out. `restart(fault.target)` has none."""
+    arguments = call.args if _method(call) == "kill_together" else call.args[:1]
+    if _method(call) == "restart" and arguments and ast.unparse(arguments[0]).endswith(".target"):
+        return []
+    written = [target for target in map(_literal, arguments) if isinstance(target, str | int)]
+    with suppress(ClusterError):  # the run reports an invalid target
+        if written and len(written) == len(arguments):
+            parts = targets.parse(written)
+            return None if any(part.excluded for part in parts) else parts
+    return None
+
+
+def _all_calls(function: object) -> list[ast.Call] | None:
+    """Return each call of the cluster's methods in a scenario's function, or None if other code may make more."""
+    definition = definition_of(function)
+    if definition is None or not (parameters := definition.args.posonlyargs + definition.args.args):
+        return None
+    cluster, nodes = parameters[0].arg, list(ast.walk(definition))
+    calls = [node for node in nodes if isinstance(node, ast.Call) and _is_call_on(node, cluster)]
+    attributes = [node for node in nodes if isinstance(node, ast.Attribute) and ast.unparse(node.value) == cluster]
+    is_passed_on = len(attributes) < sum(isinstance(node, ast.Name) and node.id == cluster for node in nodes)
+    # Example: `nursery.start_soon(cluster.kill, 2)`.
+    uncalled = {node.attr for node in attributes if all(node is not call.func for call in calls)}
+    return None if is_passed_on or uncalled & {*_OF_METHODS, "heal"} else calls
+
+
+def _need(call: ast.Call) -> str | None:
+    """Return what a call needs, or None if it needs nothing or that is unknown."""
+    need = _OF_METHODS.get(_method(call))
+    for keyword in call.keywords:
+        if need == "kill" and keyword.arg == "signal":
+            return {"KILL": "kill", "TERM": "terminate"}.get(str(_literal(keyword.value)))
+    return need
 
 
 def _steps(function: object, cluster: str) -> list[Step]:

@@ -127,8 +127,8 @@ class RunResources:
                 raise
         return self.broker_settings
 
-    async def apply_settings(self, scope: str, settings: Settings) -> list[str]:
-        """Note and change settings, except those that only brokerdemo has. Return the names of these.
+    async def applicable(self, scope: str, settings: Settings) -> Settings:
+        """Return these settings without those that only brokerdemo has. Raise ClusterError if one could not be undone.
 
         Kafka would store an unknown broker setting without a complaint, and never apply it.
         """
@@ -137,13 +137,18 @@ class RunResources:
         if is_for_brokers and not known:
             what = f"the settings of {scope} could not be restored after the run"
             raise ClusterError(Code.SCENARIO_BROKEN, what, "the client lacks DescribeConfigs on the cluster")
-        only_ours = [key for key in settings if key in SETTINGS and key not in known]
-        if wanted := {key: value for key, value in settings.items() if key not in only_ours}:
+        wanted = {key: value for key, value in settings.items() if key in known or key not in SETTINGS}
+        before = await self.own_settings(scope) if wanted else {}
+        for key in (wanted.keys() & before.keys()) - self.journal.settings.get(scope, {}).keys():
+            if before[key] is None:
+                what = f"the setting {key} of {scope} could not be restored after the run"
+                raise ClusterError(Code.SCENARIO_BROKEN, what, "the cluster hides its present value")
+        return wanted
+
+    async def apply_settings(self, scope: str, settings: Settings) -> list[str]:
+        """Note and change the `applicable` settings. Return the names of the others."""
+        if wanted := await self.applicable(scope, settings):
             before = await self.own_settings(scope)
-            for key in (wanted.keys() & before.keys()) - self.journal.settings.get(scope, {}).keys():
-                if before[key] is None:
-                    what = f"the setting {key} of {scope} could not be restored after the run"
-                    raise ClusterError(Code.SCENARIO_BROKEN, what, "the cluster hides its present value")
             newly_changed = wanted.keys() - self.journal.settings.get(scope, {}).keys()
             self.journal.note_settings(scope, wanted, before)
             self._write_journal(sync=True)
@@ -154,7 +159,7 @@ class RunResources:
             # Forget the settings that have their earlier values again. Somebody else may change them later.
             self.journal.settings[scope] = dict(self.journal.settings[scope].items() - wanted.items())
             self._write_journal(sync=False)
-        return only_ours
+        return [key for key in settings if key not in wanted]
 
     async def change_settings(self, scope: str, settings: Settings) -> None:
         """Change settings. Raise ClusterError if that could keep a partition of somebody else's topic offline for good.

@@ -158,7 +158,7 @@ def _finish(
     except KeyboardInterrupt:
         is_interrupted = True
         why = "that continues in the background" if process.poll() is None else "the supervisor has ended"
-        record = _read_back(options, file, f"the cleanup has not ended; {why}", READ_IN_A_HURRY_S)
+        record = _read_back(options, file, f"the cluster is not restored yet; {why}", READ_IN_A_HURRY_S)
     if record is None:
         unknown = NotRestored([f"its state is unknown, because the cleanup has not ended, and {file.path} is missing"])
         raise InterruptedUnrestored(str(unknown)) if is_interrupted else unknown

@@ -19,10 +19,10 @@ from brokerdemo.external import dry_run, journal, requirements
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.external.drill_report import DrillReport
 from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, new_journal, supervised
-from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.report import Result, Run
 from brokerdemo.scenario.thresholds import Threshold
+from brokerdemo.settings.assignments import as_texts
 
 
 def split_thresholds(scenario: Scenario) -> tuple[tuple[Threshold, ...], tuple[Threshold, ...]]:
@@ -62,12 +62,18 @@ def _needs_of(scenario: Scenario) -> Needs:
     )
 
 
-def foresee(scenario: Scenario, options: ExternalOptions) -> dry_run.DryRun:
+def foresee(scenario: Scenario, options: ExternalOptions, runs: int | None = None) -> dry_run.DryRun:
     """Return what a run of this scenario would find, without calling its function or changing the cluster."""
-    topics = {topic.name for topic in scenario.topics} | ({PROBER_TOPIC} if scenario.load_per_s else set())
-    result = trio.run(dry_run.inspect, options, _needs_of(scenario), sorted(topics))
+    declared = dry_run.Declared(
+        runs=runs or scenario.repeat,
+        topics=scenario.topics,
+        settings=as_texts(scenario.settings),
+        load_per_s=scenario.load_per_s,
+        stops=requirements.stops_of(scenario.story),
+    )
+    result = trio.run(dry_run.inspect, options, _needs_of(scenario), declared)
     if error := _why_impossible(scenario, options):
-        result["refused"] = str(error)
+        result["refused"], result["refusals"] = str(error), [str(error), *result["refusals"]]
     return result
 
 
@@ -78,6 +84,7 @@ def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Pat
 
     def keep(report: DrillReport) -> None:
         run.drill = report
+        result.environment["session_timeout_ms"] = report["session_timeout_ms"]
         run.warnings += [] if report["after"] is None else report["after"]["may_still_stop"]
 
     if error := _why_impossible(scenario, options):
@@ -93,7 +100,6 @@ def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Pat
             _create_topics(scenario, client)
             status = _status(client)
             result.environment["brokers"] = len(status["brokers"])
-            result.environment["session_timeout_ms"] = status["session_timeout_ms"]
             result.environment["certificates"] = False
             result.environment["not_applied"] = list(_not_applied(scenario, status))
             try:

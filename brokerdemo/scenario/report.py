@@ -395,7 +395,8 @@ def html(result: Result) -> str:
         runs[event["run"]].apply(event)
     trouble = result.trouble.message if result.trouble and result.trouble.kind != "threshold" else ""
     warnings = [f"warning: {sentence}" for sentence in result.warnings()]
-    messages = dict.fromkeys([trouble, result.not_restored, *warnings, *_not_applied(result)])
+    outages = drill_report.outage_lines(result.drills())
+    messages = dict.fromkeys([trouble, result.not_restored, *outages, *warnings, *_not_applied(result)])
     return page_with(
         result.scenario.name,
         list(runs.values()),

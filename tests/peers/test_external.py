@@ -17,8 +17,11 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AclBinding, AdminClient, ConfigResource, NewTopic
 
 from bench import kafka_peer
+from brokerdemo.cluster import state_dir
 from brokerdemo.external.commands import COMMANDS
+from brokerdemo.internal_topics import DRILL_GROUP
 from coordination.testing import apache
+from tests.brokerdemo.external.test_external_cluster import HOLDS_A_BROKER_DOWN, as_words, read_until
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 
@@ -329,6 +332,32 @@ class TestTheManualsRollingRestartOnASharedCluster:
         assert drill["after"]["caught_up_voters"] == [1, 2, 3]
         shared.check_unchanged()
 
+    def test_a_drill_from_another_machine_waits_and_the_next_one_names_what_a_killed_one_has_left(self, shared):
+        (shared.directory / "drill.py").write_text(HOLDS_A_BROKER_DOWN.replace("(2)", f'("coordinator:{DRILL_GROUP}")'))
+        command = [sys.executable, "-m", "brokerdemo", "scenario", "run", "drill.py", *as_words(shared.options)]
+        env = os.environ | {"BROKERDEMO_HOME": str(shared.directory / "home")}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        with subprocess.Popen(command, env=env, cwd=shared.directory, **pipes) as first:
+            lines = read_until(first, "supervisor")
+            (undo,) = (line.partition(" back with: ")[2] for line in lines if line.startswith("if this run is killed"))
+            for file in state_dir.layout().socket_path.parent.glob("drill-*.lock"):
+                if file.read_text().startswith(f"{first.pid} "):
+                    file.unlink()  # another machine would not see it
+            with subprocess.Popen(command, env=env, cwd=shared.directory, **pipes) as second:
+                assert f"external-{first.pid}-1" in read_until(second, "waiting for the drill of")[-1]
+                os.kill(int(lines[-1].split()[1]), signal.SIGKILL)
+                first.kill()
+                output, _ = second.communicate()
+        assert (second.returncode, f"is down; try: {undo}" in output) == (11, True), output
+        assert "the topic mine is left behind" in output
+        subprocess.run(undo, shell=True, check=True)
+        shared.command("topics", "delete", "mine", "-y", broker=1 + undo.endswith("1"))
+        admin = AdminClient({"bootstrap.servers": shared.kafka.bootstrap, "log_level": 0})
+        while any(len(p.isrs) < 3 for t in admin.list_topics().topics.values() for p in t.partitions.values()):
+            time.sleep(0.2)
+        shared.command("elect", broker=1)
+        shared.check_unchanged()
+
     def test_a_user_with_few_acls_and_then_with_those_of_the_manual(self, shared):
         admin = AdminClient({"bootstrap.servers": shared.kafka.bootstrap, "log_level": 0})
 
@@ -353,6 +382,8 @@ class TestTheManualsRollingRestartOnASharedCluster:
         allow("BROKER", "kafka-cluster", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER")
         result, _ = self.drill(shared, *login)
         assert (result["status"], result["runs"][0]["drill"]["unseen"]) == ("passed", []), result["trouble"]
+        assert result["runs"][0]["drill"]["lock"].endswith(f"lacks Read on the group {DRILL_GROUP}")
+        assert result["runs"][0]["drill"]["kafka_version"].startswith("4.")
         shared.check_unchanged()
 
     def test_a_broker_that_is_stopped_by_hand(self, shared):

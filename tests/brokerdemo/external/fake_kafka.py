@@ -13,7 +13,7 @@ import trio
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.internal_topics import OFFSETS_TOPIC
-from brokerdemo.kafka.api import configs, group_membership, groups, metadata, reassignments, topics
+from brokerdemo.kafka.api import API_VERSIONS, configs, group_membership, groups, metadata, reassignments, topics
 from brokerdemo.kafka.api.configs import ConfigResource, ConfigSource
 from brokerdemo.kafka.errors import ErrorCode
 
@@ -107,8 +107,11 @@ class FakeKafka:
         """The sender of the request that is being answered."""
         self.hidden_topics = set()
         """The topics whose settings the client may not describe."""
+        self.unlisted_topics = set()
+        """The topics that the client may not describe at all."""
+        self.topic_operations = metadata.ON_TOPIC
         self.denied = set()
-        """What else the client may not do: "quorum", "topics", "settings", "elect", "groups" or "join"."""
+        """What else the client may not do: "quorum", "topics", "settings", "alter", "elect", "groups" or "join"."""
         self.dead_voters = {}
         """When each separate controller has died."""
         self.start_s, self.linger_s, self.boot_s = START_S, 0, 1
@@ -255,6 +258,11 @@ class FakeKafka:
         return {
             metadata.METADATA.key: self._metadata,
             metadata.DESCRIBE_QUORUM.key: self._quorum,
+            metadata.DESCRIBE_LOG_DIRS.key: lambda _: self._log_dirs(broker),
+            API_VERSIONS.key: lambda _: _result(
+                api_keys=[Message(api_key=metadata.DESCRIBE_LOG_DIRS.key)],
+                supported_features=[Message(name="metadata.version", max_version=27)] if self.voters else [],
+            ),
             metadata.DESCRIBE_CLUSTER.key: lambda _: _result(
                 cluster_authorized_operations=0 if "elect" in self.denied else metadata.ON_CLUSTER
             ),
@@ -274,6 +282,17 @@ class FakeKafka:
             group_membership.LEAVE_GROUP.key: lambda request: self._leave(broker, request),
             group_membership.FIND_COORDINATOR.key: self._find_coordinator,
         }[api.key](request)
+
+    def _log_dirs(self, broker):
+        if "quorum" in self.denied:
+            return _result(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+        stored = [
+            Message(name=name, partitions=[Message(partition_index=number)])
+            for name, partitions in self.topics.items()
+            for number, partition in enumerate(partitions)
+            if broker in partition.replicas
+        ]
+        return _result(results=[Message(topics=stored)])
 
     def _coordinator(self):
         return self.topics[OFFSETS_TOPIC][0].leader if OFFSETS_TOPIC in self.topics else -1
@@ -359,9 +378,15 @@ class FakeKafka:
             error = 0 if partitions else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if "topics" in self.denied and name.endswith(".brokerdemo"):
                 error = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-            return Message(name=name, topic_id=self.topic_ids.get(name), partitions=partitions, error_code=error)
+            if name in self.unlisted_topics:
+                error, partitions = ErrorCode.TOPIC_AUTHORIZATION_FAILED, []
+            return Message(
+                name=name, topic_id=self.topic_ids.get(name), partitions=partitions, error_code=error,
+                topic_authorized_operations=self.topic_operations,
+            )  # fmt: skip
 
-        names = self.topics if request.topics is None else [topic.name for topic in request.topics]
+        listed = [name for name in self.topics if name not in self.unlisted_topics]
+        names = listed if request.topics is None else [topic.name for topic in request.topics]
         brokers = [
             Message(node_id=b, host="kafka", port=b, rack=f"r{b}") for b, node in self.nodes.items() if node.is_listed
         ]
@@ -396,6 +421,8 @@ class FakeKafka:
         (topic,) = request.topics
         if topic.name in self.topics:
             return Message(topics=[_result(ErrorCode.TOPIC_ALREADY_EXISTS)])
+        if request.validate_only:
+            return Message(topics=[_result()])
         rf = topic.replication_factor
         self.add_topic(topic.name, *([(p + r) % 3 + 1 for r in range(rf)] for p in range(topic.num_partitions)))
         return Message(topics=[_result()])
@@ -445,7 +472,10 @@ class FakeKafka:
             merged = self.settings.get(scope, {}) | changes
             self.settings[scope] = {key: value for key, value in merged.items() if value is not None}
 
-        self._later(PROPAGATION_S, apply)
+        if "alter" in self.denied:
+            return Message(responses=[_result(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)])
+        if not request.validate_only:
+            self._later(PROPAGATION_S, apply)
         return Message(responses=[_result()])
 
     def _elect(self, broker, request):

@@ -127,7 +127,7 @@ async def test_a_test_waits_for_a_drill_and_has_a_group_only_after_a_stop(
     assert tests.kafka.groups == {}
     await tests("restart", 2)
     assert list(tests.kafka.groups) == [DRILL_GROUP]
-    assert await tests.cluster._admin.groups() == [], "the cleanup after a test would delete it"
+    assert await tests.cluster.admin.groups() == [], "the cleanup after a test would delete it"
     await tests("drill_lock", held=False)
     await trio.sleep(10)
     assert tests.kafka.groups == {}
