@@ -20,7 +20,7 @@ machine_lock.py      does the same for the drills of one machine, with file lock
 load.py              runs the prober
 cleanup.py           restores the cluster, and reads its state back
 drill_report.py      the record of a run
-dry_run.py           what a run would find
+dry_run.py           the plan of a scenario, and what it would block
 external_cluster.py  the handlers of the control socket, and the checks before a run
 supervisor.py        the supervisor's process
 """

@@ -59,8 +59,7 @@ class Cleanup:
         await self._attempt("replicas are out of sync", self._brokers.await_replicas)
         for scope, settings in list(journal.settings.items()):
             repairs = settings_repairs(scope, settings, self._command)
-            restore = partial(journal.restore_settings, resources, scope, self.undone.append)
-            await self._attempt(f"{scope} has the run's settings", restore, *repairs)
+            await self._attempt(f"{scope} has the run's settings", partial(self._restore_settings, scope), *repairs)
         repairs = [self._command("topics", "delete", topic) for topic in resources.created_topics()]
         delete = partial(journal.delete_topics, resources, self.undone.append)
         await self._attempt("the run's topics are not deleted", delete, *repairs)
@@ -75,6 +74,10 @@ class Cleanup:
             await work()
         except (ClusterError, KafkaError, ConnectionEnded) as error:
             self._problems.append(_problem(what, str(error), *repairs))
+
+    async def _restore_settings(self, scope: str) -> None:
+        await self._resources.journal.restore_settings(self._resources, scope, self.undone.append)
+        del self._resources.journal.settings[scope]  # a later change is somebody else's
 
     async def _restore_brokers(self) -> None:
         async def restore(broker: int) -> None:

@@ -3,6 +3,7 @@
 import random
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import combinations, islice
 from typing import TypedDict
@@ -127,7 +128,8 @@ async def inspect(options: ExternalOptions, needs: Needs, declared: Declared | N
 
 async def _foresee(cluster: ExternalCluster, needs: Needs, declared: Declared) -> DryRun:
     reading = await cluster.inspect()
-    await cluster.read_earlier_journals(journal.directory(), removes=False)
+    with suppress(ClusterError):  # a user without a home directory has no journals
+        await cluster.read_earlier_journals(journal.directory(), removes=False)
     plan = _plan(cluster.setup, reading, needs, declared, await cluster.lock.foresee())
     checks = _Checks(cluster, reading, plan)
     refusals = [  # in the order in which the run would meet them
@@ -333,7 +335,7 @@ def _plan_rows(result: DryRun) -> Iterator[tuple[str, str]]:
     yield "repeat", plural(plan["runs"], "run")
     if plan["brokers"]:
         actions, at_once = ", ".join(plan["actions"]) or "stop", plan["down_at_once"]
-        yield "faults", f"{actions}; of {processes_name(plan['brokers'])}, up to {at_once} down at once"
+        yield "faults", f"{actions}: {processes_name(plan['brokers'])}, with up to {at_once} down at once"
     else:
         yield "faults", "no broker is stopped"
     if plan["brokers"] and {"kill", "pause"} & {*plan["actions"]}:

@@ -106,8 +106,8 @@ def leftovers(record: Record, evidence: Evidence | None) -> Iterator[Leftover]:
     for scope, earlier in record["settings"].items():
         now = None if evidence is None else evidence.settings.get(scope)
         if changed := {key: old for key, old in earlier.items() if now is None or _differs(now, key, old)}:
-            has = "may have" if now is None else "has"
-            yield Leftover(f"{scope} {has} the run's settings", settings_repairs(scope, changed, command))
+            are_not = "may not be" if now is None else "are not"
+            yield Leftover(f"the settings of {scope} {are_not} restored", settings_repairs(scope, changed, command))
     for topic, topic_id in sorted(record["topics"].items()):
         delete = [command("topics", "delete", topic)]
         if evidence is None or (topic_id is None and topic in evidence.topic_ids):

@@ -32,6 +32,9 @@ async def test_each_stop_has_the_outages_of_all_topics(drill, autojump_clock, mo
         "payments": ([0, 1, 2], "offline", session_ms),
     }
     assert kill["back_ms"] == away_ms
+    (standing_out,) = drill_report.outage_lines([report])
+    assert standing_out.startswith("outage at the kill of broker 2: ")
+    assert "payments offline for" in standing_out
     assert (restart["broker"], restart["action"], restart["outages"]) == (3, "restart", [])
     assert 500 <= restart["down_ms"] < restart["back_ms"] <= restart["in_sync_ms"]
     assert drill_report.final_lines(report["after"])[1:] == [

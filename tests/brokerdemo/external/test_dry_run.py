@@ -127,7 +127,7 @@ async def test_the_plan_lists_what_is_declared_and_changes_nothing(drill, forese
     lines = list(dry_run.lines(await foresee(kills_one, runs=3, topics=topics, settings=settings, load_per_s=50)))
     assert lines[lines.index("PLAN") + 1 : lines.index("NOT FORESEEN")] == [
         "  repeat     3 runs",
-        "  faults     kill, restart; of broker 1, up to 1 down at once",
+        "  faults     kill, restart: broker 1, with up to 1 down at once",
         "  warning    a kill or pause stalls all partitions of its broker for the session timeout of 4 s",
         "  topic      demo is created with 6 partitions of 3 replicas, and deleted",
         "  topic      payments exists, and is used and kept",

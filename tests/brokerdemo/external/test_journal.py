@@ -35,7 +35,7 @@ async def test_the_next_run_names_what_a_killed_run_has_left_until_it_is_undone(
     ] == [
         "",
         "broker 2 is paused; try: resume 2",
-        "topic:payments has the run's settings; try: brokerdemo config unset topic:payments retention.ms",
+        "the settings of topic:payments are not restored; try: brokerdemo config unset topic:payments retention.ms",
         "the topic mine is left behind; try: brokerdemo topics delete mine",
         "partitions have other leaders: payments/1; try: brokerdemo elect",
     ]
