@@ -21,7 +21,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.external.commands import COMMANDS
 from brokerdemo.internal_topics import DRILL_GROUP
 from coordination.testing import apache
-from tests.brokerdemo.external.test_external_cluster import HOLDS_A_BROKER_DOWN, as_words, read_until
+from tests.brokerdemo.external.drill_process import HOLDS_A_BROKER_DOWN, as_words, read_until
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 

@@ -27,6 +27,7 @@ from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.external_cluster import ExternalCluster
 from brokerdemo.external.supervisor import Needs, supervised
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from tests.brokerdemo.external.drill_process import HOLDS_A_BROKER_DOWN, as_words, read_until
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 from tests.brokerdemo.scenario.pytest_in_project import run as run_pytest
 
@@ -57,10 +58,6 @@ def elsewhere(tmp_path_factory):
     """Yield a cluster for one test, because the tests assert which topics it has."""
     with external_cluster(tmp_path_factory) as cluster:
         yield cluster
-
-
-def as_words(options: dict[str, str]) -> list[str]:
-    return [word for name, value in options.items() for word in (f"--{name}", value)]
 
 
 def run(capsys: pytest.CaptureFixture[str], options: dict[str, str], *words: str) -> tuple[int, dict[str, Any]]:
@@ -320,18 +317,6 @@ def test_a_broker_that_stays_dead_is_reported_with_its_command(elsewhere, tmp_pa
     assert ("interrupted; restoring the cluster\nrunning the restart command" in done.stdout) == (code == 130)
 
 
-HOLDS_A_BROKER_DOWN = """
-import os, sys, trio
-from brokerdemo.scenario import scenario
-
-@scenario(brokers=3, topics={"mine": (1, 3)})
-async def drill(cluster):
-    await cluster.kill(2)
-    print("supervisor", (await cluster._client.call("ping"))["pid"], flush=True)
-    await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
-"""
-
-
 @contextmanager
 def drill_in_background(directory, options, **environment):
     """Start a drill that keeps broker 2 down until its stdin is closed. Its results are in `out`."""
@@ -341,16 +326,6 @@ def drill_in_background(directory, options, **environment):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(command, cwd=directory, env=os.environ | environment, text=True, **pipes) as process:
         yield process
-
-
-def read_until(process, beginning):
-    """Return the lines of a process up to the first one with this beginning."""
-    lines = []
-    for line in process.stdout:
-        lines.append(line.strip())
-        if lines[-1].startswith(beginning):
-            return lines
-    pytest.fail("\n".join(lines))
 
 
 @pytest.mark.processes
