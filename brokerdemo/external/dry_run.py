@@ -186,7 +186,7 @@ def _unforeseen(stops: Stops, *, has_all_combinations: bool) -> Iterator[str]:
     if not has_all_combinations:
         yield f"the harm of other sets of brokers than the first {MOST_COMBINATIONS}"
     yield "the topics, settings and further simultaneous stops that only its function asks for"
-    yield "whether your commands work, how long a broker takes to return, and what changes until the run"
+    yield "whether your commands work, when a killed broker returns, and what changes until the run"
 
 
 async def _failure_of(check: Awaitable[None]) -> str | None:

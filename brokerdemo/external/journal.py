@@ -23,7 +23,7 @@ from brokerdemo.external.guards import Reading
 from brokerdemo.observe.events import some
 from coordination.durable_file import make_directory, replace_file
 
-SCHEMA = "brokerdemo.drill_journal/1"
+FORMAT_VERSION = 1
 
 
 class StoppedBroker(TypedDict):
@@ -199,7 +199,7 @@ class JournalFile:
     def write(self, record: Record, *, sync: bool) -> None:
         """Replace the journal. With `sync`, it also survives a power failure. Raise OSError."""
         make_directory(self.path.parent)
-        stored = {"schema": SCHEMA, "supervisor_lock": str(self.supervisor_lock), "record": record}
+        stored = {"version": FORMAT_VERSION, "supervisor_lock": str(self.supervisor_lock), "record": record}
         replace_file(self.path, json.dumps(stored, indent=1) + "\n", sync=sync)
         if self.result is not None:
             with suppress(OSError, ValueError), locked(self.result.parent):
@@ -245,7 +245,7 @@ def directory() -> Path:
 
 
 class _Stored(TypedDict):
-    schema: str
+    version: int
     supervisor_lock: str
     record: Record
 
@@ -255,7 +255,7 @@ def _load(path: Path) -> _Stored | None:
         stored = json.loads(path.read_text(encoding="utf-8"))
     except (OSError, ValueError):
         return None
-    return cast("_Stored", stored) if isinstance(stored, dict) and stored.get("schema") == SCHEMA else None
+    return cast("_Stored", stored) if isinstance(stored, dict) and stored.get("version") == FORMAT_VERSION else None
 
 
 @contextmanager

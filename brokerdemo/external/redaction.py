@@ -33,7 +33,7 @@ _IN_COMMANDS = (
 _OUTPUT_INTRODUCER = re.compile("|".join(_IN_ANY_TEXT), re.IGNORECASE)
 _COMMAND_INTRODUCER = re.compile("|".join((*_IN_ANY_TEXT, *_IN_COMMANDS)), re.IGNORECASE)
 _REFERENCE = re.compile(r"""\\?"?\$(?:(?:\w+|\{\w+\})(?=[\s;&|@)'"\\]|$)|\((?:cat |<))""")
-_WORD = re.compile(r"""[\\'"]*([^\s\\'";&|)@]*)""")
+_WORD = re.compile(r"""\\?'([^']*)'|\\?"([^"\\]*)|([^\s\\'";&|)@]*)""")
 
 
 def _secret_positions(text: str, introducer: re.Pattern[str]) -> Iterator[int]:
@@ -46,7 +46,7 @@ def secrets_of(commands: Iterable[str], *settings: Mapping[str, str]) -> set[str
     secrets = {value for named in settings for name, value in named.items() if _is_named_like_a_secret(name)}
     for command in commands:
         words = (_WORD.match(command, position) for position in _secret_positions(command, _COMMAND_INTRODUCER))
-        secrets |= {word[1] for word in words if word and not word[1].startswith("-")}
+        secrets |= {text for word in words if word for text in word.groups() if text and not text.startswith("-")}
     return {secret for secret in secrets if len(secret) >= _SHORTEST and not secret.startswith("$")}
 
 

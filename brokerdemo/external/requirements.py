@@ -165,7 +165,8 @@ def _is_stop(call: ast.Call) -> bool:
 
 
 def _restores(call: ast.Call) -> bool:
-    return _method(call) in ("restart", "heal")
+    """Return True if killed brokers may be back after a call. Under Kubernetes, a wait is enough for that."""
+    return _method(call) in ("restart", "heal", "steady", "in_sync", "replicated")
 
 
 def _parts(call: ast.Call) -> list[targets.Part] | None:

@@ -21,6 +21,13 @@ def test_a_report_lists_skipped_thresholds_last(page: Any, tmp_path: Path) -> No
     assert page.locator("#verdict .skipped span").inner_text() == "7.3"
 
 
+@pytest.mark.parametrize("external", [False, True])
+def test_the_report_of_a_drill_has_no_teaching_controls(page: Any, tmp_path: Path, external: bool) -> None:
+    (tmp_path / "report.html").write_text(page_with("", [Recording()], status="passed", external=external))
+    page.goto((tmp_path / "report.html").as_uri())
+    assert page.locator("#projector").is_visible() != external
+
+
 @pytest.mark.parametrize(
     ("targets", "peers", "lines_before", "labels", "arcs"),
     [

@@ -158,11 +158,11 @@ def test_other_commands_are_shown_as_they_were_typed(command):
 
 @pytest.mark.processes
 async def test_a_command_gets_its_secret_and_its_error_does_not():
-    options = ExternalOptions(bootstrap="a:1", kill="TOKEN=hunter22; echo bad $TOKEN ${#TOKEN} >&2; exit {broker}")
+    options = ExternalOptions(bootstrap="a:1", kill="TOKEN='a hunter'; echo bad $TOKEN ${#TOKEN} >&2; exit {broker}")
     with pytest.raises(ClusterError) as caught:
         await options.run("kill", 2)
     assert caught.value.why == "bad [hidden] 8"
-    assert "hunter22" not in str(caught.value) + repr(options)
+    assert "hunter" not in str(caught.value) + repr(options)
 
 
 @pytest.mark.processes
