@@ -128,7 +128,9 @@ class ExternalOptions:
 
     async def _run(self, name: str, broker: int, inherited_fd: int) -> CommandFailed | None:
         command, shell = self.command(name, broker), ["/bin/sh", "-c", getattr(self, name).replace(BROKER, str(broker))]
-        notices.say(f"running the {name} command for broker {broker}")
+        # If the job is killed during its cleanup, the end of its log says how to finish that.
+        repair = f": {self.command_to_type(name, broker)}" if name in ("restart", "resume") else ""
+        notices.say(f"running the {name} command for broker {broker}{repair}")
         # Use a file for stderr, because a broker that the command starts would keep a pipe open.
         with tempfile.TemporaryFile() as errors:
             process = await trio.lowlevel.open_process(

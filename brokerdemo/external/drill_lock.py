@@ -44,7 +44,7 @@ from brokerdemo.kafka.api.groups import (
     DescribedGroup,
     DescribeGroupsRequest,
 )
-from brokerdemo.kafka.api.metadata import READ
+from brokerdemo.kafka.api.metadata import NOT_ASKED, READ
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 SESSION_MS = 20_000
@@ -95,7 +95,7 @@ class DrillLock:
         self._wants_membership = False
         self._has_given_up = False
         """True if the group could not be used the last time, so that a stop does not wait for it again."""
-        self._waited_for: list[str] = []
+        self._waited_for: set[str] = set()
         self._acquiring = trio.Lock()
         self._asking = trio.Lock()
         nursery.start_soon(self._keep)
@@ -109,23 +109,21 @@ class DrillLock:
         """Where the lock is held, in words."""
         return IN_CLUSTER if self.why_only_here is None else f"only on this machine, because {self.why_only_here}"
 
-    async def acquire(self, *, joins: bool) -> bool:
-        """Wait until no other run holds the lock, and take it or confirm it. Return True if there was another holder.
+    async def acquire(self, *, joins: bool) -> None:
+        """Wait until no other run holds the lock, and take it or confirm it.
 
         Kafka delays a new group by 3 s. A caller that may never stop a broker therefore passes `joins=False` at first,
         and so waits for the runs of other machines without excluding them yet.
         """
         async with self._acquiring:
-            waits = len(self._waited_for)
             if self._machine is not None:
                 await self._machine.acquire(self._metadata.named_addresses(), self._announce)
             await self._await_group(joins)
-            return len(self._waited_for) > waits
 
     def _announce(self, holder: str) -> None:
         if holder not in self._waited_for:  # the workers of xdist wait for each other before every test
             notices.say(f"waiting for the drill of {holder or 'another process'} to end; a cluster has one at a time")
-        self._waited_for.append(holder)
+        self._waited_for.add(holder)
 
     async def _await_group(self, joins: bool) -> None:
         progress = notices.Progress()
@@ -166,7 +164,7 @@ class DrillLock:
         try:
             if await self._may_use_group():
                 group = await self._describe()
-                if not group.authorized_operations & READ and group.authorized_operations >= 0:
+                if group.authorized_operations != NOT_ASKED and not group.authorized_operations & READ:
                     self.why_only_here = _DENIED
                 return self._other_member(group)
         except KafkaError as error:

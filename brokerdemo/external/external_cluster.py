@@ -67,6 +67,7 @@ class Owner:
     """The process that has started a run, and the run's files."""
 
     name: str
+    """Tells the run from all others, even from one with the same pid in another container."""
     pid: int
     journal: JournalFile
     lock_directory: Path
@@ -175,6 +176,7 @@ class ExternalCluster:
     async def inspect(self) -> guards.Reading:
         """Read the cluster for the first time, and complete `setup`. Raise ClusterError if it cannot be read."""
         await self._observer.begin(self._options.bootstrap)  # again, if the run has waited for the lock
+        await self._observer.read_all_topics()
         inspector, unseen = self.inspector, self.setup["unseen"]
         inspector.earlier_topics = set(self._metadata.topic_ids)
         self.setup["cluster_id"] = self._metadata.cluster_id

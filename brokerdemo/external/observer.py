@@ -90,7 +90,7 @@ class Observer:
         """Fetch the initial metadata and the controller. Raise ClusterError (NOT_FOUND) if no broker responds."""
         with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
             progress = Progress()
-            await self.refresh(all_topics=True)
+            await self.refresh()
             while not self.metadata.live:
                 progress.waiting_for(f"a broker at {bootstrap}: {self._connections.login_failure() or 'none answers'}")
                 await trio.sleep(10 * POLL_S)

@@ -216,7 +216,7 @@ async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
     log.write_to(place.events)
     file = JournalFile(**{name: path and Path(path) for name, path in request["journal"].items()})
     # The directory of the sockets is the same for all of a user's state directories.
-    owner = Owner(name=place.name, pid=request["pid"], journal=file, lock_directory=place.socket_path.parent)
+    owner = Owner(name=file.path.stem, pid=request["pid"], journal=file, lock_directory=place.socket_path.parent)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_watch_owner, place, owner_exited, arriving := trio.CancelScope())
         try:

@@ -314,6 +314,7 @@ def test_a_broker_that_stays_dead_is_reported_with_its_command(elsewhere, tmp_pa
     assert f"try: false {restarted['broker']}" in done.stdout
     assert ("2 of 3 brokers serving" in done.stdout) == (code != -9)
     assert "as it was" not in done.stdout
+    assert f"running the restart command for broker {restarted['broker']}: false " in done.stdout
     assert ("interrupted; restoring the cluster\nrunning the restart command" in done.stdout) == (code == 130)
 
 
