@@ -1,7 +1,9 @@
 """Runs a certification on a new cluster, on an external one, or on the cluster of a test."""
 
+import json
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -9,8 +11,8 @@ from brokerdemo.certify.counted_run import CountedRun
 from brokerdemo.certify.faults import TITLES as TITLES
 from brokerdemo.certify.options import CertifyOptions as CertifyOptions
 from brokerdemo.certify.outcome import Outcome as Outcome
+from brokerdemo.certify.run import DRILL_FILE, Run
 from brokerdemo.certify.run import OUTPUT as OUTPUT
-from brokerdemo.certify.run import Run
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.errors import ClusterError, Code, cause
@@ -30,15 +32,10 @@ SCHEMA = "brokerdemo.certification/1"
 Notify = Callable[[Outcome], None]
 
 
-def certify(
-    options: CertifyOptions,
-    directory: Path,
-    notify: Notify,
-    on_drill: Callable[[drill_report.DrillReport], None] = lambda drill: None,
-) -> list[Outcome]:
+def certify(options: CertifyOptions, directory: Path, notify: Notify) -> list[Outcome]:
     """Run the program through the faults, and call `notify` with the outcome of each.
 
-    On an external cluster, `on_drill` gets the record of what was done to it.
+    On an external cluster, the record of what was done to it is saved as `DRILL_FILE`, however the run ends.
 
     The program's output, its requests and the cluster's events are saved in `directory`. Raises ClusterError with
     `Code.USAGE` if the program cannot be started or an expectation is wrong, and with `Code.SCENARIO_BROKEN` if the
@@ -46,7 +43,8 @@ def certify(
     """
 
     def report(drill: drill_report.DrillReport) -> None:
-        on_drill(drill)
+        with suppress(OSError):  # that must not hide what the run has left
+            (directory / DRILL_FILE).write_text(json.dumps(drill, indent=1) + "\n", encoding="utf-8")
         if drill["stops"]:
             notices.say("\n".join(drill_report.lines([drill])))
 

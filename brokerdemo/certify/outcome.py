@@ -58,6 +58,8 @@ class Outcome:
     backlog: list[TopicRecord] = field(default_factory=list)
     """The inputs that had no output when the program had exited or stalled."""
     fed_per_s: float | None = None
+    is_throttled: bool = False
+    """True if a quota has so far throttled the client that feeds the program and reads its output."""
     allows_duplicates: bool = True
     allows_early_commits: bool = False
 

@@ -1,16 +1,18 @@
 """The result of a certification, as the command prints it and the fixture returns it."""
 
+import json
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from brokerdemo.certify.faults import OUTAGES
 from brokerdemo.certify.ledger import Count
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import Outcome, on_failures, on_outages, verdict_on
-from brokerdemo.certify.run import OUTPUT
-from brokerdemo.external.drill_report import DrillReport
+from brokerdemo.certify.run import DRILL_FILE, OUTPUT
+from brokerdemo.external.drill_report import THROTTLED, DrillReport
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.plurals import plural
@@ -54,8 +56,13 @@ class Report:
     directory: Path
     paint: Callable[[str, Any], str] = lambda text, role: text
     outcomes: list[Outcome] = field(default_factory=list)
-    drill: DrillReport | None = None
-    """What the run has done to an external cluster."""
+
+    @property
+    def drill(self) -> DrillReport | None:
+        """What the run has done to an external cluster, once it has ended."""
+        with suppress(OSError, ValueError):
+            return cast("DrillReport", json.loads((self.directory / DRILL_FILE).read_text(encoding="utf-8")))
+        return None
 
     @property
     def verdict(self) -> Verdict:
@@ -106,11 +113,17 @@ class Report:
             yield f"{self.paint('warning', 'warn')}  {warning}"
         if rates := [one.fed_per_s for one in tried if one.fed_per_s and one.fed_per_s < options.feed_per_s]:
             yield f"note     it lagged without a fault, so it got {rates[0]:.1f} inputs a second"
+        if self._is_throttled:
+            yield f"{self.paint('warning', 'warn')}  {THROTTLED}"
         if options.external:
             yield "skipped  advice and the check for early commits, which need the request logs of our brokers"
         elif options.listeners.certificates and not any(outcome.fault in OUTAGES for outcome in tried):
             yield "note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka"
         yield f"output   {self.directory / OUTPUT}"
+
+    @property
+    def _is_throttled(self) -> bool:
+        return any(outcome.is_throttled for outcome in self.outcomes) or bool(self.drill and self.drill["throttled_ms"])
 
     @property
     def _portability_warnings(self) -> list[Advice]:
@@ -138,6 +151,8 @@ class Report:
             yield f"it lost writes to {' and '.join(topics)}, whose records are not counted"
         if rejected := sum(outcome.count.rejected for outcome in self.outcomes if outcome.count):
             yield f"it rejected {plural(rejected, 'input')}"
+        if self._is_throttled:
+            yield THROTTLED
 
     def _unseen(self) -> Iterator[str]:
         """Yield what a pass does not cover."""
@@ -164,6 +179,7 @@ class Report:
             "outage_warning": on_outages(self.outcomes) or None,
             "unseen": list(self._unseen()),
             "directory": str(self.directory),
+            **({"throttled": self._is_throttled} if self.options.external else {}),
             **({} if self.drill is None else {"drill": self.drill}),
         }
 

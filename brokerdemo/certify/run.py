@@ -6,6 +6,7 @@ restarted for the next fault. At the end it receives SIGTERM.
 
 import json
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -29,7 +30,7 @@ from brokerdemo.certify.placement import kept_off, separate_output_leader
 from brokerdemo.certify.targets import reason_to_skip, topics_that_must_flow, used_in
 from brokerdemo.client import real_time as time
 from brokerdemo.client.admin import connected
-from brokerdemo.client.connection import PLAIN_PORT
+from brokerdemo.client.connection import ON_THROTTLE, PLAIN_PORT
 from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import parse_bootstrap
@@ -57,6 +58,7 @@ from brokerdemo.kafka.errors import KafkaError
 
 FIRST, SECOND = "first", "second"
 OUTPUT = "output.txt"
+DRILL_FILE = "drill.json"
 SECOND_OUTPUT = "output-second-instance.txt"
 WARM_UP_S_MIN, WARM_UP_S_MAX = 1.0, 15.0
 """Bounds of the warm-up, which lasts until a producer has written three times and a consumer has committed once."""
@@ -95,12 +97,14 @@ class Run:
         self._needs_start = True
         """True if the program must be started before the next fault."""
         self._feeder = Feeder(options, self._within_s)
+        self._is_throttled = False
         self._is_short = False
         """True if the program exited during the warm-up. Faults are then injected as soon as it starts to work."""
 
     async def run(self, notify: Callable[[Outcome], None]) -> list[Outcome]:
         """Feed the program, take it through the faults and the check, and stop it."""
         options, cluster = self._options, self._cluster
+        ON_THROTTLE.set(self._note_throttle)
         await cluster.steady(within=WITHIN)
         if options.is_short_form and options.listeners.like_kafka and not options.external:
             await self._replicate_new_topics()
@@ -119,6 +123,9 @@ class Run:
                     await self._program.stop(min(self._stop_within_s, STOP_WITHIN_S / 3))
             nursery.cancel_scope.cancel()
         return outcomes
+
+    def _note_throttle(self, throttle_ms: int) -> None:
+        self._is_throttled = self._options.external is not None
 
     async def _replicate_new_topics(self) -> None:
         """Give the topics that the program creates three replicas. With Kafka's default of one, none can fail over."""
@@ -158,6 +165,7 @@ class Run:
         outcome = Outcome(name, allows_duplicates=not self._options.once)
         if is_started := await self._start(outcome, is_first=is_first):
             await self._go_through(outcome)
+        outcome.is_throttled = self._is_throttled
         return outcome, is_started
 
     def _has_finished_too_early(self, outcome: Outcome) -> bool:
@@ -438,7 +446,7 @@ class Run:
             outcome.not_judged = f"certify waited in vain for {lacking}; give each topic three replicas"
         else:
             return
-        with self._cluster._cleaning_up():
+        with self._cluster._cleaning_up() if self._options.external else nullcontext():
             await self._cluster.heal()
 
     def _lack_of_traffic(self, began_ns: int) -> str:

@@ -23,7 +23,6 @@ from brokerdemo.cluster.up_options import TopicSpec, parse_load
 if TYPE_CHECKING:
     from brokerdemo.certify.outcome import Outcome
     from brokerdemo.certify.report import Report
-    from brokerdemo.external.drill_report import DrillReport
 
 FEED_FROM_RATE = "100/s"
 _HELP_SECTIONS = {
@@ -211,13 +210,10 @@ def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], Non
         for line in report.rows(outcome):
             print_line(line)
 
-    def keep(drill: "DrillReport") -> None:
-        report.drill = drill
-
     left = "is gone" if report.options.external else "and its cluster are gone"
     with program_options.saving_junit(junit, xml), cleaning_up_first(f"\nStopped; the program {left}."):
         try:
-            certification.certify(report.options, report.directory, show, keep)
+            certification.certify(report.options, report.directory, show)
         except DrillInterrupted as interruption:
             gone = "The program is gone; a group or topic that it has created itself is kept."
             raise Interrupted(f"\n{gone}\nStopped; {interruption}") from None

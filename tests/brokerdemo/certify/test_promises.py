@@ -11,6 +11,7 @@ from brokerdemo.certify.faults import FAULTS
 from brokerdemo.certify.feeder import Feeder
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.report import Report
+from brokerdemo.client.connection import ON_THROTTLE
 from brokerdemo.errors import Code
 from brokerdemo.harness.observation.waiting import NotInTime
 from tests.brokerdemo.certify.simulation import Shop, Simulation
@@ -580,6 +581,17 @@ def test_a_loss_on_an_external_cluster_is_found_without_requests(cluster):
     assert (fault["lost"], fault["gone"], len(fault["gone_records"]), fault["advice"]) == (1, 1, 1, [])
     assert fault["matched"][0].startswith("1 output in invoices for each input")
     assert fault["longest_wait_ms"] > 0
+
+
+def test_a_quota_that_throttles_our_client_is_named_in_the_result(cluster):
+    class BesideAQuota(CommitsFirst):
+        async def handle(self, orders):
+            ON_THROTTLE.get()(100)
+            await super().handle(orders)
+
+    assert cluster.certify(f"{COUNTED} {EXTERNAL} {KILL} --json", BesideAQuota) == PASSED
+    assert json.loads(cluster.out)["throttled"]
+    assert "passed, with a warning: a quota" in cluster.err
 
 
 def test_a_topic_that_exists_on_an_external_cluster_is_refused(cluster):
