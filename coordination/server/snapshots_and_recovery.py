@@ -259,6 +259,7 @@ class Snapshotter:
         self._due_at = 0
         self._due_bytes: int | None = None
         self._wanted = trio.Event()
+        self._may_purge = trio.Event()  # set after the snapshot of the start, so that the first purge counts it
         self._taking = trio.Lock()
         self._scope = trio.CancelScope()
         self._paused = False
@@ -297,11 +298,17 @@ class Snapshotter:
     async def run(self) -> None:
         """Take snapshots until cancelled. An unfinished snapshot is deleted."""
         self.start_if_due()
+        if self._wanted.is_set():
+            await self._take_scheduled()
+        self._may_purge.set()
         while True:
             await self._wanted.wait()
-            self.schedule(self._pipeline.tree.last_zxid)
-            self._wanted = trio.Event()
-            await self.take_snapshot()
+            await self._take_scheduled()
+
+    async def _take_scheduled(self) -> None:
+        self.schedule(self._pipeline.tree.last_zxid)
+        self._wanted = trio.Event()
+        await self.take_snapshot()
 
     async def take_snapshot(self) -> Path | None:
         """Take a snapshot now and return its path.
@@ -356,6 +363,7 @@ class Snapshotter:
 
     async def purge_every(self, hours: float) -> None:
         """Delete old snapshots and logs now and every `hours`, until cancelled."""
+        await self._may_purge.wait()
         while True:
             async with self._taking:
                 try:

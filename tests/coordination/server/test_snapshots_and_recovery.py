@@ -10,6 +10,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from coordination.connect_string import parse
@@ -140,6 +141,22 @@ async def test_a_server_takes_a_snapshot_when_it_starts(
             pipeline.tree.last_zxid += 1
             snapshotter.start_if_due()
     assert zxids == written
+
+
+async def test_the_first_purge_waits_for_the_snapshot_of_the_start(tmp_path, nursery, monkeypatch) -> None:
+    monkeypatch.setattr("coordination.server.snapshots_and_recovery.purge", purge := Mock(return_value=[]))
+    config = Mock(snap_count=100_000, snap_log_bytes=0, prealloc_bytes=0, ensemble=None)
+    pipeline, purged = Pipeline(Settings(), 0), trio.Event()
+    pipeline.tree.last_zxid = 1
+    with closing(TxnSnapLog.open(tmp_path)) as store:
+        server_log = Mock(write=lambda *_, **__: purged.set())
+        snapshotter = Snapshotter(pipeline, store, Mock(), server_log, StorageStats(), config)
+        snapshotter._take_snapshot = AsyncMock(side_effect=purge.assert_not_called)
+        nursery.start_soon(snapshotter.purge_every, 1)
+        await wait_all_tasks_blocked()
+        nursery.start_soon(snapshotter.run)
+        await purged.wait()
+    snapshotter._take_snapshot.assert_awaited_once()
 
 
 @pytest.mark.processes
