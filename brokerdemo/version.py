@@ -10,7 +10,7 @@ import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
-SERIES = "0.7"
+SERIES = "0.8"
 _FORMAT = "%ct %h"
 _ARCHIVED = "$Format:%ct %h$"  # `git archive` puts the values here
 

@@ -8,7 +8,7 @@ import pytest
 
 from coordination import errors
 from coordination.cli import main
-from coordination.tools.shell import zkcli_texts
+from coordination.tools.shell.hints import Hints
 from coordination.tools.shell.shell import split_line
 
 pytestmark = pytest.mark.processes
@@ -41,6 +41,6 @@ def test_a_directory_is_one_word(tmp_path: Path, capfd, name: str, words: str, f
 
 @pytest.mark.parametrize("name", NAMES)
 def test_a_znode_is_one_word(name: str) -> None:
-    command = zkcli_texts.advice(errors.NotEmptyError(path=f"/{name}"), "delete").partition(": ")[2]
+    command = Hints(client=None).for_error(errors.NotEmptyError(path=f"/{name}"), ["delete"]).partition(": ")[2]
     assert words_of(command) == ["deleteall", f"/{name}"]
     assert '"' in name or split_line(command) == ["deleteall", f"/{name}"]  # zkCli has no escapes
