@@ -159,6 +159,7 @@ class Cluster(ClusterObserver):
 
     async def resume(self, target: int | str) -> None:
         """Resume a paused process with SIGCONT. If a broker's session has expired, wait until it registers again."""
+        _check_is_no_fault(target)
         await self._do(verbs.resume(targets=[target], within_ms=self._timeout_ms(WITHIN)))
 
     def paused(self, target: int | str) -> FaultBlock:
@@ -696,11 +697,18 @@ class Cluster(ClusterObserver):
         return tuple(Fault.of(raw, self._since) for raw in found["faults"])
 
     async def _choose(self, target: int | str) -> int | str:
+        _check_is_no_fault(target)
         if target != "random":
             return target
         await self.refresh()
         assert self.live, "no live broker to choose from: await cluster.steady() first"
         return self.random.choice(sorted(self.live))
+
+
+def _check_is_no_fault(target: object) -> None:
+    """Raise ClusterError for `restart(fault)`, which is easily written after `writable(fault)`."""
+    if isinstance(target, Fault):
+        raise ClusterError(Code.NOT_FOUND, f"the fault {target.id} is not a target", "", "pass fault.target")
 
 
 def _check_names_one(verb: str, target: int | str) -> None:

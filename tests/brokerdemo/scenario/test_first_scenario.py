@@ -10,7 +10,7 @@ import pytest
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.observation.view import Recovery
+from brokerdemo.harness.observation.view import Fault, Recovery
 from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
 from brokerdemo.scenario import mistakes, runner, script
 from tests.brokerdemo.cli.conftest import cli, environ_of, home  # noqa: F401 (fixtures)
@@ -91,6 +91,12 @@ def test_the_rerun_line_of_a_failed_threshold_repeats_every_run(cli, monkeypatch
 
 def test_a_guessed_fault_gets_the_list_of_faults():
     assert "faults are kill, terminate, pause" in mistakes.advice_for(AttributeError(name="freeze", obj=Cluster))
+
+
+@pytest.mark.parametrize("method", ["restart", "resume"])
+async def test_a_fault_in_place_of_its_target_says_what_to_pass(method):
+    with pytest.raises(ClusterError, match=r"pass fault\.target"):
+        await getattr(Cluster(client=None), method)(Fault("f1", "kill", 2, (), 0, {}))
 
 
 def test_a_recovery_has_the_name_of_each_metric():
