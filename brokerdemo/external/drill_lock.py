@@ -92,6 +92,7 @@ class DrillLock:
         self._machine = machine
         self._protocol = secrets.token_hex(8)
         self._member: _Member | None = None
+        self._may_join = True
         self._wants_membership = False
         self._has_given_up = False
         """True if the group could not be used the last time, so that a stop does not wait for it again."""
@@ -109,6 +110,10 @@ class DrillLock:
         """Where the lock is held, in words."""
         return IN_CLUSTER if self.why_only_here is None else f"only on this machine, because {self.why_only_here}"
 
+    def never_join(self, why: str) -> None:
+        """Wait for the runs of other machines, but never exclude them."""
+        self._may_join, self.why_only_here = False, why
+
     async def acquire(self, *, joins: bool) -> None:
         """Wait until no other run holds the lock, and take it or confirm it.
 
@@ -118,7 +123,7 @@ class DrillLock:
         async with self._acquiring:
             if self._machine is not None:
                 await self._machine.acquire(self._metadata.named_addresses(), self._announce)
-            await self._await_group(joins)
+            await self._await_group(joins and self._may_join)
 
     def _announce(self, holder: str) -> None:
         if holder not in self._waited_for:  # the workers of xdist wait for each other before every test

@@ -145,6 +145,8 @@ class ExternalCluster:
         Raise ClusterError if the cluster is unhealthy, or does not meet the run's `Needs`.
         """
         await self._observer.begin(self._options.bootstrap)
+        if locks_per_test and not self._options.shared:
+            self.lock.never_join("without --brokers-shared, a test may expect only its own groups")
         await self.lock.acquire(joins=not locks_per_test)
         self.setup["began"] = _now()
         ON_THROTTLE.set(self._note_throttle)

@@ -10,10 +10,13 @@ import hashlib
 import os
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import trio
+
+OWNERS = "BROKERDEMO_DRILL_OWNERS"
+"""The variable with the pids of the enclosing runs. A process that was started with `&` may have lost its parent."""
 
 
 class MachineLock:
@@ -48,7 +51,7 @@ class MachineLock:
                     fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError:
                     pid, _, holder = os.pread(fd, 1024, 0).decode(errors="replace").partition(" ")
-                    if pid in map(str, _lineage(self._pid)):
+                    if pid in map(str, _lineage(self._pid)) or pid in os.environ.get(OWNERS, "").split():
                         self.enclosing.add(holder)
                         key += holder  # the runs that one test starts still exclude each other
                         continue
@@ -65,6 +68,18 @@ class MachineLock:
         if self._held is not None:
             self._held.close()
             self._held = None
+
+
+@contextmanager
+def as_owner() -> Iterator[None]:
+    """Let the runs that this process starts during a block know that they must not wait for it."""
+    before = os.environ.get(OWNERS)
+    os.environ[OWNERS] = f"{before or ''} {os.getpid()}".strip()
+    try:
+        yield
+    finally:
+        os.environ.pop(OWNERS, None)
+        os.environ.update({OWNERS: before} if before else {})
 
 
 def _lineage(pid: int) -> Iterator[int]:

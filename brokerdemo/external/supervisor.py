@@ -30,7 +30,7 @@ from brokerdemo.cluster.control_socket.server import ControlServer, listen
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.errors import ClusterError
-from brokerdemo.external import journal, notices
+from brokerdemo.external import journal, machine_lock, notices
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.drill_report import DrillReport
 from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster, Owner
@@ -89,7 +89,7 @@ def supervised(
     """
     place, file = state_dir.layout(name), journal_file or new_journal(name)
     request = {"options": asdict(options), "needs": asdict(needs), "seed": seed, "journal": asdict(file)}
-    with state_dir.own(place):
+    with state_dir.own(place), machine_lock.as_owner():
         process = _start(place, request)
         error: BaseException | None = None
         try:

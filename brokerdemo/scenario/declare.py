@@ -127,13 +127,13 @@ class Scenario:
         """Return the kind of a custom or built-in metric. Raise KeyError if the metric is unknown."""
         return self.metrics[metric] if metric in self.metrics else BUILT_IN[metric].kind
 
-    def __call__(self, cluster: "Cluster | None" = None) -> Coroutine[Any, Any, None]:
+    def __call__(self, cluster: "Cluster | EllipsisType" = ...) -> Coroutine[Any, Any, None]:
         """Call the scenario's function with a running cluster. Await the result.
 
         Raises:
             TypeError: If the cluster is missing. The message has the command that runs the scenario.
         """
-        if cluster is None:
+        if cluster is ...:
             raise TypeError(f"{self.name} needs a cluster; run it with: brokerdemo scenario run {self.file}")
         return cast("Coroutine[Any, Any, None]", self.story(cluster))
 
@@ -162,7 +162,8 @@ def scenario(
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
 
     `python FILE` runs the scenarios of a file like `brokerdemo scenario run FILE`, with the same options. If the file
-    has `if __name__ == "__main__":`, or calls anything after its first scenario, it has to run them itself.
+    calls anything before its first scenario, it exits with 11 and prints that command instead. If it has
+    `if __name__ == "__main__":`, or calls or imports anything after its first scenario, it has to run them itself.
 
     Args:
         brokers: The number of brokers.
@@ -230,7 +231,7 @@ def scenario(
     def declare(story: Story) -> Scenario:
         if not inspect.iscoroutinefunction(story):
             raise ValueError(f"{getattr(story, '__name__', story)!r} must be an async function that takes a Cluster")
-        run_if_only_declared(story)
+        run_if_only_declared(story, caller=sys._getframe(1))
         behaviour = {
             "like_kafka": like_kafka,
             "session_timeout_ms": None if session_timeout is None else parse_ms(session_timeout),

@@ -6,41 +6,52 @@ its first scenario is left alone, because it may run the scenarios itself.
 
 import ast
 import runpy
+import shlex
 import sys
 from collections.abc import Callable
+from types import FrameType
 
-from brokerdemo.syntax_trees import Definition, definition_of, nodes_of
+from brokerdemo.errors import Code
+from brokerdemo.syntax_trees import definition_of, nodes_of
 
 
-def run_if_only_declared(story: Callable[..., object]) -> None:
-    """Exit through `brokerdemo scenario run FILE` if `story` is declared by a main script that does nothing else."""
-    script = getattr(sys.modules["__main__"], "__file__", None) if story.__module__ == "__main__" else None
-    if script is None or sys.flags.inspect or not _only_declares(script, definition_of(story)):
+def run_if_only_declared(story: Callable[..., object], caller: FrameType) -> None:
+    """Exit through `brokerdemo scenario run FILE` if `caller` is a main script that cannot run `story` itself."""
+    is_main_script = caller.f_code.co_name == "<module>" and caller.f_globals.get("__name__") == "__main__"
+    if not is_main_script or sys.flags.inspect:
         return
+    module, definition = next(iter(nodes_of(caller.f_code.co_filename)), None), definition_of(story)
+    if not isinstance(module, ast.Module) or definition is None or definition not in module.body:
+        return
+    first = module.body.index(definition)
+    before, rest = module.body[:first], module.body[first:]
+    if any(map(_may_run_later, before)) or not all(map(_is_declaration, rest)):
+        return
+    # The command loads the file again, which would repeat a call, and takes the script's arguments for its own.
+    if not all(
+        isinstance(statement, ast.Import | ast.ImportFrom) or _is_declaration(statement) for statement in before
+    ):
+        print(
+            f"error: no scenario was run.\n  try: brokerdemo scenario run {shlex.quote(sys.argv[0])}", file=sys.stderr
+        )
+        raise SystemExit(Code.SCENARIO_BROKEN)
     sys.argv = ["brokerdemo", "scenario", "run", *sys.argv]
     runpy.run_module("brokerdemo", run_name="__main__")
 
 
-def _only_declares(script: str, definition: Definition | None) -> bool:
-    """Return True if no code of the script can use a scenario, of which `definition` is the first."""
-    module = next(iter(nodes_of(script)), None)
-    if not isinstance(module, ast.Module) or definition is None or definition not in module.body:
-        return False
-    # `if __name__ == "__main__":` or `atexit.register(main)` can also stand above the scenarios.
-    names = {node.id for node in ast.walk(module) if isinstance(node, ast.Name)}
-    is_guarded = any(
-        isinstance(statement, ast.If) and "__name__" in ast.unparse(statement.test) for statement in module.body
-    )
-    if is_guarded or "atexit" in names:
-        return False
-    return all(map(_is_declaration, module.body[module.body.index(definition) :]))
+def _may_run_later(statement: ast.stmt) -> bool:
+    """Return True for `if __name__ == "__main__":` and `atexit.register(main)`, which can precede the scenarios."""
+    is_guard = isinstance(statement, ast.If) and "__name__" in ast.unparse(statement.test)
+    return is_guard or any(isinstance(node, ast.Name) and node.id == "atexit" for node in ast.walk(statement))
 
 
 def _is_declaration(statement: ast.stmt) -> bool:
-    """Return True for an import, a definition, a docstring or an assignment that calls nothing."""
+    """Return True for a definition, a docstring, or an assignment that calls nothing and reads no argument."""
     match statement:
         case ast.AsyncFunctionDef() | ast.FunctionDef() | ast.ClassDef():
             return len(statement.decorator_list) <= 1  # a further decorator may run the scenario
-        case ast.Import() | ast.ImportFrom() | ast.Assign() | ast.AnnAssign() | ast.Expr():
-            return not any(isinstance(node, ast.Call) for node in ast.walk(statement))
+        case ast.Assign() | ast.AnnAssign() | ast.Expr():
+            return not any(
+                isinstance(node, ast.Call) or ast.unparse(node) == "sys.argv" for node in ast.walk(statement)
+            )
     return False

@@ -236,7 +236,7 @@ class Snapshotter:
       No data is lost, because the txn log has every txn.
     * A txn is applied to the tree only after it has been synced, so the log always covers everything in the snapshot.
     * As in ZooKeeper, a server takes a snapshot when it starts. It does so while it serves, and only if it has replayed
-      a txn and the disk has room.
+      a txn and the disk has room. With autopurge it takes none, because three restarts would purge all earlier logs.
     * An empty directory gets snapshot.0 first, because Apache ZooKeeper rejects a txn log without a snapshot.
     """
 
@@ -259,13 +259,13 @@ class Snapshotter:
         self._due_at = 0
         self._due_bytes: int | None = None
         self._wanted = trio.Event()
-        self._may_purge = trio.Event()  # set after the snapshot of the start, so that the first purge counts it
         self._taking = trio.Lock()
         self._scope = trio.CancelScope()
         self._paused = False
         self._txns_left = 0  # txns remaining until the next snapshot, saved while paused
         self.schedule(store.newest_snapshot_zxid())
-        if pipeline.tree.last_zxid > store.newest_snapshot_zxid() and self._has_room(config):
+        has_new_txns = pipeline.tree.last_zxid > store.newest_snapshot_zxid()
+        if has_new_txns and not config.purge_interval_h and self._has_room(config):
             # A member waits for the next txn. Its new epoch begins with a zxid that is in no log, and recovery falls
             # back from a damaged snapshot only if the log has the txn that it is named after.
             self._due_at = pipeline.tree.last_zxid - (config.ensemble is None)
@@ -298,17 +298,11 @@ class Snapshotter:
     async def run(self) -> None:
         """Take snapshots until cancelled. An unfinished snapshot is deleted."""
         self.start_if_due()
-        if self._wanted.is_set():
-            await self._take_scheduled()
-        self._may_purge.set()
         while True:
             await self._wanted.wait()
-            await self._take_scheduled()
-
-    async def _take_scheduled(self) -> None:
-        self.schedule(self._pipeline.tree.last_zxid)
-        self._wanted = trio.Event()
-        await self.take_snapshot()
+            self.schedule(self._pipeline.tree.last_zxid)
+            self._wanted = trio.Event()
+            await self.take_snapshot()
 
     async def take_snapshot(self) -> Path | None:
         """Take a snapshot now and return its path.
@@ -363,7 +357,6 @@ class Snapshotter:
 
     async def purge_every(self, hours: float) -> None:
         """Delete old snapshots and logs now and every `hours`, until cancelled."""
-        await self._may_purge.wait()
         while True:
             async with self._taking:
                 try:

@@ -19,7 +19,6 @@ import trio
 
 from brokerdemo.durations import parse_ms
 from brokerdemo.harness.control.selected_request import REQUESTS_SHOWN, NotStruck, Process
-from brokerdemo.harness.observation.blocked_loop import OWN_THREAD
 from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.zookeeper.history import Call, History
@@ -51,7 +50,7 @@ class Injector:
         self._earlier_sessions: set[int] = set()
         self._known_sessions: set[int] = set()  # including those that have ended
         self._started = Future[trio.lowlevel.TrioToken]()
-        self._thread = threading.Thread(target=run_in_real_time, args=[self._serve], name=OWN_THREAD, daemon=True)
+        self._thread = threading.Thread(target=run_in_real_time, args=[self._serve], name="zookeeper", daemon=True)
 
     def __enter__(self) -> Self:
         self._thread.start()

@@ -179,15 +179,11 @@ class ZooKeeper:
 
     def until(self, holds: Callable[[], object], what: str = "the condition", *, within: str = "10s") -> None:
         """Wait until `holds` returns a true value. Raise `NotInTime`, which names `what`, if `within` expires."""
-        from brokerdemo.harness.observation.blocked_loop import unless_blocked
         from brokerdemo.harness.zookeeper.members import poll
 
         __tracebackhide__ = True
         _check_is_function(holds)
-        injector = self._require_injector()
-        if not injector.armed:  # a client in another process may trigger an armed fault, which changes its `struck`
-            holds = unless_blocked(holds, what, "await zookeeper.until_async(...)")
-        if inspect.iscoroutine(result := poll(holds, what, within, injector.members)):
+        if inspect.iscoroutine(result := poll(holds, what, within, self._require_injector().members)):
             result.close()
             raise TypeError("the condition of zookeeper.until is async: await zookeeper.until_async(...) instead")
 
@@ -327,15 +323,7 @@ def _connected(hosts: str, **options: Any) -> Iterator[Any]:
     from kazoo.client import KazooClient
     from kazoo.handlers.threading import KazooTimeoutError
 
-    from brokerdemo.harness.observation.blocked_loop import OWN_THREAD
-
-    def spawn_own(*arguments: Any) -> Any:
-        thread = spawn(*arguments)
-        thread.name = OWN_THREAD
-        return thread
-
     client: Any = KazooClient(hosts, **options)  # type: ignore[no-untyped-call]
-    spawn, client.handler.spawn = client.handler.spawn, spawn_own
     try:
         client.start()
     except KazooTimeoutError:

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from brokerdemo.external import drill_lock
-from brokerdemo.external.machine_lock import MachineLock
+from brokerdemo.external.machine_lock import OWNERS, MachineLock, as_owner
 from brokerdemo.internal_topics import DRILL_GROUP, OFFSETS_TOPIC
 
 
@@ -117,7 +117,7 @@ async def test_a_test_waits_for_a_drill_and_has_a_group_only_after_a_stop(
     with_groups, autojump_clock, nursery, tmp_path
 ):
     tests, other = with_groups, with_groups.another()
-    await tests.begin(machine=tmp_path / "a", locks_per_test=True)
+    await tests.begin(machine=tmp_path / "a", locks_per_test=True, shared=True)
     await other.begin(machine=tmp_path / "b")
     has_begun = in_background(nursery, tests, "drill_lock", held=True)
     await trio.sleep(30)
@@ -131,6 +131,25 @@ async def test_a_test_waits_for_a_drill_and_has_a_group_only_after_a_stop(
     await tests("drill_lock", held=False)
     await trio.sleep(10)
     assert tests.kafka.groups == {}
+
+
+async def test_a_test_on_a_dedicated_cluster_sees_no_group_of_ours(with_groups, autojump_clock, tmp_path, capsys):
+    await with_groups.begin(machine=tmp_path, locks_per_test=True)
+    await with_groups("drill_lock", held=True)
+    await with_groups("restart", 2)
+    assert with_groups.kafka.groups == {}
+    assert "only on this machine, because without --brokers-shared" in capsys.readouterr().err
+
+
+async def test_a_run_in_the_background_does_not_wait_for_its_test(tmp_path):
+    orphan = 1 << 23  # no process has this pid, so it has no ancestors
+    outer, inner = MachineLock(tmp_path, "outer", os.getpid()), MachineLock(tmp_path, "inner", orphan)
+    await outer.acquire(["kafka:1"], pytest.fail)
+    with as_owner():
+        await inner.acquire(["kafka:1"], pytest.fail)
+    assert OWNERS not in os.environ
+    inner.release()
+    outer.release()
 
 
 async def test_runs_on_one_machine_exclude_each_other_if_they_share_a_broker(nursery, tmp_path):

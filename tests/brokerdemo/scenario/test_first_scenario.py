@@ -35,11 +35,13 @@ def test_python_runs_a_scenario_with_the_options_and_exit_code_of_the_command(tm
     ("source", "is_run"),
     [
         (MINE, True),
-        (f"str(1)\n{MINE}LIMIT = 3\n{MINE.replace('mine', 'other')}def helper():\n    print()\n", True),
+        (f"LOW = 1\n{MINE}LIMIT = 3\n{MINE.replace('mine', 'other')}def helper():\n    print()\n", True),
         (f"{MINE}if __name__ == '__main__':\n    pass\n", False),
         (f"if __name__ == '__main__':\n    pass\n{MINE}", False),
         (f"{MINE}result = str(mine)\n", False),
         (f"{MINE}for _ in ():\n    pass\n", False),
+        (f"{MINE}import os\n", False),
+        ("def own(story):\n    return scenario()(story)\n@own\nasync def mine(cluster):\n    pass\n", False),
         (f"@str\n{MINE}", False),
         ("def main():\n    " + MINE.replace("\n", "\n    ") + "\nmain()\n", False),
     ],
@@ -51,6 +53,15 @@ def test_a_script_that_can_run_its_scenarios_itself_is_left_alone(source, is_run
     (file := tmp_path / "mine.py").write_text(IMPORT + source)
     runpy.run_path(str(file), run_name="__main__")
     assert commands[:1] == ([["brokerdemo", "scenario", "run", str(file)]] if is_run else [])
+
+
+@pytest.mark.parametrize("first", ["str(1)", "import sys\nLIMIT = sys.argv[0]"])
+def test_a_script_that_cannot_be_loaded_twice_says_how_to_run_it(first, tmp_path, capsys):
+    (file := tmp_path / "mine.py").write_text(f"{IMPORT}{first}\n{MINE}")
+    with pytest.raises(SystemExit) as raised:
+        runpy.run_path(str(file), run_name="__main__")
+    assert raised.value.code == Code.SCENARIO_BROKEN
+    assert f"try: brokerdemo scenario run {file}" in capsys.readouterr().err
 
 
 def test_a_scenario_that_is_called_without_a_cluster_says_how_to_run_it(tmp_path):

@@ -10,7 +10,6 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from coordination.connect_string import parse
@@ -121,15 +120,21 @@ def test_collections_skip_a_large_tree_and_still_free_young_cycles() -> None:
 
 
 @pytest.mark.parametrize(
-    ("has_txn", "is_member", "free_bytes", "written"),
-    [(True, False, 1 << 40, [1]), (False, False, 1 << 40, []), (True, False, 1 << 20, []), (True, True, 1 << 40, [2])],
-    ids=["replayed", "nothing new", "nearly full", "member"],
+    ("has_txn", "is_member", "free_bytes", "purge_interval_h", "written"),
+    [
+        pytest.param(True, False, 1 << 40, 0, [1], id="replayed"),
+        pytest.param(False, False, 1 << 40, 0, [], id="nothing new"),
+        pytest.param(True, False, 1 << 20, 0, [], id="nearly full"),
+        pytest.param(True, True, 1 << 40, 0, [2], id="member"),
+        pytest.param(True, False, 1 << 40, 1, [], id="autopurge"),
+    ],
 )
 async def test_a_server_takes_a_snapshot_when_it_starts(
-    has_txn, is_member, free_bytes, written, tmp_path, nursery, monkeypatch
+    has_txn, is_member, free_bytes, purge_interval_h, written, tmp_path, nursery, monkeypatch
 ) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: Mock(free=free_bytes))
     config = Mock(snap_count=100_000, snap_log_bytes=0, prealloc_bytes=64 << 20, ensemble=Mock() if is_member else None)
+    config.purge_interval_h = purge_interval_h
     pipeline, zxids = Pipeline(Settings(), 0), []
     pipeline.tree.last_zxid = int(has_txn)
     with closing(TxnSnapLog.open(tmp_path)) as store:
@@ -141,22 +146,6 @@ async def test_a_server_takes_a_snapshot_when_it_starts(
             pipeline.tree.last_zxid += 1
             snapshotter.start_if_due()
     assert zxids == written
-
-
-async def test_the_first_purge_waits_for_the_snapshot_of_the_start(tmp_path, nursery, monkeypatch) -> None:
-    monkeypatch.setattr("coordination.server.snapshots_and_recovery.purge", purge := Mock(return_value=[]))
-    config = Mock(snap_count=100_000, snap_log_bytes=0, prealloc_bytes=0, ensemble=None)
-    pipeline, purged = Pipeline(Settings(), 0), trio.Event()
-    pipeline.tree.last_zxid = 1
-    with closing(TxnSnapLog.open(tmp_path)) as store:
-        server_log = Mock(write=lambda *_, **__: purged.set())
-        snapshotter = Snapshotter(pipeline, store, Mock(), server_log, StorageStats(), config)
-        snapshotter._take_snapshot = AsyncMock(side_effect=purge.assert_not_called)
-        nursery.start_soon(snapshotter.purge_every, 1)
-        await wait_all_tasks_blocked()
-        nursery.start_soon(snapshotter.run)
-        await purged.wait()
-    snapshotter._take_snapshot.assert_awaited_once()
 
 
 @pytest.mark.processes
