@@ -96,3 +96,14 @@ def cause(error: BaseException) -> ClusterError | None:
             what = f"{leaf.filename}: {leaf.strerror}" if leaf.filename else str(leaf.strerror)
             return ClusterError(Code.ENVIRONMENT, what, "", _ENVIRONMENT_ERRORS[leaf.errno])
     return None
+
+
+def is_interruption(error: BaseException | None) -> bool:
+    """Return True for Ctrl-C, also inside a group, and for an error that was raised while Ctrl-C was being handled."""
+    while error is not None:
+        if isinstance(error, KeyboardInterrupt):
+            return True
+        if isinstance(error, BaseExceptionGroup) and error.subgroup(KeyboardInterrupt) is not None:
+            return True
+        error = error.__context__
+    return False

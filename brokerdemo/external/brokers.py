@@ -184,7 +184,7 @@ class BrokerControl:
         if not broker.is_up and broker.id not in self._absent:
             self._absent.add(broker.id)
             self._observer.avoid([broker.id])
-            if broker.phase is Phase.FOREIGN:
+            if broker.phase is Phase.FOREIGN and self._lock.is_held:  # between two tests, another drill may be at work
                 self._warnings.add(f"broker {broker.id} has stopped responding while no command of the run was at work")
         elif broker.is_up and broker.id in self._absent:
             self._absent.remove(broker.id)

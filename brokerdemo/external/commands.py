@@ -63,7 +63,8 @@ class ExternalOptions:
             if command and BROKER not in command:
                 raise ClusterError(
                     Code.USAGE, f"--{name} {self.command(name)!r} has no {BROKER}",
-                    "it is replaced by the id of the broker", f"--{name} 'docker {name} kafka-{BROKER}'",
+                    "it is replaced by the id of the broker",
+                    f"--{name} 'docker {'unpause' if name == 'resume' else name} kafka-{BROKER}'",
                 )  # fmt: skip
 
     @property

@@ -27,6 +27,7 @@ from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.settings import MIN_ISR
 from brokerdemo.plurals import plural
+from brokerdemo.topic_partition import TopicPartition
 
 SCHEMA = "brokerdemo.dry_run/1"
 MOST_COMBINATIONS = 500
@@ -142,6 +143,9 @@ async def _foresee(cluster: ExternalCluster, needs: Needs, declared: Declared) -
     at_once = plan["down_at_once"]
     together = list(islice(combinations(plan["brokers"], at_once), MOST_COMBINATIONS + 1)) if at_once > 1 else []
     unforeseen = list(_unforeseen(declared.stops, has_all_combinations=len(together) <= MOST_COMBINATIONS))
+    unforeseen += _missing_partitions(declared.stops, reading, plan)
+    if cluster.lock.why_only_here is not None:
+        unforeseen.append("whether another drill is in progress, for which the run would wait")
     return {
         **cluster.setup,
         "lock": cluster.lock.reach,
@@ -187,6 +191,16 @@ def _unforeseen(stops: Stops, *, has_all_combinations: bool) -> Iterator[str]:
         yield f"the harm of other sets of brokers than the first {MOST_COMBINATIONS}"
     yield "the topics, settings and further simultaneous stops that only its function asks for"
     yield "whether your commands work, when a killed broker returns, and what changes until the run"
+
+
+def _missing_partitions(stops: Stops, reading: Reading, plan: Plan) -> Iterator[str]:
+    """Yield a sentence for each partition that a target names, and that neither exists nor is declared."""
+    planned = {
+        TopicPartition(topic["name"], number) for topic in plan["topics"] for number in range(topic["partitions"])
+    }
+    named = {TopicPartition(part.topic, part.partition) for part in stops.certain_targets if part.topic}
+    for partition in sorted(named - planned - reading.partitions.keys()):
+        yield f"whether the function creates {partition}, which a target names; if not, the run fails"
 
 
 async def _failure_of(check: Awaitable[None]) -> str | None:
@@ -359,6 +373,6 @@ def _effect_text(effect: Effect) -> str:
         "offline": effect["offline"],
         "rejecting writes with acks=all": effect["rejecting"],
         f"unknown without their {MIN_ISR}": effect["unknown"],
-        "stalled": effect["stalled"],
+        "stalled or offline until the failover": effect["stalled"],
     }
     return "; ".join(f"{kind}: {', '.join(topics)}" for kind, topics in kinds.items() if topics) or _NO_HARM

@@ -212,7 +212,8 @@ class JournalFile:
         problems = record["problems"]
         if problems is None:
             problems = ["the cleanup has not ended", *(leftover.lines() for leftover in leftovers(record, None))]
-        result["runs"][-1]["drill"] = record["drill"]
+        result["runs"][-1] |= {"drill": record["drill"], "passed": False}  # only the scenario's process can say more
+        result["environment"]["session_timeout_ms"] = record["drill"]["session_timeout_ms"]
         result["not_restored"] = str(NotRestored(problems)) if problems else None
         replace_file(path, json.dumps(result, indent=1) + "\n", sync=False)
 

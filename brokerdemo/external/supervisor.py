@@ -29,7 +29,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.control_socket.server import ControlServer, listen
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.state_dir import StateDir
-from brokerdemo.errors import ClusterError
+from brokerdemo.errors import ClusterError, is_interruption
 from brokerdemo.external import journal, machine_lock, notices
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.drill_report import DrillReport
@@ -96,15 +96,9 @@ def supervised(
             yield place
         except BaseException as raised:
             error = raised
-        _finish(options, place, process, file, on_report, is_interrupted=_is_interruption(error))
+        _finish(options, place, process, file, on_report, is_interrupted=is_interruption(error))
         if error is not None:
             raise error
-
-
-def _is_interruption(error: BaseException | None) -> bool:
-    if isinstance(error, BaseExceptionGroup):
-        return error.subgroup(KeyboardInterrupt) is not None
-    return isinstance(error, KeyboardInterrupt)
 
 
 def _start(place: StateDir, request: dict[str, Any]) -> "subprocess.Popen[bytes]":

@@ -32,7 +32,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code, is_interruption
 from brokerdemo.external import drill_report, notices
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.harness.control.cluster import Cluster
@@ -266,6 +266,8 @@ async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trou
             "could_not_run", "story", f"the scenario called sys.exit({error.code!r}): write `return` or `assert`"
         )
     except Exception as error:
+        if is_interruption(error):  # the scenario's own `finally` has failed after Ctrl-C
+            raise KeyboardInterrupt from error
         return Trouble.of(error, scenario.file)
     return None
 

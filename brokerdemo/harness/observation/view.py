@@ -13,6 +13,7 @@ import trio
 
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import ControllerStatus, PartitionStatus, RejectedSetting, Status
+from brokerdemo.errors import is_interruption
 from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.broker_stops import BrokerStop
@@ -76,9 +77,14 @@ class FaultBlock(AbstractAsyncContextManager[Fault]):
         self._faults = await self._begin()
         return self._faults[0]
 
-    async def __aexit__(self, *_error: object) -> None:
-        with trio.CancelScope(shield=True, deadline=trio.current_time() + HEAL_WITHIN_MS / 1000):
-            await self._end(self._faults)
+    async def __aexit__(self, _type: object = None, error: BaseException | None = None, _trace: object = None) -> None:
+        try:
+            with trio.CancelScope(shield=True, deadline=trio.current_time() + HEAL_WITHIN_MS / 1000):
+                await self._end(self._faults)
+        except Exception:
+            # This error must not replace Ctrl-C, or the next test would inject its faults. The cleanup heals again.
+            if not is_interruption(error):
+                raise
 
 
 @dataclass(frozen=True, slots=True)

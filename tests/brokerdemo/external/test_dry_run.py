@@ -136,11 +136,20 @@ async def test_the_plan_lists_what_is_declared_and_changes_nothing(drill, forese
         "  setting    retention.ms=1 for the whole cluster, until the run ends",
         "  setting    reassign.delay.ms is not applied, because this cluster has no such setting",
         "IF ONE BROKER STOPS",
-        "  broker 1   stalled: payments",
+        "  broker 1   stalled or offline until the failover: payments",
     ]
     assert not any("stall" in line for line in dry_run.lines(await foresee(rolls)) if "--shared" not in line)
     await trio.sleep(1)
     assert (list(drill.kafka.topics), drill.kafka.settings.get("cluster"), drill.ran) == (["payments"], None, [])
+
+
+async def test_a_misspelt_target_is_named(foresee):
+    async def kills_a_leader(cluster):
+        await cluster.kill("leader:paymnts/0")
+
+    assert any("creates paymnts/0" in sentence for sentence in (await foresee(kills_a_leader))["unforeseen"])
+    declared = await foresee(kills_a_leader, topics=[TopicSpec(name="paymnts")])
+    assert not any("paymnts" in sentence for sentence in declared["unforeseen"])
 
 
 async def test_a_declared_min_isr_counts_for_the_topics_that_inherit_it(drill, foresee):
