@@ -65,6 +65,8 @@ def test_config_get_shows_the_values_in_force_while_the_znode_is_invalid(up, bro
     worker = brokerdemo("kill worker --json").json
     assert "controller" not in worker["roles"]
     brokerdemo("restart dead")  # the new process knows no last valid value
+    rejected = {"event": "config_rejected", "broker": worker["target"]}
+    ControlClient.find().call("await", event=rejected, since="last-fault")
     assert f"10000 on broker {worker['target']}" in brokerdemo("config get reassign.delay.ms").err
 
     assert "no longer use reassign.delay.ms" in brokerdemo("config set num.partitions=2").err

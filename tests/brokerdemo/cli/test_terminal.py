@@ -63,7 +63,7 @@ def test_ctrl_c_stops_the_cluster_gracefully(terminal: Callable[[str], Terminal]
 
 @pytest.mark.processes
 def test_the_live_log_has_one_sentence_for_each_event(terminal: Callable[[str], Terminal], cli: Cli) -> None:
-    window = terminal("up -n 3 --base-port auto --session-timeout 20s")
+    window = terminal("up -n 3 --base-port auto --session-timeout 20s --set reassign.delay.ms=600000")
     window.until("Ctrl-C (twice: kill)")
     assert cli("kill master").code == 0
     window.until("recovered in")
