@@ -82,7 +82,7 @@ def test_the_trio_example_passes_and_its_blocking_form_says_what_to_use(tmp_path
     (tmp_path / "test_blocking.py").write_text(example.replace("await zookeeper.until_async", "zookeeper.until"))
     _, out = run(tmp_path, "-p", "no:hypothesispytest", "-p", "no:anyio", BROKERDEMO_HOME=str(tmp_path / "home"))
     assert ("1 failed, 1 passed" in out, "FAILED test_blocking.py" in out) == (True, True), out
-    assert "this wait for a leader blocks the trio tasks that could end it; use: await zookeeper.until_async" in out
+    assert "no other task of the test ran during this wait; use: await zookeeper.until_async" in out
 
 
 @pytest.mark.long

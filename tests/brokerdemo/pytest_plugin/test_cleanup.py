@@ -261,10 +261,11 @@ def test_reset_closes_an_open_watch_and_restores_the_settings_first(cluster):
     shell = ShellFixture(state_dir.layout(cluster.name))
     shell.begin_watch({})
     cluster.restart(2, new_port=True)
+    bootstrap = cluster.bootstrap
     make_the_brokers_unreachable(cluster)
     shell.reset([("orders", 2, 2)])
     assert state_of(cluster) == CLEAN
-    assert [broker.get("port_changes") for broker in cluster.view().status["brokers"]] == [None, None]
+    assert cluster.bootstrap == bootstrap, "a script has read the new ports, and keeps using them"
     with pytest.raises(ClusterError, match="no watch is open"):
         shell.end_watch({})
 
