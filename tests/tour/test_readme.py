@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.errors import Code
 from tests.docs.pages import PAGES, ROOT, blocks
 
@@ -30,6 +31,8 @@ def shape(line):
 def test_the_examples_print_what_the_readme_shows(up, brokerdemo):
     assert "$(BIN)/brokerdemo up -n $(N)" in (ROOT / "Makefile").read_text()
     up("-n 5")
+    # `up` does not wait for the prober. A kill before its start would have no row FIRST ACK.
+    ControlClient.find().call("await", event={"event": "first_ack"}, since=0)
     (scenario,) = blocks("README.md")
     Path("failover.py").write_text(scenario.replace("max<1000", "max<20000"))  # for a busy machine
     typed = list(examples())
