@@ -89,6 +89,8 @@ class Plan(TypedDict):
     brokers: list[int]
     """The brokers that it may stop."""
     down_at_once: int
+    certainly_down_at_once: int
+    """Less than `down_at_once` if the scenario waits between two stops, so that a broker may return by itself."""
     topics: list[PlannedTopic]
     settings: dict[str, str]
     ignored_settings: list[str]
@@ -140,8 +142,9 @@ async def _foresee(cluster: ExternalCluster, needs: Needs, declared: Declared) -
         await _failure_of(checks.targets(declared.stops)),
         await _failure_of(checks.leaders()),
     ]
-    at_once = plan["down_at_once"]
-    together = list(islice(combinations(plan["brokers"], at_once), MOST_COMBINATIONS + 1)) if at_once > 1 else []
+    sizes = sorted({plan["certainly_down_at_once"], plan["down_at_once"]} - {0, 1})
+    all_sets = (brokers for size in sizes for brokers in combinations(plan["brokers"], size))
+    together = list(islice(all_sets, MOST_COMBINATIONS + 1))
     unforeseen = list(_unforeseen(declared.stops, has_all_combinations=len(together) <= MOST_COMBINATIONS))
     unforeseen += _missing_partitions(declared.stops, reading, plan)
     if cluster.lock.why_only_here is not None:
@@ -171,6 +174,7 @@ def _plan(setup: Setup, reading: Reading, needs: Needs, declared: Declared, hold
         actions=sorted(by_commands if stops.needs is None else stops.needs),
         brokers=brokers,
         down_at_once=min(len(brokers), max(needs.away, stops.at_once)),
+        certainly_down_at_once=min(len(brokers), max(needs.away, stops.certainly_at_once)),
         topics=[
             PlannedTopic(name=t.name, partitions=t.partitions, rf=t.rf, exists=t.name in reading.earlier_topics)
             for t in topics
@@ -310,8 +314,13 @@ def _planned_stops(result: DryRun) -> list[ForeseenStop]:
 
 def refusal_of(result: DryRun) -> str | None:
     """Return why the run would fail, or why the guards would refuse one of the stops that it may ask for."""
-    stops: list[Effect] = [*_planned_stops(result), *result["stops_together"]]
-    return result["refused"] or next((stop["refused"] for stop in stops if stop["refused"]), None)
+    size = result["plan"]["certainly_down_at_once"]
+    together = [row for row in result["stops_together"] if len(row["brokers"]) == size]
+    return result["refused"] or _first_refusal([*_planned_stops(result), *together])
+
+
+def _first_refusal(stops: Sequence[Effect]) -> str | None:
+    return next((stop["refused"] for stop in stops if stop["refused"]), None)
 
 
 def lines(result: DryRun) -> Iterator[str]:
@@ -338,8 +347,10 @@ def lines(result: DryRun) -> Iterator[str]:
             yield f"  --json has {len(together) - _SHOWN_COMBINATIONS} more"
     yield "NOT FORESEEN"
     yield from (f"  {sentence}" for sentence in result["unforeseen"])
-    for why in result["refusals"] or filter(None, [refusal_of(result)]):
-        yield f"WOULD BE REFUSED  {why}"
+    if first := refusal_of(result):
+        yield from (f"WOULD BE REFUSED  {why}" for why in result["refusals"] or [first])
+    elif possible := _first_refusal(result["stops_together"]):
+        yield f"MAY BE REFUSED  unless a killed broker returns by itself while the scenario waits: {possible}"
 
 
 def _plan_rows(result: DryRun) -> Iterator[tuple[str, str]]:

@@ -51,6 +51,7 @@ _OF_METHODS: Final = {
     "add_broker": "resize", "remove_broker": "resize",
 }  # fmt: skip
 _DAMAGES: Final = ("clean", "lose_disk", "power_cut")
+_OPEN_ENDED_WAITS: Final = ("event", "until", "controller_is")
 _EVENT: Final = "event "
 _MAY_BE_SKIPPED: Final = (ast.IfExp, ast.BoolOp, ast.Lambda, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 
@@ -118,7 +119,9 @@ class Stops:
     brokers: frozenset[int] | None = None
     """The brokers that it may stop, or None for any."""
     at_once: int = 0
-    """How many brokers it is certain to have down at the same time."""
+    """How many brokers it has down at the same time, unless a killed one returns by itself, as under Kubernetes."""
+    certainly_at_once: int = 0
+    """The same on any platform. This assumes that a killed broker returns during each sleep or open-ended wait."""
     certain_targets: tuple[targets.Part, ...] = ()
 
 
@@ -126,8 +129,9 @@ def stops_of(function: object) -> Stops:
     """Return what the source of a scenario's function says about its stops."""
     steps, calls = _steps(function, ""), _all_calls(function)
     certain = tuple(part for call in steps if call and _is_stop(call) for part in _parts(call) or ())
+    certainly_at_once = _most_down(None if call and _method(call) in _OPEN_ENDED_WAITS else call for call in steps)
     if calls is None:
-        return Stops(at_once=_most_down(steps), certain_targets=certain)
+        return Stops(at_once=_most_down(steps), certainly_at_once=certainly_at_once, certain_targets=certain)
     if sum(map(_restores, calls)) == sum(map(_restores, filter(None, steps))):
         steps = [*filter(None, steps)]  # no other code can bring a broker back
     stops = [call for call in calls if _is_stop(call)]
@@ -138,6 +142,7 @@ def stops_of(function: object) -> Stops:
         needs=frozenset(_need(call) or "kill" for call in stops),
         brokers=frozenset(broker for part in parts for broker in part.ids) if are_ids else None,
         at_once=_most_down(steps),
+        certainly_at_once=certainly_at_once,
         certain_targets=certain,
     )
 

@@ -34,6 +34,17 @@ async def kills_two(cluster):
     await cluster.kill("leader")
 
 
+async def kills_after_a_failover(cluster):
+    await cluster.recovered(await cluster.kill(1))
+    await cluster.kill(2)
+
+
+async def awaits_a_return(cluster):
+    await cluster.kill(1)
+    await cluster.event("broker_registered", broker=1)
+    await cluster.kill(2)
+
+
 async def may_heal_between(cluster):
     await cluster.kill(1)
     if cluster.external:
@@ -111,6 +122,8 @@ def foresee(drill, autojump_clock, tmp_path, monkeypatch):
         (kills_one_after_the_other, 1, None),
         (kills_one_after_the_other, 2, "so they reject writes with acks=all: payments"),
         (restarts_two, 1, "so they reject writes with acks=all: payments"),
+        (kills_after_a_failover, 1, "so they reject writes with acks=all: payments"),
+        (awaits_a_return, 1, None),
         (kills_the_ninth, 1, "broker 9, which this cluster does not have"),
     ],
 )
@@ -119,6 +132,16 @@ async def test_only_the_scenarios_own_stops_are_refused(drill, foresee, function
     drill.kafka.add_topic("scratch", [3])
     why = dry_run.refusal_of(await foresee(function, away))
     assert why is None if refusal is None else why.endswith(refusal)
+
+
+async def test_a_refusal_is_not_certain_if_a_killed_broker_has_time_to_return(drill, foresee):
+    drill.kafka.voters, drill.kafka.controller = (101,), 101
+    result = await foresee(kills_two)
+    lines = list(dry_run.lines(result))
+    assert dry_run.refusal_of(result) is None
+    assert "IF 2 BROKERS ARE DOWN AT ONCE" in lines
+    assert lines[-1].startswith("MAY BE REFUSED  unless a killed broker returns by itself")
+    assert lines[-1].endswith("so they reject writes with acks=all: payments")
 
 
 async def test_the_plan_lists_what_is_declared_and_changes_nothing(drill, foresee):
