@@ -241,31 +241,13 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
         case "all":
             return view.brokers
         case "rack":
-            if members := [broker for broker in view.brokers if view.racks.get(broker) == part.name]:
-                return members
-            racks = ", ".join(sorted(set(view.racks.values())))
-            known = f"the racks are {racks}" if racks else "this cluster has none, see `up --racks`"
-            raise UnknownTargetError(f"no broker is in the rack {part.name!r}: {known}", view.valid())
+            return _in_rack(part.name, view)
         case "dead":
             return sorted(view.stopped)
         case "coordination":
-            if not view.coordination:
-                raise UnknownTargetError(
-                    "the coordination service is external: this cluster does not control its processes", view.valid()
-                )
-            if not part.ids:
-                return view.coordination
-            name = f"{COORDINATION}:{part.ids[0]}"
-            if name not in view.coordination:
-                raise UnknownTargetError(f"{name} does not exist", view.valid())
-            return (name,)
+            return _coordination_servers(part, view)
         case "coordination-leader" | "coordination-follower":
-            if len(view.coordination) == 1 and part.kind == "coordination-leader":
-                return view.coordination
-            if view.coordination_leader is None:
-                raise UnknownTargetError("this cluster has no ensemble with a leader at the moment", view.valid())
-            followers = [name for name in view.coordination if name != view.coordination_leader]
-            return (view.coordination_leader,) if part.kind == "coordination-leader" else followers[:1]
+            return _ensemble_member(part, view)
         case "coordinator":
             if part.name not in view.coordinators:
                 raise UnknownTargetError(f"there is no group or transactional id {part.name}", view.valid())
@@ -283,13 +265,50 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
         case "worker":
             return (_worker(view, taken),)
         case "leader" if not part.topic:
-            led = _partitions_led(view)
-            leaders = [broker for broker in view.brokers if broker not in view.dead and led[broker]]
-            if not leaders:
-                raise VacantRoleError("no broker of this host leads a partition now", view.valid())
-            return (min(leaders, key=lambda broker: (-led[broker], broker)),)
+            return (_busiest_leader(view),)
         case _:
             return _of_partition(part, view)
+
+
+def _in_rack(rack: str, view: Candidates) -> list[int]:
+    if members := [broker for broker in view.brokers if view.racks.get(broker) == rack]:
+        return members
+    racks = ", ".join(sorted(set(view.racks.values())))
+    known = f"the racks are {racks}" if racks else "this cluster has none, see `up --racks`"
+    raise UnknownTargetError(f"no broker is in the rack {rack!r}: {known}", view.valid())
+
+
+def _coordination_servers(part: Part, view: Candidates) -> Sequence[Target]:
+    """Return all servers for `coordination`, and one for `coordination:2`."""
+    if not view.coordination:
+        raise UnknownTargetError(
+            "the coordination service is external: this cluster does not control its processes", view.valid()
+        )
+    if not part.ids:
+        return view.coordination
+    name = f"{COORDINATION}:{part.ids[0]}"
+    if name not in view.coordination:
+        raise UnknownTargetError(f"{name} does not exist", view.valid())
+    return (name,)
+
+
+def _ensemble_member(part: Part, view: Candidates) -> Sequence[Target]:
+    """Return the ensemble's leader, or its first follower. A single server counts as the leader."""
+    if len(view.coordination) == 1 and part.kind == "coordination-leader":
+        return view.coordination
+    if view.coordination_leader is None:
+        raise UnknownTargetError("this cluster has no ensemble with a leader at the moment", view.valid())
+    followers = [name for name in view.coordination if name != view.coordination_leader]
+    return (view.coordination_leader,) if part.kind == "coordination-leader" else followers[:1]
+
+
+def _busiest_leader(view: Candidates) -> int:
+    """Return the broker that leads the most partitions."""
+    led = _partitions_led(view)
+    leaders = [broker for broker in view.brokers if broker not in view.dead and led[broker]]
+    if not leaders:
+        raise VacantRoleError("no broker of this host leads a partition now", view.valid())
+    return min(leaders, key=lambda broker: (-led[broker], broker))
 
 
 def _partitions_led(view: Candidates) -> Counter[int]:

@@ -97,23 +97,40 @@ class NotRestored(ClusterError):
 def leftovers(record: Record, evidence: Evidence | None) -> Iterator[Leftover]:
     """Yield each entry of a journal, unless the evidence shows that it is undone. The brokers come first."""
     command = partial(own_command, record["drill"]["bootstrap"], record["client_config"])
+    yield from _brokers_left(record, evidence)
+    yield from _settings_left(record, evidence, command)
+    yield from _topics_left(record, evidence, command)
+    yield from _leaders_left(record, evidence, command)
+
+
+def _brokers_left(record: Record, evidence: Evidence | None) -> Iterator[Leftover]:
     for stopped in record["brokers"]:
         broker, state = stopped["broker"], "paused" if stopped["is_paused"] else "down"
         if evidence is None:
             yield Leftover(f"broker {broker} may be {state}", [stopped["undo"]])
         elif broker not in evidence.reading.serving:
             yield Leftover(f"broker {broker} is {state}", [stopped["undo"]])
+
+
+def _settings_left(record: Record, evidence: Evidence | None, command: Callable[..., str]) -> Iterator[Leftover]:
     for scope, earlier in record["settings"].items():
         now = None if evidence is None else evidence.settings.get(scope)
         if changed := {key: old for key, old in earlier.items() if now is None or _differs(now, key, old)}:
             are_not = "may not be" if now is None else "are not"
             yield Leftover(f"the settings of {scope} {are_not} restored", settings_repairs(scope, changed, command))
+
+
+def _topics_left(record: Record, evidence: Evidence | None, command: Callable[..., str]) -> Iterator[Leftover]:
+    """Yield the run's topics that still exist. One with another id was created by somebody else since then."""
     for topic, topic_id in sorted(record["topics"].items()):
         delete = [command("topics", "delete", topic)]
         if evidence is None or (topic_id is None and topic in evidence.topic_ids):
             yield Leftover(f"the topic {topic} may be left behind", delete)
         elif topic_id is not None and evidence.topic_ids.get(topic) == topic_id:
             yield Leftover(f"the topic {topic} is left behind", delete)
+
+
+def _leaders_left(record: Record, evidence: Evidence | None, command: Callable[..., str]) -> Iterator[Leftover]:
     if stopped_brokers := {stop["broker"] for stop in record["drill"]["stops"]}:
         if evidence is None:
             yield Leftover("partitions may have other leaders", [command("elect")])
