@@ -21,6 +21,7 @@ load.py              runs the prober
 cleanup.py           restores the cluster, and reads its state back
 drill_report.py      the record of a run
 dry_run.py           the plan of a scenario, and what it would block
-external_cluster.py  the handlers of the control socket, and the checks before a run
+external_cluster.py  the state of a run: the checks before it, its journal, and its end
+handlers.py          the requests of the control socket
 supervisor.py        the supervisor's process
 """

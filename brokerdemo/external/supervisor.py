@@ -33,7 +33,8 @@ from brokerdemo.errors import ClusterError, is_interruption
 from brokerdemo.external import journal, machine_lock, notices
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.drill_report import DrillReport
-from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster, Owner
+from brokerdemo.external.external_cluster import ExternalCluster, Owner
+from brokerdemo.external.handlers import HANDLERS
 from brokerdemo.external.journal import Evidence, JournalFile, Record
 from brokerdemo.external.journal import NotRestored as NotRestored
 from brokerdemo.kafka.errors import KafkaError

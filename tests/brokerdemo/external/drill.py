@@ -13,7 +13,8 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import brokers, observer, witness
 from brokerdemo.external.commands import COMMANDS, ExternalOptions
-from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster, Owner
+from brokerdemo.external.external_cluster import ExternalCluster, Owner
+from brokerdemo.external.handlers import HANDLERS
 from brokerdemo.external.journal import JournalFile
 from tests.brokerdemo.external.fake_kafka import FakeKafka
 

@@ -146,7 +146,7 @@ class RandomDrill(Drill):
             assert all(kafka.nodes[other].lost_s > seen_s for other in kafka.down()), "it stops a second broker"
 
     def state(self, broker):
-        return self.cluster._brokers.states[broker]
+        return self.cluster.brokers.states[broker]
 
     async def suffer(self, what, broker, after_s, story):
         await trio.sleep(after_s)
