@@ -38,6 +38,8 @@ class ClusterState:
 
     read_ns: int = 0
     controller: Leadership | None = None
+    is_master_foreign: bool = False
+    """True if a client that is no broker has created /master, so that no controller can be elected."""
     workers: dict[int, Registration] = field(default_factory=dict)
     partitions: dict[TopicPartition, Partition] = field(default_factory=dict)
     topics: list[str] = field(default_factory=list)
@@ -105,7 +107,9 @@ async def read(
 
     async def master() -> None:
         try:
-            elected = znodes.Master.decode((await zk.get(znodes.MASTER))[0])
+            value, stat = await zk.get(znodes.MASTER)
+            state.is_master_foreign = not stat.ephemeral_owner
+            elected = znodes.Master.decode(value)
             state.controller = Leadership(elected.broker, elected.controller_epoch)
         except coordination.NoNodeError:
             pass
@@ -113,6 +117,7 @@ async def read(
             reject(error)
             with suppress(coordination.NoNodeError, znodes.ZnodeValueError):
                 state.controller = await _owner_of_master(zk)
+                state.is_master_foreign = state.controller is None
 
     reader = ControllerContext(zk, reject, known=lambda _topic: ())
     reader.after_read, reader.has_multi_read = after_read, has_multi_read

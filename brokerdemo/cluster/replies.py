@@ -182,8 +182,8 @@ class Status(TypedDict):
     problems: list[str]
     """A message for each znode that cannot be parsed."""
     stalls: list[str]
-    """A message for each topic without partitions, reassignment that makes no progress, and broker that keeps fencing
-    itself."""
+    """A message for a /master that is no broker's, and for each topic without partitions, reassignment that makes no
+    progress, and broker that keeps fencing itself."""
     unsafe: list[str]
     """A warning for each safety mechanism that is disabled."""
     config_rejected: list[RejectedSetting]

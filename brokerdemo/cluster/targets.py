@@ -98,12 +98,17 @@ class Candidates:
     racks: Mapping[int, str] = field(default_factory=dict)
     """The rack of each broker that has one."""
 
+    @property
+    def awaits_controller(self) -> bool:
+        """True during an election. A cluster without coordination servers may be one that names no controller."""
+        return self.controller in self.dead or (self.controller is None and bool(self.coordination))
+
     def valid(self) -> list[str]:
         """Return every target that currently selects a process, for error messages and shell completion."""
         names = [str(broker) for broker in self.brokers]
         if self.controller is not None and self.controller not in self.remote:
             names.append("controller")
-        if self.live - {self.controller}:
+        if self.live - {self.controller} and not self.awaits_controller:
             names.append("worker")
         if self.live:
             names.append("random")
@@ -318,9 +323,7 @@ def _partitions_led(view: Candidates) -> Counter[int]:
 
 def _worker(view: Candidates, taken: Sequence[Target]) -> int:
     """Return the live broker that leads the most partitions, among those that are not the controller or `taken`."""
-    # During an election, any live broker may be the next controller. Without a coordination server of its own, the
-    # cluster may be an external one that never names its controller.
-    if view.controller in view.dead or (view.controller is None and view.coordination):
+    if view.awaits_controller:
         raise VacantRoleError("there is no controller now, so any broker may become it", view.valid())
     workers = [broker for broker in view.brokers if broker in view.live and broker not in (view.controller, *taken)]
     if not workers:

@@ -34,7 +34,7 @@ from brokerdemo.observe.model.entities import NO_LEADER, Broker
 from brokerdemo.observe.model.outages import has_leader
 from brokerdemo.observe.model.remedies import timers
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.statements.types import Condition
+from brokerdemo.observe.statements.types import Condition, Missing
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.topic_partition import TopicPartition
 from coordination.connect_string import host_and_port
@@ -176,6 +176,7 @@ def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerSt
     live = {broker["id"] for broker in brokers if broker["state"] == "live"}
     data_dirs = {broker_id: broker.data_dir for broker_id, broker in context.brokers.by_id.items()}
     return [
+        *([Missing.ELECTION] if state.is_master_foreign else []),
         *stalls.topics_without_partitions(state),
         *stalls.stalled_moves(state, live, data_dirs),
         *stalls.repeated_fencing(context.model, context.faults.session_timeout_ms),

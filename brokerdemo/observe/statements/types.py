@@ -386,6 +386,8 @@ class ProcessesAre(NamedTuple):
 
 class Missing(Enum):
     CONTROLLER = auto()
+    ELECTION = auto()
+    """A client that is no broker holds /master."""
     ENSEMBLE_LEADER = auto()
     COORDINATION = auto()
 

@@ -7,11 +7,14 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from kazoo.client import KazooClient
 
+from brokerdemo.cluster.control_socket.client import ControlClient
 from tests.brokerdemo.cli.conftest import Cli, Ran, environ_of, in_a_process, stop_all_clusters
 
 pytestmark = pytest.mark.processes
@@ -217,6 +220,24 @@ def test_an_overwritten_master_znode_still_has_its_controller(cli: Cli, shell: R
     status = cli("status --json").json
     assert shell(["zk", "set", "/master", value]).code == 0
     assert status["controller"] == controller
+    assert status["stalls"] == []
+
+
+@pytest.mark.parametrize("ephemeral", [True, False], ids=["invalid", "persistent"])
+def test_status_says_that_a_client_has_taken_master(cli: Cli, shell: Run, up: Ran, ephemeral: bool) -> None:
+    before = ControlClient.find().call("status")
+    with closing(KazooClient(before["coordination"]["connect"], timeout=20)) as zk:
+        zk.start()
+        of_nobody = json.dumps(json.loads(zk.get("/master")[0]) | {"broker": 9}).encode()
+        with zk.transaction() as takeover:
+            takeover.delete("/master")
+            takeover.create("/master", b"me" if ephemeral else of_nobody, ephemeral=ephemeral)
+        shown = shell("status")
+        assert shell("zk delete /master").code == 0
+        zk.stop()
+    ControlClient.find().call("await", event={"event": "controller_elected"}, since=before["last_seq"])
+    assert re.search(r"! a client has created /master, so no broker can; try: \S*brokerdemo zk delete", shown.out)
+    assert cli("status --json").json["stalls"] == []
 
 
 def test_the_hints_of_zk_name_the_controller_and_our_znodes(cli: Cli, shell: Run, up: Ran) -> None:
