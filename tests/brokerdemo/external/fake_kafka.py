@@ -128,9 +128,11 @@ class FakeKafka:
             node = self.nodes[address[1]]
             while self.is_behind_proxy and node.state == "dead":  # noqa: ASYNC110 - the proxy retries its backend
                 await trio.sleep(0.2)
+            while address not in pool._versions and node.state == "paused":  # noqa: ASYNC110 - ApiVersions waits
+                await trio.sleep(0.2)
             if node.state == "dead":
                 raise ConnectionEnded("connection refused")
-            versions = {metadata.DESCRIBE_QUORUM.key: 0} if self.voters else {}
+            versions = pool._versions[address] = {metadata.DESCRIBE_QUORUM.key: 0} if self.voters else {}
             return FakeConnection(self, address[1], node.starts, versions=versions, client_id=pool._client_id)
 
         monkeypatch.setattr(Connections, "_new_connection", connect)

@@ -268,3 +268,20 @@ def test_a_retry_does_not_stop_a_broker_after_the_run(start_s):
             steps=[Step("restart", 2, None)] * 2,
         )
     )
+
+
+@given(st.sampled_from([1, 2, 3]))
+def test_the_next_run_finds_the_one_broker_that_is_not_paused(broker):
+    check(
+        Plan(
+            voters=(1, 2, 3),
+            shared=False,
+            has_stop=False,
+            start_bounces=False,
+            start_s=2,
+            linger_s=0,
+            behaviours=["hits both"],
+            steps=[Step("pause", broker, None)],
+            killed_after_s=0.3,
+        )
+    )
