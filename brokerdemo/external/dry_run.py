@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import combinations, islice
+from itertools import combinations, groupby, islice
 from typing import TypedDict
 
 import trio
@@ -90,7 +90,7 @@ class Plan(TypedDict):
     """The brokers that it may stop."""
     down_at_once: int
     certainly_down_at_once: int
-    """Less than `down_at_once` if the scenario waits between two stops, so that a broker may return by itself."""
+    """Less than `down_at_once` if a killed broker may return by itself between two stops."""
     topics: list[PlannedTopic]
     settings: dict[str, str]
     ignored_settings: list[str]
@@ -338,8 +338,9 @@ def lines(result: DryRun) -> Iterator[str]:
         yield from (f"  broker {stop['broker']:<3} {_effect_text(stop)}" for stop in stops)
     if refused := [stop["broker"] for stop in stops if stop["refused"]]:
         yield f"  the guards would not stop {processes_name(refused)}"
-    if together := sorted(result["stops_together"], key=lambda row: not (row["offline"] or row["rejecting"])):
-        yield f"IF {result['plan']['down_at_once']} BROKERS ARE DOWN AT ONCE"
+    for size, rows in groupby(result["stops_together"], key=lambda row: len(row["brokers"])):
+        together = sorted(rows, key=lambda row: not (row["offline"] or row["rejecting"]))
+        yield f"IF {size} BROKERS ARE DOWN AT ONCE"
         yield from (
             f"  {processes_name(row['brokers'])}   {_effect_text(row)}" for row in together[:_SHOWN_COMBINATIONS]
         )
@@ -350,7 +351,7 @@ def lines(result: DryRun) -> Iterator[str]:
     if first := refusal_of(result):
         yield from (f"WOULD BE REFUSED  {why}" for why in result["refusals"] or [first])
     elif possible := _first_refusal(result["stops_together"]):
-        yield f"MAY BE REFUSED  unless a killed broker returns by itself while the scenario waits: {possible}"
+        yield f"MAY BE REFUSED  unless a killed broker returns by itself before the next stop: {possible}"
 
 
 def _plan_rows(result: DryRun) -> Iterator[tuple[str, str]]:

@@ -51,7 +51,6 @@ _OF_METHODS: Final = {
     "add_broker": "resize", "remove_broker": "resize",
 }  # fmt: skip
 _DAMAGES: Final = ("clean", "lose_disk", "power_cut")
-_OPEN_ENDED_WAITS: Final = ("event", "until", "controller_is")
 _EVENT: Final = "event "
 _MAY_BE_SKIPPED: Final = (ast.IfExp, ast.BoolOp, ast.Lambda, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 
@@ -121,7 +120,7 @@ class Stops:
     at_once: int = 0
     """How many brokers it has down at the same time, unless a killed one returns by itself, as under Kubernetes."""
     certainly_at_once: int = 0
-    """The same on any platform. This assumes that a killed broker returns during each sleep or open-ended wait."""
+    """The same on any platform: only the stops that follow each other with nothing in between count."""
     certain_targets: tuple[targets.Part, ...] = ()
 
 
@@ -129,7 +128,7 @@ def stops_of(function: object) -> Stops:
     """Return what the source of a scenario's function says about its stops."""
     steps, calls = _steps(function, ""), _all_calls(function)
     certain = tuple(part for call in steps if call and _is_stop(call) for part in _parts(call) or ())
-    certainly_at_once = _most_down(None if call and _method(call) in _OPEN_ENDED_WAITS else call for call in steps)
+    certainly_at_once = _most_down(call if call and _is_stop(call) else None for call in steps)
     if calls is None:
         return Stops(at_once=_most_down(steps), certainly_at_once=certainly_at_once, certain_targets=certain)
     if sum(map(_restores, calls)) == sum(map(_restores, filter(None, steps))):

@@ -34,14 +34,13 @@ async def kills_two(cluster):
     await cluster.kill("leader")
 
 
-async def kills_after_a_failover(cluster):
-    await cluster.recovered(await cluster.kill(1))
+async def kills_two_in_a_row(cluster):
+    await cluster.kill(1)
     await cluster.kill(2)
 
 
-async def awaits_a_return(cluster):
-    await cluster.kill(1)
-    await cluster.event("broker_registered", broker=1)
+async def kills_after_a_failover(cluster):
+    await cluster.writable(await cluster.kill(1))
     await cluster.kill(2)
 
 
@@ -122,8 +121,8 @@ def foresee(drill, autojump_clock, tmp_path, monkeypatch):
         (kills_one_after_the_other, 1, None),
         (kills_one_after_the_other, 2, "so they reject writes with acks=all: payments"),
         (restarts_two, 1, "so they reject writes with acks=all: payments"),
-        (kills_after_a_failover, 1, "so they reject writes with acks=all: payments"),
-        (awaits_a_return, 1, None),
+        (kills_two_in_a_row, 1, "so they reject writes with acks=all: payments"),
+        (kills_after_a_failover, 1, None),
         (kills_the_ninth, 1, "broker 9, which this cluster does not have"),
     ],
 )
@@ -142,6 +141,16 @@ async def test_a_refusal_is_not_certain_if_a_killed_broker_has_time_to_return(dr
     assert "IF 2 BROKERS ARE DOWN AT ONCE" in lines
     assert lines[-1].startswith("MAY BE REFUSED  unless a killed broker returns by itself")
     assert lines[-1].endswith("so they reject writes with acks=all: payments")
+
+
+async def test_each_number_of_brokers_that_are_down_has_a_heading(foresee):
+    async def kills_three(cluster):
+        await cluster.kill_together(1, 2)
+        await trio.sleep(1)
+        await cluster.kill(3)
+
+    headings = [line for line in dry_run.lines(await foresee(kills_three)) if line.endswith("AT ONCE")]
+    assert headings == ["IF 2 BROKERS ARE DOWN AT ONCE", "IF 3 BROKERS ARE DOWN AT ONCE"]
 
 
 async def test_the_plan_lists_what_is_declared_and_changes_nothing(drill, foresee):
