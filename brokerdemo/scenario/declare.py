@@ -162,8 +162,8 @@ def scenario(
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
 
     `python FILE` runs the scenarios of a file like `brokerdemo scenario run FILE`, with the same options. If the file
-    calls anything before its first scenario, it exits with 11 and prints that command instead. If it has
-    `if __name__ == "__main__":`, or calls or imports anything after its first scenario, it has to run them itself.
+    calls anything before its first scenario, it exits with 11 and prints that command instead. If it has a
+    top-level `if`, or calls or imports anything after its first scenario, it has to run them itself.
 
     Args:
         brokers: The number of brokers.

@@ -25,12 +25,10 @@ def run_if_only_declared(story: Callable[..., object], caller: FrameType) -> Non
         return
     first = module.body.index(definition)
     before, rest = module.body[:first], module.body[first:]
-    if any(map(_may_run_later, before)) or not all(map(_is_declaration, rest)):
+    if any(map(_may_run_scenarios, before)) or not all(map(_is_declaration, rest)):
         return
     # The command loads the file again, which would repeat a call, and takes the script's arguments for its own.
-    if not all(
-        isinstance(statement, ast.Import | ast.ImportFrom) or _is_declaration(statement) for statement in before
-    ):
+    if not all(_is_import(statement) or _is_declaration(statement) for statement in before):
         print(
             f"error: no scenario was run.\n  try: brokerdemo scenario run {shlex.quote(sys.argv[0])}", file=sys.stderr
         )
@@ -39,10 +37,26 @@ def run_if_only_declared(story: Callable[..., object], caller: FrameType) -> Non
     runpy.run_module("brokerdemo", run_name="__main__")
 
 
-def _may_run_later(statement: ast.stmt) -> bool:
-    """Return True for `if __name__ == "__main__":` and `atexit.register(main)`, which can precede the scenarios."""
-    is_guard = isinstance(statement, ast.If) and "__name__" in ast.unparse(statement.test)
-    return is_guard or any(isinstance(node, ast.Name) and node.id == "atexit" for node in ast.walk(statement))
+def _may_run_scenarios(statement: ast.stmt) -> bool:
+    """Return True for a statement that may run the scenarios below it.
+
+    That needs `atexit`, or else a condition, which keeps the file from repeating it when it is loaded again.
+    """
+    if isinstance(statement, ast.If) and not _is_import(statement):
+        return True
+    comparisons = (node for node in ast.walk(statement) if isinstance(node, ast.Compare))
+    return "atexit" in _names_in(statement) or any("__name__" in _names_in(node) for node in comparisons)
+
+
+def _is_import(statement: ast.stmt) -> bool:
+    if isinstance(statement, ast.If):
+        return "TYPE_CHECKING" in _names_in(statement.test)
+    return isinstance(statement, ast.Import | ast.ImportFrom)
+
+
+def _names_in(node: ast.AST) -> set[object]:
+    """Return the variables, attributes and imported modules that a piece of code names."""
+    return {getattr(inner, field, None) for inner in ast.walk(node) for field in ("id", "attr", "name", "module")}
 
 
 def _is_declaration(statement: ast.stmt) -> bool:
@@ -51,7 +65,6 @@ def _is_declaration(statement: ast.stmt) -> bool:
         case ast.AsyncFunctionDef() | ast.FunctionDef() | ast.ClassDef():
             return len(statement.decorator_list) <= 1  # a further decorator may run the scenario
         case ast.Assign() | ast.AnnAssign() | ast.Expr():
-            return not any(
-                isinstance(node, ast.Call) or ast.unparse(node) == "sys.argv" for node in ast.walk(statement)
-            )
+            has_call = any(isinstance(node, ast.Call) for node in ast.walk(statement))
+            return not has_call and "argv" not in _names_in(statement)
     return False

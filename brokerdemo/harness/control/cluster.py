@@ -713,6 +713,7 @@ def _check_is_no_fault(target: object) -> None:
 
 def _check_names_one(verb: str, target: int | str) -> None:
     """Raise ClusterError if `target` can match several processes, for methods that return a single `Fault`."""
+    _check_is_no_fault(target)
     parts = [part for part in targets.parse(target) if not part.excluded]
     if len(parts) > 1 or parts[0].kind in ("all", "rack") or len(parts[0].ids) > 1:
         why = "a rack can have several brokers" if parts[0].kind == "rack" else ""

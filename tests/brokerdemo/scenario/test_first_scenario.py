@@ -38,6 +38,11 @@ def test_python_runs_a_scenario_with_the_options_and_exit_code_of_the_command(tm
         (f"LOW = 1\n{MINE}LIMIT = 3\n{MINE.replace('mine', 'other')}def helper():\n    print()\n", True),
         (f"{MINE}if __name__ == '__main__':\n    pass\n", False),
         (f"if __name__ == '__main__':\n    pass\n{MINE}", False),
+        (f"from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import os\n{MINE}", True),
+        (f"import os\nif not os.getenv('INNER'):\n    pass\n{MINE}", False),
+        (f"def main():\n    return __name__ == '__main__'\nmain()\n{MINE}", False),
+        (f"from atexit import register\n{MINE}", False),
+        (f"import atexit as later\n{MINE}", False),
         (f"{MINE}result = str(mine)\n", False),
         (f"{MINE}for _ in ():\n    pass\n", False),
         (f"{MINE}import os\n", False),
@@ -55,7 +60,9 @@ def test_a_script_that_can_run_its_scenarios_itself_is_left_alone(source, is_run
     assert commands[:1] == ([["brokerdemo", "scenario", "run", str(file)]] if is_run else [])
 
 
-@pytest.mark.parametrize("first", ["str(1)", "import sys\nLIMIT = sys.argv[0]"])
+@pytest.mark.parametrize(
+    "first", ["str(__name__)", "import sys\nLIMIT = sys.argv[0]", "from sys import argv\nN = argv"]
+)
 def test_a_script_that_cannot_be_loaded_twice_says_how_to_run_it(first, tmp_path, capsys):
     (file := tmp_path / "mine.py").write_text(f"{IMPORT}{first}\n{MINE}")
     with pytest.raises(SystemExit) as raised:
@@ -104,7 +111,7 @@ def test_a_guessed_fault_gets_the_list_of_faults():
     assert "faults are kill, terminate, pause" in mistakes.advice_for(AttributeError(name="freeze", obj=Cluster))
 
 
-@pytest.mark.parametrize("method", ["restart", "resume"])
+@pytest.mark.parametrize("method", ["restart", "resume", "kill", "pause", "terminate"])
 async def test_a_fault_in_place_of_its_target_says_what_to_pass(method):
     with pytest.raises(ClusterError, match=r"pass fault\.target"):
         await getattr(Cluster(client=None), method)(Fault("f1", "kill", 2, (), 0, {}))
