@@ -83,8 +83,9 @@ def as_owner() -> Iterator[None]:
 
 
 def _lineage(pid: int) -> Iterator[int]:
-    """Yield a pid, and those of its ancestors."""
+    """Yield a pid, those of its ancestors, and that of its group's leader, which an orphan still knows."""
     with suppress(OSError, ValueError):  # a process has exited
+        yield os.getpgid(pid)
         while pid > 0:
             yield pid
             if os.path.exists("/proc/self/stat"):

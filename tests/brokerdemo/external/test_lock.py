@@ -152,6 +152,16 @@ async def test_a_run_in_the_background_does_not_wait_for_its_test(tmp_path):
     outer.release()
 
 
+async def test_a_run_without_its_environment_knows_its_test_by_the_process_group(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "getpgid", lambda pid: os.getpid())
+    outer, inner = MachineLock(tmp_path, "outer", os.getpid()), MachineLock(tmp_path, "inner", 1 << 23)
+    await outer.acquire(["kafka:1"], pytest.fail)
+    await inner.acquire(["kafka:1"], pytest.fail)
+    assert inner.enclosing == {"outer"}
+    inner.release()
+    outer.release()
+
+
 async def test_runs_on_one_machine_exclude_each_other_if_they_share_a_broker(nursery, tmp_path):
     first, second, elsewhere = (MachineLock(tmp_path, name, 1 << pid) for pid, name in enumerate("abc", 23))
     holders, is_waiting = [], trio.Event()
