@@ -265,9 +265,11 @@ async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trou
         return Trouble(
             "could_not_run", "story", f"the scenario called sys.exit({error.code!r}): write `return` or `assert`"
         )
-    except Exception as error:
-        if is_interruption(error):  # the scenario's own `finally` has failed after Ctrl-C
+    except (Exception, BaseExceptionGroup) as error:
+        if is_interruption(error):  # a `finally` of the scenario, or of one of its tasks, may have failed after Ctrl-C
             raise KeyboardInterrupt from error
+        if not isinstance(error, Exception):
+            raise
         return Trouble.of(error, scenario.file)
     return None
 

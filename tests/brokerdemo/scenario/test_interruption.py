@@ -40,3 +40,12 @@ async def test_an_error_in_the_finally_of_a_scenario_does_not_hide_ctrl_c():
 
     with pytest.raises(KeyboardInterrupt):
         await runner._call(interrupted, None, 60_000)
+
+
+async def test_an_error_in_a_task_of_a_scenario_does_not_hide_ctrl_c():
+    @scenario()
+    async def interrupted(cluster):
+        raise BaseExceptionGroup("from its nursery", [KeyboardInterrupt(), ValueError()])
+
+    with pytest.raises(KeyboardInterrupt):
+        await runner._call(interrupted, None, 60_000)
