@@ -25,16 +25,6 @@ from brokerdemo.harness.observation.waiting import Condition, evaluate, run_in_r
 _T = TypeVar("_T")
 
 
-def with_blocking_advice(error: AssertionError, alternative: str) -> AssertionError:
-    """Add the async alternative to the error of a blocking wait, if that has blocked the event loop of a test.
-
-    The wait cannot fail any sooner, because a thread, a signal or another process may still make its condition true.
-    """
-    if in_asyncio() or trio.lowlevel.in_trio_task():
-        error.args = (f"{error}\nno other task of the test ran during this wait; use: {alternative}",)
-    return error
-
-
 def in_asyncio() -> bool:
     """Return True if the caller runs under asyncio, and not in a trio loop nested inside an asyncio loop."""
     try:

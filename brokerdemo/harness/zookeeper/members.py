@@ -13,7 +13,7 @@ import trio
 from brokerdemo.client import real_time as time
 from brokerdemo.cluster.processes.coordination_server import INIT_TICKS, SYNC_TICKS, TICK_MS
 from brokerdemo.durations import format_ms, parse_ms
-from brokerdemo.harness.control.asyncio_bridge import in_asyncio, with_blocking_advice
+from brokerdemo.harness.control.asyncio_bridge import in_asyncio
 from brokerdemo.harness.observation.waiting import NotInTime
 from coordination.testing import apache, server
 
@@ -145,7 +145,12 @@ def poll(result_of: Callable[[], _T | None], what: str, within: str, members: Me
     deadline = time.monotonic() + within_ms / 1000
     while not (result := result_of()):
         if time.monotonic() > deadline:
-            raise with_blocking_advice(_not_in_time(what, within_ms, members), "await zookeeper.until_async(...)")
+            error = _not_in_time(what, within_ms, members)
+            # The wait cannot fail any sooner, because a thread or another process may still make its condition true.
+            if in_asyncio() or trio.lowlevel.in_trio_task():
+                advice = "no other task of the test ran during this wait; use: await zookeeper.until_async(...)"
+                error.args = (f"{error}\n{advice}",)
+            raise error
         time.sleep(_POLL_S)
     return result
 
