@@ -39,7 +39,7 @@ class ClusterState:
     read_ns: int = 0
     controller: Leadership | None = None
     is_master_foreign: bool = False
-    """True if a client that is no broker has created /master, so that no controller can be elected."""
+    """True if /master belongs to no registered broker, so that no controller can be elected."""
     workers: dict[int, Registration] = field(default_factory=dict)
     partitions: dict[TopicPartition, Partition] = field(default_factory=dict)
     topics: list[str] = field(default_factory=list)

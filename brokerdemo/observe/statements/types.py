@@ -387,7 +387,7 @@ class ProcessesAre(NamedTuple):
 class Missing(Enum):
     CONTROLLER = auto()
     ELECTION = auto()
-    """A client that is no broker holds /master."""
+    """/master exists, and belongs to no registered broker."""
     ENSEMBLE_LEADER = auto()
     COORDINATION = auto()
 

@@ -75,7 +75,7 @@ _WORDS: Final[Mapping[object, str]] = {
     Method.EXIT_SEEN: "the process ended without a command: times count from when that was seen",
     Method.DELETION_SEEN: "a client deleted the znode: times count from when that was seen",
     Missing.CONTROLLER: "there is no controller",
-    Missing.ELECTION: "a client has created /master, so no broker can; try: brokerdemo zk delete /master",
+    Missing.ELECTION: "/master belongs to no registered broker; to allow an election: brokerdemo zk delete /master",
     Missing.ENSEMBLE_LEADER: "no coordination server leads the others",
     Missing.COORDINATION: "the coordination service does not answer, so this is the last known state",
     t.PartitionState.UNDER_REPLICATED: "{partitions} [is|are] under-replicated: {brokers} {are} not in sync",

@@ -236,7 +236,7 @@ def test_status_says_that_a_client_has_taken_master(cli: Cli, shell: Run, up: Ra
         assert shell("zk delete /master").code == 0
         zk.stop()
     ControlClient.find().call("await", event={"event": "controller_elected"}, since=before["last_seq"])
-    assert re.search(r"! a client has created /master, so no broker can; try: \S*brokerdemo zk delete", shown.out)
+    assert re.search(r"! /master belongs to no registered broker; .*: \S*brokerdemo zk delete", shown.out)
     assert cli("status --json").json["stalls"] == []
 
 
