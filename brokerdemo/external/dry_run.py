@@ -90,7 +90,7 @@ class Plan(TypedDict):
     """The brokers that it may stop."""
     down_at_once: int
     certainly_down_at_once: int
-    """Less than `down_at_once` if a killed broker may return by itself between two stops."""
+    """Less than `down_at_once` if the source does not prove that the stops overlap."""
     topics: list[PlannedTopic]
     settings: dict[str, str]
     ignored_settings: list[str]
@@ -351,7 +351,7 @@ def lines(result: DryRun) -> Iterator[str]:
     if first := refusal_of(result):
         yield from (f"WOULD BE REFUSED  {why}" for why in result["refusals"] or [first])
     elif possible := _first_refusal(result["stops_together"]):
-        yield f"MAY BE REFUSED  unless a killed broker returns by itself before the next stop: {possible}"
+        yield f"MAY BE REFUSED  if the stops overlap: {possible}"
 
 
 def _plan_rows(result: DryRun) -> Iterator[tuple[str, str]]:

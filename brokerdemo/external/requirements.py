@@ -118,9 +118,9 @@ class Stops:
     brokers: frozenset[int] | None = None
     """The brokers that it may stop, or None for any."""
     at_once: int = 0
-    """How many brokers it has down at the same time, unless a killed one returns by itself, as under Kubernetes."""
+    """How many brokers it may have down at the same time."""
     certainly_at_once: int = 0
-    """The same on any platform: only the stops that follow each other with nothing in between count."""
+    """How many it kills with nothing in between. During a wait, one may return by itself, as under Kubernetes."""
     certain_targets: tuple[targets.Part, ...] = ()
 
 
@@ -131,8 +131,6 @@ def stops_of(function: object) -> Stops:
     certainly_at_once = _most_down(call if call and _is_stop(call) else None for call in steps)
     if calls is None:
         return Stops(at_once=_most_down(steps), certainly_at_once=certainly_at_once, certain_targets=certain)
-    if sum(map(_restores, calls)) == sum(map(_restores, filter(None, steps))):
-        steps = [*filter(None, steps)]  # no other code can bring a broker back
     stops = [call for call in calls if _is_stop(call)]
     named = [_parts(call) for call in stops]
     parts = [part for parts_of_call in named for part in parts_of_call or ()]
@@ -140,28 +138,37 @@ def stops_of(function: object) -> Stops:
     return Stops(
         needs=frozenset(_need(call) or "kill" for call in stops),
         brokers=frozenset(broker for part in parts for broker in part.ids) if are_ids else None,
-        at_once=_most_down(steps),
+        at_once=_most_down(calls, counts_pauses=True),
         certainly_at_once=certainly_at_once,
         certain_targets=certain,
     )
 
 
-def _most_down(steps: Iterable[Step]) -> int:
-    most = killed = 0
+def _most_down(steps: Iterable[Step], *, counts_pauses: bool = False) -> int:
+    """Return the most brokers that are down at once. A kill during a pause may hit the same broker, or another."""
+    most = killed = paused = 0
     for call in steps:
         if call is None or _restores(call):
             killed = 0
+        if call is None or _method(call) in ("resume", "heal"):
+            paused = 0
         if call is None or not _is_stop(call):
             continue
-        parts = _parts(call)
-        sizes = {"all": sys.maxsize, "dead": 0}
-        count = 1 if parts is None else sum(sizes.get(part.kind, len(part.ids) or 1) for part in parts)
-        if any(keyword.arg == "rolling" and _literal(keyword.value) is not False for keyword in call.keywords):
-            count = min(count, 1)
-        most = max(most, killed + count)
-        if _OF_METHODS[_method(call)] in ("kill", "terminate"):  # a pause or a restart may end by itself
+        count = _brokers_hit(call)
+        most = max(most, killed + paused + count)
+        if _OF_METHODS[_method(call)] in ("kill", "terminate"):
             killed += count
+        elif counts_pauses and _OF_METHODS[_method(call)] == "pause" and not call.keywords:  # `for_` ends by itself
+            paused += count
     return most
+
+
+def _brokers_hit(call: ast.Call) -> int:
+    """Return how many brokers one stop takes down at once."""
+    parts, sizes = _parts(call), {"all": sys.maxsize, "dead": 0}
+    count = 1 if parts is None else sum(sizes.get(part.kind, len(part.ids) or 1) for part in parts)
+    is_rolling = any(keyword.arg == "rolling" and _literal(keyword.value) is not False for keyword in call.keywords)
+    return min(count, 1) if is_rolling else count
 
 
 def _is_stop(call: ast.Call) -> bool:
@@ -187,17 +194,28 @@ def _parts(call: ast.Call) -> list[targets.Part] | None:
 
 
 def _all_calls(function: object) -> list[ast.Call] | None:
-    """Return each call of the cluster's methods in a scenario's function, or None if other code may make more."""
+    """Return the calls of the cluster's methods in a scenario's function, or None if other code may make more."""
     definition = definition_of(function)
     if definition is None or not (parameters := definition.args.posonlyargs + definition.args.args):
         return None
     cluster, nodes = parameters[0].arg, list(ast.walk(definition))
-    calls = [node for node in nodes if isinstance(node, ast.Call) and _is_call_on(node, cluster)]
+    calls = list(_possible_calls(definition, cluster))
     attributes = [node for node in nodes if isinstance(node, ast.Attribute) and ast.unparse(node.value) == cluster]
     is_passed_on = len(attributes) < sum(isinstance(node, ast.Name) and node.id == cluster for node in nodes)
     # Example: `nursery.start_soon(cluster.kill, 2)`.
     uncalled = {node.attr for node in attributes if all(node is not call.func for call in calls)}
     return None if is_passed_on or uncalled & {*_OF_METHODS, "heal"} else calls
+
+
+def _possible_calls(node: ast.AST, cluster: str) -> Iterator[ast.Call]:
+    """Yield the calls of all branches in order. A loop runs twice, and a `paused` block ends with a `resume`."""
+    for _ in range(2 if isinstance(node, ast.For | ast.AsyncFor | ast.While) else 1):
+        for child in ast.iter_child_nodes(node):
+            yield from _possible_calls(child, cluster)
+    if isinstance(node, ast.Call) and _is_call_on(node, cluster):
+        yield node
+    if isinstance(node, ast.AsyncWith) and any(".paused(" in ast.unparse(item) for item in node.items):
+        yield ast.Call(ast.Attribute(ast.Name(cluster), "resume"), [], [])
 
 
 def _need(call: ast.Call) -> str | None:

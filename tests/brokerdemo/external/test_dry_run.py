@@ -51,6 +51,29 @@ async def may_heal_between(cluster):
     await cluster.terminate("2")
 
 
+async def kills_in_a_loop(cluster):
+    for broker in (1, 2):
+        await cluster.kill(broker)
+
+
+async def bounces_in_a_loop(cluster):
+    for _ in range(3):
+        await cluster.kill(1)
+        await cluster.restart(1)
+
+
+async def kills_during_a_pause(cluster):
+    async with cluster.paused(1):
+        await cluster.kill(2)
+
+
+async def kills_after_pauses(cluster):
+    async with cluster.paused(1):
+        await trio.sleep(1)
+    await cluster.pause(3, for_="1s")
+    await cluster.kill(2)
+
+
 async def rolls(cluster):
     await cluster.restart("all", rolling=True)
 
@@ -87,6 +110,10 @@ async def kills_a_coordinator(cluster):
         (kills_one_after_the_other, {"kill", "restart"}, {1, 2}, 1),
         (kills_two, {"kill"}, None, 2),
         (may_heal_between, {"kill", "terminate"}, {1, 2}, 1),
+        (kills_in_a_loop, {"kill"}, None, 2),
+        (bounces_in_a_loop, {"kill", "restart"}, {1}, 1),
+        (kills_during_a_pause, {"kill", "pause"}, {1, 2}, 2),
+        (kills_after_pauses, {"kill", "pause"}, {1, 2, 3}, 1),
         (rolls, {"restart"}, None, 1),
         (restarts_two, {"restart"}, {1, 2}, 2),
         (delegates, None, None, 0),
@@ -139,7 +166,7 @@ async def test_a_refusal_is_not_certain_if_a_killed_broker_has_time_to_return(dr
     lines = list(dry_run.lines(result))
     assert dry_run.refusal_of(result) is None
     assert "IF 2 BROKERS ARE DOWN AT ONCE" in lines
-    assert lines[-1].startswith("MAY BE REFUSED  unless a killed broker returns by itself")
+    assert lines[-1].startswith("MAY BE REFUSED  if the stops overlap")
     assert lines[-1].endswith("so they reject writes with acks=all: payments")
 
 
