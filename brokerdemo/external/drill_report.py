@@ -151,7 +151,10 @@ def _stop_lines(reports: Sequence[DrillReport], most_topics: int) -> list[str]:
     clock = ["time", *(stop["at"].partition("T")[2][: len("00:00:00")] for stop in stops)]
     lines.append("STOPS, timed from each command, with the outages of all visible topics")
     lines += [f"  {at:<11}{row}" for at, row in zip(clock, broker_stops.table(stops, most_topics), strict=True)]
-    lines += [f"  the start of broker {s['broker']} was run {s['starts']} times" for s in stops if s["starts"] > 1]
+    for stop in stops:
+        if stop["starts"] > 1:
+            command = "resume command" if stop["action"] == "pause" else "start"
+            lines.append(f"  the {command} of broker {stop['broker']} was run {stop['starts']} times")
     if (resolution_s := max(report["outage_resolution_ms"] for report in reports) / 1000) >= 1:
         lines.append(f"  with this many partitions, an outage may have ended up to {resolution_s:.0f} s earlier")
     return lines

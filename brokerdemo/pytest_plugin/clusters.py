@@ -180,6 +180,9 @@ class Clusters:
             self._forget(brokers)
         return trouble
 
+    def fail_teardown(self, text: str) -> None:
+        pytest.fail(text, pytrace=False)
+
     def _forget(self, brokers: "Brokers") -> None:
         (shape,) = (shape for shape, (known, _) in self._by_shape.items() if known is brokers)
         self._by_shape.pop(shape)[1].close()
@@ -276,6 +279,9 @@ class ExternalClusters(Clusters):
     def clean_up(self, brokers: "Brokers") -> str:
         return brokers.clean_up()
 
+    def fail_teardown(self, text: str) -> None:
+        summary.fail_teardown(self._config, text)
+
     def close(self) -> None:
         """Restore the cluster to its original state. Fail the last test's teardown if that is not possible."""
         from brokerdemo.external.supervisor import DrillInterrupted
@@ -292,4 +298,4 @@ class ExternalClusters(Clusters):
             summary.warn_now(self._config, str(interruption))  # pytest may not get as far as its summary
             raise
         except ClusterError as error:
-            raise pytest.fail.Exception(str(error), pytrace=False) from None
+            self.fail_teardown(str(error))

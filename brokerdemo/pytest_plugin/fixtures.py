@@ -230,7 +230,7 @@ def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
         found._is_in_test = False
         trouble = clusters.clean_up(found)
     if trouble:
-        pytest.fail(f"the test left the cluster unable to recover:\n{visible_lines(trouble)}", pytrace=False)
+        clusters.fail_teardown(f"the test left the cluster unable to recover:\n{visible_lines(trouble)}")
 
 
 # --- the `certify` fixture

@@ -2,6 +2,7 @@
 
 import sys
 import warnings
+from collections.abc import Generator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 from brokerdemo.observe.visible_text import visible_lines
 
 _LINES = pytest.StashKey[list[str]]()
+_INTERRUPTED = pytest.StashKey[bool]()
 _OF_WORKER = "brokerdemo_summary"
 
 QUICK_FAILOVERS = (
@@ -36,6 +38,13 @@ def warn_now(config: pytest.Config, text: str) -> None:
             print(f"\n{line}", file=sys.stderr, flush=True)
 
 
+def fail_teardown(config: pytest.Config, text: str) -> None:
+    """Fail a teardown. After Ctrl-C, print a warning instead, because pytest would crash and skip its summary."""
+    if not config.stash.get(_INTERRUPTED, False):
+        raise pytest.fail.Exception(text, pytrace=False) from None
+    warn_now(config, text)
+
+
 def warn_of_test(item: pytest.Item, text: str) -> None:
     """Add a warning about a test to pytest's summary. The test has already passed, so `-W error` only shows it."""
     try:
@@ -56,6 +65,15 @@ def uncaptured(config: pytest.Config) -> AbstractContextManager[object]:
 def kept(name: str) -> str:
     """Return the line about a cluster that `--brokers-keep` leaves running."""
     return f"kept: brokerdemo status --cluster {name}; to stop it: brokerdemo down --cluster {name}"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
+    try:
+        return (yield)
+    except KeyboardInterrupt:
+        session.config.stash[_INTERRUPTED] = True
+        raise
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -170,6 +170,32 @@ def test_pytest_on_a_shared_cluster_neither_blocks_nor_deletes_other_topics(else
     assert "the cluster is shared, and stopping broker 1 takes partitions of other topics offline: theirs" in out
 
 
+INTERRUPTED_IN_A_PAUSE = """
+import pytest
+
+@pytest.mark.brokers(topics={})
+def test_it(brokers):
+    with brokers.paused(2):
+        raise KeyboardInterrupt
+"""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_pytest_ends_with_the_record_if_a_broker_cannot_be_resumed_after_ctrl_c(elsewhere, tmp_path):
+    client, options = elsewhere
+    options = {**options, "pause": options["kill"].replace(" kill ", " pause --no-wait "), "resume": "false {broker}"}
+    (tmp_path / "pyproject.toml").write_text("")
+    (tmp_path / "test_shop.py").write_text(INTERRUPTED_IN_A_PAUSE)
+    where = [f"--brokers-{name}={value}" for name, value in options.items()]
+    code, out = run_pytest(tmp_path, *PLAIN, *where, timeout=280)
+    client.call("resume", targets=[2])
+    assert code == pytest.ExitCode.INTERRUPTED, out
+    assert "Traceback" not in out
+    assert "try: false 2" in out
+    assert "the resume command of broker 2 was run " in out
+
+
 STOPPED_BY_HAND = """
 import subprocess, pytest
 
