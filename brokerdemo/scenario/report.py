@@ -396,7 +396,8 @@ def html(result: Result) -> str:
     trouble = result.trouble.message if result.trouble and result.trouble.kind != "threshold" else ""
     warnings = [f"warning: {sentence}" for sentence in result.warnings()]
     outages = drill_report.outage_lines(result.drills())
-    messages = dict.fromkeys([trouble, result.not_restored, *outages, *warnings, *_not_applied(result)])
+    caveat = "no threshold was judged" if result.status == "passed" and not result.verdicts else ""
+    messages = dict.fromkeys([caveat, trouble, result.not_restored, *outages, *warnings, *_not_applied(result)])
     return page_with(
         result.scenario.name,
         list(runs.values()),

@@ -107,11 +107,14 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     except OSError as error:
         raise ClusterError(Code.ENVIRONMENT, f"{directory} cannot be written", str(error), "--out elsewhere") from None
     numbers = [options.only_run] if options.only_run else range(1, repeat + 1)
+    unfinished: Run | None = None
     try:
         for number in numbers:
             one = Run(number, seed)
             result.runs.append(one)
+            unfinished = one
             _run_once(result, one, options, patience_ms)
+            unfinished = None
             progress(one)
             result.write()
             if result.not_restored or (one.trouble and one.trouble.kind == "could_not_run"):
@@ -119,8 +122,11 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     finally:
         # Also after an interruption, so that the measured values are kept and the status is not `running`.
         result.finish()
-        if sys.exception() is not None and result.trouble is None:
-            result.trouble = Trouble("could_not_run", "story", "interrupted")
+        if sys.exception() is not None:
+            interrupted = Trouble("could_not_run", "story", "interrupted")
+            result.trouble = result.trouble or interrupted
+            if unfinished is not None:
+                unfinished.trouble = unfinished.trouble or interrupted
         result.write()
         for path in [directory / "junit.xml", *([options.junit] if options.junit else [])]:
             path.write_text(junit(result), encoding="utf-8")

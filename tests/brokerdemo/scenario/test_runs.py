@@ -396,7 +396,9 @@ def test_the_worst_of_several_scenarios_decides(home: Path, call: Call, shared: 
 def test_an_interrupted_scenario_has_failed_and_is_healed(home: Path, call: Call, shared: Shared) -> None:
     file = write(home, "stopped", "await cluster.pause(1)\nraise KeyboardInterrupt")
     assert call(*shared, str(file), "--out", "out")[0] == 130
-    assert json.loads((home / "out" / "result.json").read_text())["trouble"]["message"] == "interrupted"
+    result = json.loads((home / "out" / "result.json").read_text())
+    assert result["trouble"]["message"] == "interrupted"
+    assert [run["passed"] for run in result["runs"]] == [False]
     assert [row["state"] for row in ControlClient.find(SHARED).call("status")["brokers"]] == ["live", "live"]
 
 

@@ -9,7 +9,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.scenario.declare import scenario
 from brokerdemo.scenario.external_run import last_result
-from brokerdemo.scenario.report import Result, Run, Trouble, junit, verdict_line
+from brokerdemo.scenario.report import Result, Run, Trouble, html, junit, verdict_line
 
 FAILED, BROKEN = Trouble("assertion", "story", "too few"), Trouble("could_not_run", "heal", "broker 1 stays dead")
 
@@ -74,6 +74,14 @@ def test_a_pass_without_a_threshold_begins_by_saying_so():
     assert result.exit_code == Code.OK
     assert verdict_line(result, lambda text, _role: text).startswith("NO THRESHOLD WAS JUDGED; PASSED  story: 1 run")
     assert verdict_line(finished([1]), lambda text, _role: text).startswith("PASSED")
+
+
+def test_the_html_report_of_a_pass_without_a_threshold_says_so(monkeypatch):
+    monkeypatch.setattr("brokerdemo.dashboard.recording.page_with", lambda *_, message, **__: message)
+    result = Result(scenario()(story), 42, 1, Path(), {}, runs=[Run(1, 42)])
+    result.finish()
+    assert html(result) == "no threshold was judged"
+    assert html(finished([1])) == ""
 
 
 def test_the_self_test_fails_a_good_run():
