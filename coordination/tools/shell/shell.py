@@ -7,10 +7,11 @@ one fail with `Not connected`, and the others still work.
 """
 
 import difflib
+import queue
 import re
 import sys
-import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from coordination import connect_string
@@ -73,8 +74,9 @@ class Shell:
         self.history: dict[int, str] = {}
         self.count = 0
         self.exit_code = 0
-        self._events = 0
-        self._news = threading.Condition()
+        self._events = self._events_before_command = 0
+        self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
+        """Ctrl-C inside `threading.Condition.wait` can raise a RuntimeError instead. This queue is safe."""
 
     @property
     def prompt(self) -> str:
@@ -107,7 +109,7 @@ class Shell:
 
     def run_words(self, command: list[str]) -> int:
         """Execute one command and return its exit code. Errors are printed, not raised."""
-        self.exit_code = 0
+        self.exit_code, self._events_before_command = 0, self._events
         try:
             try:
                 self._run(command)
@@ -238,20 +240,19 @@ class Shell:
             return
         if self.print_watches:
             self.out.event(zkcli_texts.event_lines(event), zkcli_texts.event_json(event))
-        with self._news:
-            if event.type != -1:
-                self._events += 1
-            self._news.notify_all()
+        if event.type != -1:
+            self._events += 1
+        if self._wakeups.empty():
+            self._wakeups.put(None)
 
     def _stay(self, count: int) -> None:
-        """Wait until `count` more watch events were printed, the session or the output has ended, or Ctrl-C."""
+        """Wait until the command has printed `count` watch events, the session or the output has ended, or Ctrl-C."""
         client = self.client
         assert client is not None
-        with self._news:
-            target = self._events + count
-            # Ctrl-C interrupts a wait only if it has a timeout.
-            while client.state.is_alive and has_reader(sys.stdout) and not (count and self._events >= target):
-                self._news.wait(0.5)
+        target = self._events_before_command + count
+        while client.state.is_alive and has_reader(sys.stdout) and not (count and self._events >= target):
+            with suppress(queue.Empty):
+                self._wakeups.get(timeout=0.5)
 
 
 def _without_secret(line: str) -> str:

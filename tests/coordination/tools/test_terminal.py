@@ -11,11 +11,12 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from coordination.tools.shell import verb
-from coordination.tools.shell.shell import OWN_VERBS, VERBS
+from coordination.tools.shell.shell import OWN_VERBS, VERBS, Settings, Shell
 from coordination.tools.shell.terminal import complete
 from coordination.tools.shell.verb import Output
 from coordination.tools.shell.zkcli_client import Client
@@ -147,6 +148,29 @@ def test_ctrl_c_stops_a_watch_but_not_the_shell(zk: ForkedServer, client: Client
         assert '"NodeCreated"' in process.stdout.readline()
         process.send_signal(signal.SIGINT)
         assert process.wait(WAIT_S) == 130
+
+
+@pytest.mark.parametrize("line", range(40))
+def test_ctrl_c_at_any_line_of_a_watch_raises_no_other_error(line: int) -> None:
+    watching = Shell("localhost", Settings(Client), Output(False))
+    watching.client, watching.print_watches = SimpleNamespace(state=SimpleNamespace(is_alive=True)), False
+    lines_left, earlier = iter(range(line)), sys.gettrace()
+
+    def interrupt(frame, event, argument):
+        if event == "line" and next(lines_left, None) is None:
+            raise KeyboardInterrupt
+        watching._event(SimpleNamespace(type=1))  # so that no wait lasts
+        return interrupt
+
+    def watch():
+        sys.settrace(interrupt)
+        try:
+            watching._stay(0)
+        finally:
+            sys.settrace(earlier)
+
+    with pytest.raises(KeyboardInterrupt):
+        watch()
 
 
 def test_watch_stops_after_the_given_number_of_events(zk: ForkedServer, client: Client, top: str) -> None:
