@@ -76,7 +76,7 @@ class Shell:
         self.exit_code = 0
         self._events = self._events_before_command = 0
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
-        """Ctrl-C inside `threading.Condition.wait` can raise a RuntimeError instead. This queue is safe."""
+        """Wakes `_stay` after an event. With a `threading.Condition`, Ctrl-C in the wait can cause a RuntimeError."""
 
     @property
     def prompt(self) -> str:
@@ -246,7 +246,10 @@ class Shell:
             self._wakeups.put(None)
 
     def _stay(self, count: int) -> None:
-        """Wait until the command has printed `count` watch events, the session or the output has ended, or Ctrl-C."""
+        """Wait for `count` watch events, counted from the start of the command. A count of 0 means no limit.
+
+        Return sooner if the session ends or standard output is closed.
+        """
         client = self.client
         assert client is not None
         target = self._events_before_command + count

@@ -184,6 +184,16 @@ def test_watch_stops_after_the_given_number_of_events(zk: ForkedServer, client: 
         assert re.findall(r"type:(\w+)", out) == ["NodeDataChanged", "NodeChildrenChanged"]
 
 
+@pytest.mark.timeout(WAIT_S)
+def test_watch_counts_an_event_that_arrives_before_it_waits() -> None:
+    watching = Shell("localhost", Settings(Client), Output(False))
+    watching.print_watches = False
+    watching.client = SimpleNamespace(
+        state=SimpleNamespace(is_alive=True), add_watch=lambda path, recursive: watching._event(SimpleNamespace(type=1))
+    )
+    assert watching.run_line("watch -n 1 /app") == 0
+
+
 class TerminalText(io.StringIO):
     def isatty(self) -> bool:
         return True
