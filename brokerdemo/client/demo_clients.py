@@ -34,7 +34,7 @@ class DemoOptions:
     brokers: list[tuple[str, int]]
     acks: int | None
     channel_fd: int
-    """A socket on which the producer reports its backlog: a line of JSON with a count for each partition."""
+    """A socket for reports in lines of JSON, with a number by partition: the producer's backlog, or a position."""
 
 
 def run(options: DemoOptions) -> int:
@@ -47,22 +47,35 @@ async def _run(options: DemoOptions) -> None:
     with trio.open_signal_receiver(signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
             connections = Connections([(host, port) for host, port in options.brokers], options.client_id, nursery)
+            channel = trio.SocketStream(trio.socket.socket(fileno=options.channel_fd))
             async with trio.open_nursery() as working:  # a consumer needs its connections to leave the group
                 if options.acks is None:
-                    working.start_soon(_consume, connections, nursery)
+                    working.start_soon(_consume, connections, nursery, channel)
                 else:
-                    channel = trio.SocketStream(trio.socket.socket(fileno=options.channel_fd))
                     working.start_soon(_produce, connections, working, options.acks, channel)
                 await anext(signals)
                 working.cancel_scope.cancel()
             nursery.cancel_scope.cancel()
 
 
-async def _consume(connections: Connections, nursery: trio.Nursery) -> None:
+async def _consume(connections: Connections, nursery: trio.Nursery, channel: trio.SocketStream) -> None:
+    member = GroupMember(GROUP, TOPIC, Begin(Place.START), connections, nursery)
+    has_read = trio.Event()
+
     def discard(_broker: int, records: Iterator[tuple[int, Record]]) -> None:
         deque(records, maxlen=0)  # a record counts as consumed once it is taken
+        has_read.set()
 
-    await GroupMember(GROUP, TOPIC, Begin(Place.START), connections, nursery).run(discard, to_end=False)
+    async def report_positions() -> None:
+        nonlocal has_read
+        while True:
+            await has_read.wait()
+            has_read = trio.Event()
+            if member.consumer is not None:
+                await _report(channel, {number: one.offset for number, one in member.consumer.positions.items()})
+
+    nursery.start_soon(report_positions)
+    await member.run(discard, to_end=False)
 
 
 async def _produce(connections: Connections, nursery: trio.Nursery, acks: int, channel: trio.SocketStream) -> None:
@@ -82,5 +95,9 @@ async def _produce(connections: Connections, nursery: trio.Nursery, acks: int, c
         sending.recheck()
         # These counts are from before this tick's records, so they stay at zero in a healthy cluster.
         if waiting != reported:
-            await channel.send_all(json.dumps(waiting).encode() + b"\n")
+            await _report(channel, {number: count for number, count in enumerate(waiting) if count})
             reported = waiting
+
+
+async def _report(channel: trio.SocketStream, by_partition: dict[int, int]) -> None:
+    await channel.send_all(json.dumps(by_partition).encode() + b"\n")

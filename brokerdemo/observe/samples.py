@@ -210,3 +210,5 @@ class DemoClient(TypedDict):
     state: DemoClientState
     acks: str | None
     """The producer's setting `acks`; null for a consumer."""
+    positions: NotRequired[dict[str, int]]
+    """By partition, the offset up to which a consumer has read, whether it has committed that or not."""

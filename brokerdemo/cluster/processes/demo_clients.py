@@ -36,6 +36,8 @@ class DemoClients:
         self._acks = ""
         self.backlogs: dict[str, dict[str, int]] = {}
         """The unacknowledged records that a running producer has last reported, by client id and partition."""
+        self._positions: dict[str, dict[str, int]] = {}
+        """The same for the offsets up to which the consumers have read. They outlast the process."""
         self._consumers_started = 0
         self._changing = trio.Lock()
 
@@ -44,6 +46,7 @@ class DemoClients:
             name: {
                 "state": "dead" if not child.alive else "paused" if child.stopped else "live",
                 "acks": self._acks if name == PRODUCER else None,
+                "positions": self._positions.get(name, {}),
             }
             for name, child in self._children.items()
         }
@@ -92,14 +95,14 @@ class DemoClients:
         with trio.CancelScope(shield=True):  # never lose track of a forked child
             child, channel = await self._brokers.forks.fork_with_socket("demo client", name, options, self._log_file)
         self._children[name] = child
-        self._nursery.start_soon(self._read_backlogs, name, child, channel)
+        self._nursery.start_soon(self._read_reports, name, child, channel)
 
-    async def _read_backlogs(self, name: str, child: Child, channel: socket.socket) -> None:
-        """Store each backlog that a client reports, and release the client's resources when it exits."""
+    async def _read_reports(self, name: str, child: Child, channel: socket.socket) -> None:
+        """Store each report of a client, and release the client's resources when it exits."""
+        reports = self.backlogs if name == PRODUCER else self._positions
 
         def store(line: bytes) -> None:
-            counts = enumerate(json.loads(line))
-            self.backlogs[name] = {partition_name(TOPIC, number): count for number, count in counts if count}
+            reports[name] = {partition_name(TOPIC, int(number)): value for number, value in json.loads(line).items()}
 
         await read_lines(trio.SocketStream(trio.socket.from_stdlib_socket(channel)), store)
         self.backlogs.pop(name, None)
