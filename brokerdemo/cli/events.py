@@ -21,7 +21,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe import event_line
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.fault_report import FaultReport, Incident, StopReport
+    from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
 
 
 def add(app: typer.Typer) -> None:
@@ -125,24 +125,24 @@ def timeline(
 ) -> None:
     """List what followed a fault or a restart, and time the recovery."""
     # This is slow to import, and `events` does not need it.
-    from brokerdemo.observe.timeline import timeline_of, timeline_of_stop, verbose_timeline_of
+    from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
 
-    recorded = _recorded_events()
+    recorded, select = _recorded_events(), verbose_timeline_of if verbose else timeline_of
     try:
         found, reports, incident = _live(fault, verbose) if recorded is None else _replayed(fault, recorded, verbose)
     except ClusterError as error:
         if error.code != Code.NOT_FOUND:
             raise
-        if (stop := _find_stop(fault, recorded, verbose)) is None:
+        if (of_stop := _find_stop(fault, recorded, verbose)) is None:
             is_plain = fault == "last" and not (as_json or svg or html)
             if is_plain and _show_changes(recorded or state_dir.recorded_events(find_place()), verbose):
                 screen.say("no fault has been injected, so there is no recovery to time")
                 raise typer.Exit(error.code) from None
             raise
-        shown, name, document, reports = timeline_of_stop(stop), stop["stop"], dict(stop), []
+        (stop, incident), reports = of_stop, []
+        shown, name, document = select([stop], incident), stop["stop"], dict(stop)
     else:
-        shown = (verbose_timeline_of if verbose else timeline_of)(reports, incident)
-        name, document = found["fault"], dict(found)
+        shown, name, document = select(reports, incident), found["fault"], dict(found)
     if svg:
         from brokerdemo.observe.waterfall import draw
 
@@ -165,10 +165,12 @@ def timeline(
         everything = recorded or state_dir.recorded_events(find_place())
         _show_events([event for event in everything if event["t_ns"] >= shown.t0_ns], shown.t0_ns)
     kill.show(shown)
-    # Scripts expect the latest fault here, so a later restart does not replace it.
-    if fault == "last" and "last_stop" in document and (stop := _find_stop("last", recorded, verbose=False)):
+    # Scripts expect the latest fault here, so the later incident of a restart does not replace it.
+    shown_stops = [None, *(one["stop"] for one in incident.get("stops", ()))] if incident else [None]
+    is_followed = fault == "last" and document.get("last_stop") not in shown_stops
+    if is_followed and (of_stop := _find_stop("last", recorded, verbose)):
         screen.out()
-        kill.show_stop(stop)
+        kill.show(select([of_stop[0]], of_stop[1]))
 
 
 def _show_events(events: list[Any], t0_ns: int) -> None:
@@ -178,34 +180,40 @@ def _show_events(events: list[Any], t0_ns: int) -> None:
     screen.out()
 
 
-def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> "StopReport | None":
-    """Return the report of a stop, or None if there is none. Raise ClusterError if an id such as `s9` is unknown."""
+def _find_stop(
+    name: str, recorded: list[Any] | None, verbose: bool
+) -> tuple["StopReport", "IncidentReport | None"] | None:
+    """Return a stop's report and its incident, or None if there is no stop. Raise ClusterError for an unknown id."""
     try:
         if recorded is None:
-            return opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
-        from brokerdemo.observe.incident import stop_with_changes
+            report = opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
+            return report, kill.live_incident(opt.client(), report["stop"], verbose=verbose)
+        from brokerdemo.observe.incident import incident_of
         from brokerdemo.observe.model.cluster_model import ClusterModel
 
         model = ClusterModel(recorded)
-        return stop_with_changes(model, model.stop(name), verbose=verbose)
+        incident = incident_of(model, model.stop(name), verbose=verbose)
+        return {**model.stop_report(model.stop(name)), "changes": incident["changes"]}, incident
     except ClusterError as error:  # a supervisor of an earlier release has another code
         if error.code == Code.NOT_FOUND and re.fullmatch(r"s\d+", name):
             raise
         return None
 
 
-_Found: TypeAlias = tuple["FaultReport", list["FaultReport"], "Incident | None"]
+_Found: TypeAlias = tuple["FaultReport", list["FaultReport"], "IncidentReport | None"]
 """The report of a fault, the reports of its command, and its incident."""
 
 
 def _live(fault: str, verbose: bool) -> _Found:
-    from brokerdemo.observe.timeline import with_latest_answers
-
     client = opt.client()
     found = client.call(verbs.timeline(fault=fault))
     reports = of_same_command(found, lambda name: client.call(verbs.timeline(fault=name)))
-    incident = kill.live_incident(client, found, verbose=verbose)
-    return with_latest_answers([found], incident)[0], reports, incident
+    incident = kill.live_incident(client, found["fault"], verbose=verbose)
+    # The supervisor samples the brokers when it is asked for an incident, but not for a fault's report.
+    for sampled in incident["reports"] if incident else ():
+        if sampled["fault"] == found["fault"] and "users" in sampled:
+            found["users"] = sampled["users"]
+    return found, reports, incident
 
 
 def _replayed(fault: str, events: list[Any], verbose: bool) -> _Found:

@@ -17,7 +17,7 @@ from brokerdemo.observe.fault_kinds import damage_of, process_name
 if TYPE_CHECKING:
     from brokerdemo.cluster.control_socket.client import ControlClient
     from brokerdemo.cluster.replies import FaultsReply, ResumeReply
-    from brokerdemo.observe.fault_report import FaultReport, Incident, StopReport
+    from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
     from brokerdemo.observe.timeline import Timeline
 
 
@@ -114,7 +114,7 @@ def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
         answer = {**only, "schema": "brokerdemo.faults/1", "faults": faults}
         screen.emit({**answer, "error": late.to_json()} if late else answer)
     else:
-        show_summary(faults, live_incident(opt.client(), faults[0]))
+        show_summary(faults, live_incident(opt.client(), faults[0]["fault"]))
     if late:
         raise late
 
@@ -135,17 +135,17 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
     return f"\nStopped waiting; the fault stays: {', '.join(targets)} is still {state}.   brokerdemo {do}"
 
 
-def live_incident(client: "ControlClient", fault: "FaultReport", *, verbose: bool = False) -> "Incident | None":
-    """Return the incident of a fault, or None if the supervisor is of an earlier release or has just stopped."""
+def live_incident(client: "ControlClient", name: str, *, verbose: bool = False) -> "IncidentReport | None":
+    """Return the incident of a fault or a stop, or None if the supervisor is too old or has just stopped."""
     if verbose:
         with suppress(ClusterError):  # an earlier release does not know this argument, and always lists every step
-            return client.call(verbs.incident(fault=fault["fault"], verbose=True))
+            return client.call(verbs.incident(fault=name, verbose=True))
     with suppress(ClusterError):
-        return client.call(verbs.incident(fault=fault["fault"]))
+        return client.call(verbs.incident(fault=name))
     return None
 
 
-def show_summary(faults: Sequence["FaultReport"], incident: "Incident | None") -> None:
+def show_summary(faults: Sequence["FaultReport"], incident: "IncidentReport | None") -> None:
     """Print the summary of the faults of one command."""
     from brokerdemo.observe.timeline import summary_of  # slow to import, and most commands do not need it
 
@@ -153,10 +153,10 @@ def show_summary(faults: Sequence["FaultReport"], incident: "Incident | None") -
 
 
 def show_stop(report: "StopReport") -> None:
-    """Print the result of a restart, or of a pause by another program."""
-    from brokerdemo.observe.timeline import timeline_of_stop  # slow to import
+    """Print the summary of a restart."""
+    from brokerdemo.observe.timeline import summary_of  # slow to import
 
-    show(timeline_of_stop(report))
+    show(summary_of([report]))
 
 
 def show(timeline: "Timeline", *more: str) -> None:

@@ -21,7 +21,7 @@ from brokerdemo.observe.events import describe_rejection, is_internal, partition
 from brokerdemo.observe.fault_kinds import kind_of
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.fault_report import FaultReport, Incident
+    from brokerdemo.observe.fault_report import FaultReport, IncidentReport
 
 # These events occur once per partition, or a chart says the same.
 _HIDDEN = {
@@ -83,7 +83,7 @@ class EventPrinter:
         fault = reports[0]["fault"]
         is_recovered = all(one["recovered"] or (kind_of(one).part and not one["detected_by"]) for one in reports)
         if is_recovered and fault not in self._said:
-            incident = kill.live_incident(self._client, reports[0])
+            incident = kill.live_incident(self._client, reports[0]["fault"])
             screen.out()
             kill.show_summary(reports, incident)
             screen.out()
@@ -95,7 +95,7 @@ class EventPrinter:
         fault = reports[0]["fault"]
         if fault not in self._said:
             return
-        for key, (text, role) in _final_results(reports, kill.live_incident(self._client, reports[0])).items():
+        for key, (text, role) in _final_results(reports, kill.live_incident(self._client, reports[0]["fault"])).items():
             if key not in self._said[fault]:
                 self._said[fault].add(key)
                 source = f"fault {fault}:" if self._is_terminal else f"{f'fault {fault}':<12} "
@@ -104,7 +104,7 @@ class EventPrinter:
             self._awaited.discard(fault)
 
 
-def _final_results(reports: list["FaultReport"], incident: "Incident | None") -> dict[object, tuple[str, str]]:
+def _final_results(reports: list["FaultReport"], incident: "IncidentReport | None") -> dict[object, tuple[str, str]]:
     """Return the text and the colour of each result that has a value. A result with a new key is worth a new line."""
     from brokerdemo.observe.statements import types, wording  # slow to import
     from brokerdemo.observe.timeline import role_of, summary_of

@@ -26,7 +26,7 @@ from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import BaseEvent, Event, EventT, is_a, names_of
 from brokerdemo.observe.events import matches
-from brokerdemo.observe.fault_report import FaultReport, Incident
+from brokerdemo.observe.fault_report import FaultReport, IncidentReport
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 
@@ -264,10 +264,10 @@ async def timeline(cluster: Recorded, request: Request) -> FaultReport:
     return {**log.model.report(fault, time.monotonic_ns()), "events": events}
 
 
-async def incident(cluster: Recorded, request: Request) -> Incident:
+async def incident(cluster: Recorded, request: Request) -> IncidentReport:
     model = cluster.log.model
-    fault = model.fault(request.text("fault", "last"))
-    return incident_of(model, fault, time.monotonic_ns(), verbose=request.flag("verbose"))
+    member = model.member(request.text("fault", "last"))
+    return incident_of(model, member, time.monotonic_ns(), verbose=request.flag("verbose"))
 
 
 async def await_event(cluster: Recorded, request: Request) -> AwaitReply:

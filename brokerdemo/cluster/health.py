@@ -51,6 +51,7 @@ def _topics_as_model(status: "Status") -> State:
 def as_model(status: "Status") -> State:
     """Return the model's state that a status shows, so that the model's rules apply."""
     state, service, controller = _topics_as_model(status), status["coordination"], status["controller"]
+    state.is_like_kafka = status.get("like_kafka", False)
     state.is_connected = service["state"] == "connected"
     state.controller = None if controller["id"] is None else Leadership(controller["id"], controller["epoch"] or 0)
     processes = {"live": Process.RUNNING, "paused": Process.PAUSED, "dead": Process.DEAD}
@@ -59,12 +60,20 @@ def as_model(status: "Status") -> State:
     if service.get("is_paused"):
         state.servers["coordination"] = Server(Process.PAUSED)
     for broker in status["brokers"]:
-        process = processes.get(broker["state"], Process.DEAD if broker["pid"] is None else Process.STARTING)
+        process = processes.get(broker["state"], _suspect_process(broker))
         epoch = None if broker["state"] == "dead" else broker["epoch"]
         state.brokers[broker["id"]] = Broker(process, epoch=epoch, is_fenced=broker.get("fenced", False))
     state.faults |= {fault["fault"]: cast("FaultInjected", fault) for fault in status.get("faults", ())}
     state.removed = frozenset(b for one in state.partitions.values() for b in one.replicas if b not in state.brokers)
     return state
+
+
+def _suspect_process(broker: "BrokerStatus") -> Process:
+    if broker["pid"] is None:
+        return Process.DEAD
+    if broker.get("stopping"):
+        return Process.STOPPING
+    return Process.RUNNING if broker.get("fenced") else Process.STARTING
 
 
 def outages(status: "Status") -> dict[TopicPartition, Cause]:

@@ -61,6 +61,8 @@ class BrokerStatus(BrokerSummary):
     data_dir: str | None
     resumes_in_ms: NotRequired[int]
     """During a `pause --for`: the time until the broker is resumed."""
+    stopping: NotRequired[bool]
+    """True during a controlled shutdown, in which its `state` is `suspect`."""
     port_changes: NotRequired[int]
     """How often `restart --new-port` has moved it. Absent while it has its first ports."""
     uptime_ms: NotRequired[float]

@@ -33,7 +33,7 @@ from brokerdemo.external.reconciler import (
     Phase,
     Reconciler,
 )
-from brokerdemo.external.stop_log import Stop, StopLog
+from brokerdemo.external.stop_log import StopLog
 from brokerdemo.external.witness import Witness
 from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.event_types import FaultInjected, ProcessExited
@@ -254,11 +254,10 @@ class BrokerControl:
                 self._warnings.add(sentence, harm)
             if self._lock.why_only_here is not None and not self.stops.rows():
                 notices.say(f"other drills are locked out {self._lock.reach}")
-            self.stops.min_isr = reading.min_isr
             now_s, at = trio.current_time(), datetime.now().astimezone().isoformat(timespec="seconds")
             commands = [self._core.stop(name, broker, now_s) for broker in sorted(brokers)]
             for command in commands:
-                self.stops.begin(Stop(command.broker, action, at, now_s))
+                self.stops.begin(command.broker, action, at, now_s, reading.min_isr)
                 self._restarting.discard(command.broker)
                 self._tell_model(self.states[command.broker])
             self._write_journal(sync=True)

@@ -1,17 +1,24 @@
 """Derives the report's row for each stop of an external broker, with the outages of all visible topics.
 
-The cluster's model follows only the run's topics. Here, an outage follows from the metadata of all topics, and from
-which brokers respond. Nothing is written to other people's topics, so their clients may have waited longer.
+The cluster's model follows only the run's topics. So this module keeps a second `State` with the metadata of all topics
+and the brokers that respond, to which the model's rules for an outage and for a row apply. Nothing is written to other
+people's topics, so their clients may have waited longer.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from math import inf
 
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.external.reconciler import Broker
-from brokerdemo.kafka.min_isr import effective_min_isr
-from brokerdemo.observe.broker_stops import BrokerStop, StopAction, TopicOutage
-from brokerdemo.observe.event_types import OutageEffect
-from brokerdemo.observe.model.entities import NO_LEADER, Partition
+from brokerdemo.observe.broker_stops import BrokerStop, StopAction
+from brokerdemo.observe.model import entities
+from brokerdemo.observe.model.entities import Partition, Process
+from brokerdemo.observe.model.outages import Outages
+from brokerdemo.observe.model.settings import CLUSTER_CONFIG, MIN_ISR, TOPIC_CONFIGS
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.stop import Absence
+from brokerdemo.observe.model.updates.transition import Transition
 from brokerdemo.topic_partition import TopicPartition
 
 
@@ -24,43 +31,32 @@ class DatedStop(BrokerStop):
     """How often the restart or resume command was run after that command."""
 
 
-@dataclass(slots=True, eq=False)
-class _PolledOutage:
-    key: TopicPartition
-    effect: OutageEffect
-    began_s: float
-    ended_s: float
-
-
 @dataclass(slots=True)
-class Stop:
-    """One stop, from its command until the broker is in sync again."""
-
-    broker: int
-    action: StopAction
+class _Stop:
+    absence: Absence
     at: str
-    began_s: float
-    down_s: float | None = None
-    back_s: float | None = None
-    in_sync_s: float | None = None
     starts: int = 0
-    outages: set[_PolledOutage] = field(default_factory=set)
 
 
 class StopLog:
-    """The stops of a run."""
+    """The stops of a run, each from its command until the broker is in sync again."""
 
     def __init__(self) -> None:
-        self.min_isr: Mapping[str, int] = {}
-        self._stops: list[Stop] = []
-        self._open: dict[int, Stop] = {}
-        self._ongoing: dict[TopicPartition, _PolledOutage] = {}
+        self._stops: list[_Stop] = []
+        self._open: dict[int, _Stop] = {}
+        self._state = State()
+        self._state.settings.applied[CLUSTER_CONFIG] = {MIN_ISR: 1}  # for a topic whose settings are hidden
+        self._outages = Outages(self._state)
         self._down_s: dict[int, float] = {}
+        self._read_ns = 0
 
-    def begin(self, stop: Stop) -> None:
-        """Add a stop whose command is about to run."""
-        self._stops.append(stop)
-        self._open[stop.broker] = stop
+    def begin(self, broker: int, action: StopAction, at: str, now_s: float, min_isr: Mapping[str, int]) -> None:
+        """Add a stop whose command is about to run. `min_isr` has `min.insync.replicas` by topic."""
+        self._state.settings.applied |= {TOPIC_CONFIGS + topic: {MIN_ISR: size} for topic, size in min_isr.items()}
+        if earlier := self._open.get(broker):
+            earlier.absence.ended_ns = _ns(now_s)
+        self._open[broker] = _Stop(Absence(broker, action, _ns(now_s)), at)
+        self._stops.append(self._open[broker])
 
     def note_start(self, broker: int) -> None:
         """Count a command that is to bring a broker back."""
@@ -69,78 +65,64 @@ class StopLog:
 
     def note_broker(self, broker: Broker, now_s: float) -> bool:
         """Note when a broker has stopped or returned. Return True if that is new."""
-        if (stop := self._open.get(broker.id)) is None or stop.back_s is not None:
+        if broker.id not in self._open or (absence := self._open[broker.id].absence).back_ns is not None:
             return False
-        if stop.down_s != broker.down_s:
-            stop.down_s = broker.down_s
+        down_ns = None if broker.down_s is None else _ns(broker.down_s)
+        if absence.down_ns != down_ns:
+            absence.down_ns = down_ns
             return True
-        if stop.down_s is not None and broker.seen.serves(stop.down_s):
-            stop.back_s = now_s
-        return stop.back_s is not None
+        if broker.down_s is not None and broker.seen.serves(broker.down_s):
+            absence.back_ns = _ns(now_s)
+        return absence.back_ns is not None
 
     def note_partitions(
         self, asked_s: float, partitions: Mapping[TopicPartition, Partition], brokers: Mapping[int, Broker]
     ) -> None:
         """Apply the metadata of all topics, which was requested at `asked_s`."""
-        if not self._open and not self._ongoing:
+        if not self._open and self._outages.is_writable:
             return
+        self._read_ns = _ns(asked_s)
         down_s = {
             broker.id: broker.down_s
             for broker in brokers.values()
             if broker.down_s is not None and broker.seen.answered_s <= broker.down_s <= asked_s
         }
-        newly_down_s, self._down_s = dict(down_s.items() - self._down_s.items()), down_s
-        before, self._ongoing = self._ongoing, {}
-        for key, partition in partitions.items():
-            # A dead or paused member of the ISR has held up the writes since it stopped, whenever that is read.
-            # One that has joined the ISR since is back, even if it has not answered us yet.
-            silent = down_s if key in before else newly_down_s
-            silent_s = [silent[broker] for broker in partition.isr if broker in silent]
-            min_isr = effective_min_isr(self.min_isr.get(key.topic, 1), partition.replicas, partition.replicas)
-            effect: OutageEffect
-            if partition.leader == NO_LEADER or partition.leader in silent:
-                effect = "offline"
-            elif len(partition.isr) < min_isr:
-                effect = "rejecting"
-            elif silent_s:
-                effect = "waiting"
-            else:
-                continue
-            outage = self._ongoing[key] = before.get(key) or _PolledOutage(
-                key, effect, min([asked_s, *silent_s]), asked_s
-            )
-            if effect != "waiting":
-                outage.effect = effect
-        for outage in before.values():
-            outage.ended_s = asked_s
+        self._apply_metadata(partitions, answering=self._state.brokers.keys() - down_s.keys())
+        # A dead or paused member of the ISR has held up the writes since it stopped, whenever that is read.
+        for broker, since_s in sorted(down_s.items() - self._down_s.items(), key=lambda item: item[1]):
+            step = self._step(_ns(since_s))
+            step.put_broker(broker, entities.Broker(Process.DEAD))
+            self._outages.apply(step.event, step.changes)
+        self._down_s = down_s
         for broker, stop in list(self._open.items()):
-            stop.outages.update(one for key, one in self._ongoing.items() if broker in partitions[key].replicas)
-            is_back = stop.back_s is not None and stop.back_s <= asked_s
-            if is_back and all(broker in one.isr for one in partitions.values() if broker in one.replicas):
-                self._open.pop(broker).in_sync_s = asked_s
+            absence, held = stop.absence, {key: one for key, one in partitions.items() if broker in one.replicas}
+            absence.partitions = absence.partitions.union(held)
+            is_back = absence.back_ns is not None and absence.back_ns <= self._read_ns
+            if is_back and all(broker in one.isr for one in held.values()):
+                absence.ended_ns = absence.in_sync_ns = self._read_ns
+                del self._open[broker]
+
+    def _apply_metadata(self, partitions: Mapping[TopicPartition, Partition], answering: set[int]) -> None:
+        """Store the partitions, and that brokers are back. One that has joined an ISR need not have answered us yet."""
+        step, known = self._step(self._read_ns), self._state.partitions
+        joined = (set(one.isr).difference(known[key].isr) for key, one in partitions.items() if key in known)
+        for broker in answering.union(*joined):
+            step.put_broker(broker, None)  # a broker that the state does not have counts as live
+        for key in known.keys() - partitions.keys():
+            step.put_partition(key, None)
+        for key, one in partitions.items():
+            # Kafka 4 empties the ISR of an offline partition, which the model would take for one that is being created.
+            step.put_partition(key, one._replace(isr=one.isr or self._state.partition(key).isr or one.replicas))
+        self._outages.apply(step.event, step.changes)
+
+    def _step(self, t_ns: int) -> Transition:
+        return Transition(self._state, {"event": "partitions_checked", "t_ns": t_ns})
 
     def rows(self) -> list[DatedStop]:
         """Return a row for each stop, in their order."""
-        return [self._row(stop) for stop in self._stops]
+        outages = self._outages.shown_since(-inf, self._read_ns)
+        return [{**stop.absence.row(outages), "at": stop.at, "starts": stop.starts} for stop in self._stops]
 
-    def _row(self, stop: Stop) -> DatedStop:
-        def after_ms(t_s: float | None) -> float | None:
-            return None if t_s is None else round((t_s - stop.began_s) * 1000, 1)
 
-        topics: dict[str, TopicOutage] = {}
-        for outage in sorted(stop.outages, key=lambda one: (one.began_s - one.ended_s, one.effect, one.key)):
-            (topic, number), ms = outage.key, round((outage.ended_s - outage.began_s) * 1000, 1)
-            longest = TopicOutage(topic=topic, partitions=[], ms=ms, effect=outage.effect, is_ongoing=False)
-            row = topics.setdefault(topic, longest)
-            row["partitions"] = sorted({*row["partitions"], number})
-            row["is_ongoing"] |= self._ongoing.get(outage.key) is outage
-        return DatedStop(
-            at=stop.at,
-            starts=stop.starts,
-            broker=stop.broker,
-            action=stop.action,
-            down_ms=after_ms(stop.down_s),
-            back_ms=after_ms(stop.back_s),
-            in_sync_ms=after_ms(stop.in_sync_s),
-            outages=list(topics.values()),
-        )
+def _ns(t_s: float) -> int:
+    return round(t_s * NS_PER_S)

@@ -18,7 +18,7 @@ Timelines, metrics and charts work the same on live and on recorded events.
 Terms:
 
     command             one request for faults. It injects a fault for each target, so `kill 1,3` injects two.
-    incident            faults that overlap: one began while another lasted, or before clients could write again
+    incident            faults and stops that overlap: one began before the cluster had recovered from another
     prober              the built-in client that writes continuously with `acks=all`, and reads its records back
     death certificate   the supervisor closes the session of a broker whose exit the kernel has confirmed, so that
                         the failover does not wait for the session timeout

@@ -3,7 +3,7 @@
 Unless a field says otherwise, a time in milliseconds counts from just before the fault's signal was sent.
 """
 
-from typing import Final, Literal, NotRequired, TypedDict
+from typing import Final, Literal, NotRequired, TypeAlias, TypedDict, final
 
 from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.event_types import (
@@ -127,6 +127,7 @@ class PartitionOutage(TypedDict):
 class GroupOutage(TypedDict):
     """An outage of the partition of `__consumer_offsets` that stores a consumer group."""
 
+    began_ms: NotRequired[float]
     ms: float
     """For how long the group could commit no offsets."""
     no_coordinator_ms: float
@@ -141,16 +142,20 @@ class UsersReport(TypedDict):
     """The number of partitions that users' topics have now."""
     counts_acks: bool
     """False if `lost` may be incomplete, because a broker runs on another host or the recording is older."""
+    is_over: NotRequired[bool]
+    """True once no fault or stop of the incident is in effect, and all replicas are in sync again."""
     lost: list[Lost]
     """The acknowledged records that are lost."""
     lost_after: NotRequired[list[Lost]]
-    """Those that were lost after the fault was over, as in a reassignment or a restart. They are not in `lost`."""
+    """Those that were lost after the recovery, as in a reassignment or a later restart. They are not in `lost`."""
     outages: dict[str, PartitionOutage]
     """For each partition that was out: its ongoing outage, or else its longest. Slow writes are no such outage."""
     outages_after: dict[str, PartitionOutage]
-    """The same for the outages that began after the fault was over, such as those of a rolling restart."""
+    """The same for the outages that began after the recovery, such as those of a later rolling restart."""
     gaps: dict[str, Gap]
     """The longest wait of each producer that was writing, by client id."""
+    may_hide_waits: NotRequired[bool]
+    """True if another program has killed or paused a broker, which may have seen longer waits."""
     silences: NotRequired[dict[str, Silence]]
     """The ongoing or the longest silence of each producer that had one of more than a second, by client id."""
     groups: NotRequired[dict[str, GroupOutage]]
@@ -169,15 +174,17 @@ class Row(TypedDict):
     """True for a step of the failover that the fault's chart shows too."""
 
 
-class Incident(TypedDict):
-    """Faults that overlap, and the changes from the first of them to the next incident."""
+class IncidentReport(TypedDict):
+    """Faults and stops that overlap, and the changes from the first of them to the next incident."""
 
     reports: list["FaultReport"]
+    stops: NotRequired[list["StopReport"]]
     changes: list[Row]
     is_complete: bool
     """False if the first changes are no longer in memory."""
 
 
+@final
 class StopReport(TypedDict):
     """The result of a `restart` of running brokers, or of a pause by another program: `brokerdemo.stop/1`."""
 
@@ -189,7 +196,9 @@ class StopReport(TypedDict):
     stops: list[BrokerStop]
     """A row for each broker."""
     is_over: bool
-    """Whether all these brokers are in sync again."""
+    """Whether all these brokers are in sync again, or the cluster has recovered from a fault of one of them."""
+    moments: NotRequired[MomentsReport]
+    """When the last outage so far ended, and when the last broker was in sync."""
     users: NotRequired[UsersReport]
     """Absent if the cluster has no topic of a user."""
     changes: NotRequired[list[Row]]
@@ -215,6 +224,7 @@ class ClientReport(TypedDict):
     groups: list[GroupImpact]
 
 
+@final
 class FaultReport(ClientReport, FaultDetails):
     """A fault, and the cluster's recovery from it so far."""
 
@@ -302,3 +312,6 @@ class FaultReport(ClientReport, FaultDetails):
     """From `timeline` only: the events from the fault to its recovery."""
     seq: NotRequired[int]
     """For a triggered request fault only: the `seq` of the last event before the fault."""
+
+
+MemberReport: TypeAlias = FaultReport | StopReport

@@ -1,86 +1,95 @@
-"""Selects what `timeline` lists: the faults that overlap, and the changes from the first of them to the next fault."""
+"""Selects what `timeline` lists: the members of an incident, and the changes up to the next incident."""
 
-from collections.abc import Iterator
-from math import inf
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from brokerdemo import znodes
-from brokerdemo.observe.fault_report import Incident, Row, StopReport
+from brokerdemo.observe.fault_report import IncidentReport, Row
 from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, time_of
-from brokerdemo.observe.model.stop import Stop
+from brokerdemo.observe.model.incident import Member
+from brokerdemo.observe.model.stop import Absence, Stop
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import BURST_NS, Observed, dated_in, merged_in, observed_in
 from brokerdemo.observe.statements.summary import new_coordinators, summary_of
 from brokerdemo.observe.statements.wording import say
 
 NEIGHBOURS_MAX: Final = 30
-"""How many faults of an incident are listed before the selected one, and how many from that one on."""
-_ELECTIONS: Final = (t.LeaderChanged, t.CoordinatorChanged)
-_STEPS_OF_RESTART: Final = (
-    *_ELECTIONS, t.ProcessChanged, t.ZnodeChanged, t.ControllerElected, t.ReplicaChanged, t.WritesChanged, t.SlowWrites,
-    t.Truncated,
-)  # fmt: skip
+"""How many members of an incident are listed before the selected one, and how many from that one on."""
 
 
-def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *, verbose: bool = False) -> Incident:
-    """Return the incident to which a fault belongs. `verbose` lists `all_changes` instead of the summarised ones."""
-    index = fault.incident.index(fault)
-    faults = fault.incident[max(0, index - NEIGHBOURS_MAX) : index + NEIGHBOURS_MAX]
-    first = faults[0]
-    # The list ends where the next command's first fault begins. Without such a command, it runs up to now.
-    end_ns = min((later.t0_ns for later in faults[-1].next_faults), default=None)
+def incident_of(
+    model: ClusterModel, member: Member, now_ns: int | None = None, *, verbose: bool = False
+) -> IncidentReport:
+    """Return the incident of a fault or a stop. `verbose` lists `all_changes` instead of the summarised ones."""
+    incident, index = member.incident, member.incident.index(member)
+    members = incident[max(0, index - NEIGHBOURS_MAX) : index + NEIGHBOURS_MAX]
+    first, faults = members[0], [one for one in members if isinstance(one, Fault)]
+    stops = [one for one in members if isinstance(one, Stop)]
+    end_ns = min([incident.next_ns, *(later.t0_ns for later in incident[index + NEIGHBOURS_MAX :])])
     if verbose:
         listed = all_changes(model, first.t0_ns, end_ns)
     else:
-        listed = summarised_changes(model, first.t0_ns, end_ns)
-        listed = [*_with_folded_restarts(listed, model, faults[-1].period.over_ns)]
-        if any(one.clients.gaps for one in faults):  # the gaps of users' producers replace the prober's waits
+        listed = [*_with_folded_restarts(summarised_changes(model, first.t0_ns, end_ns), faults, stops)]
+        if any(one.clients.gaps for one in members):  # the gaps of users' producers replace the prober's waits
             listed = [one for one in listed if not isinstance(one.statement, t.SlowWrites)]
     changes = rows_of(model, listed, first)
-    if first.absent:  # brokers that were down before the first fault get a row without a time
+    if first.absent:  # brokers that were down before the incident get a row without a time
         changes.insert(0, {"t_ns": None, "fault": "", "text": say(t.ProcessesAre(first.absent, "unregistered"))})
     return {
         "reports": [model.report(one, now_ns) for one in faults],
+        "stops": [model.stop_report(one, now_ns) for one in stops],
         "changes": changes,
-        "is_complete": any(entry.evidence is first.injected for entry in model.history),
+        "is_complete": len(model.history) != model.history.maxlen or time_of(model.history[0]) < first.t0_ns,
     }
 
 
-def stop_with_changes(
-    model: ClusterModel, stop: Stop, now_ns: int | None = None, *, verbose: bool = False
-) -> StopReport:
-    """Return a stop's report, with the changes up to the next fault or stop that its rows do not imply."""
-    end_ns = None if stop.next_ns == inf else int(stop.next_ns)
-    listed = (all_changes if verbose else summarised_changes)(model, stop.t0_ns, end_ns)
-    if not verbose and stop.began["action"] == "restart":
-        # After a restart, the preferred leaders take their partitions back.
-        others = _with_folded_restarts(listed, model, stop.t0_ns)
-        listed = [one for one in others if one.evidence is not stop.began and not isinstance(one.statement, _ELECTIONS)]
-    return {**model.stop_report(stop, now_ns), "changes": rows_of(model, listed)}
+def _with_folded_restarts(
+    changes: list[Observed], faults: Sequence[Fault], stops: Sequence[Stop]
+) -> Iterator[Observed]:
+    """Leave out the routine steps of restarts, because the table has a row for each restarted broker.
 
-
-def _with_folded_restarts(changes: list[Observed], model: ClusterModel, since_ns: float) -> Iterator[Observed]:
-    """Replace the routine steps of each restart from `since_ns` on by one row. It has a report of its own."""
-    restarts = [stop for stop in model.stops.values() if stop.began["action"] == "restart" and stop.t0_ns >= since_ns]
+    The list keeps the beginning of a restart, unless the heading has it, and each turn during which a fault began.
+    """
+    restarts = {stop.id: stop for stop in stops if stop.began["action"] == "restart"}
+    turns = [turn for stop in restarts.values() for turn in stop.absences]
+    failed = {NO_LEADER, *(fault.target for fault in faults)}
     for one in changes:
-        if isinstance(began := one.statement, t.StopBegan) and began.stop in (stop.id for stop in restarts):
-            if one.evidence is (own := model.stop(began.stop)).began:
-                yield one._replace(statement=began._replace(subjects=tuple(each.broker for each in own.absences)))
-            continue
-        is_during = any(stop.t0_ns <= one.t_ns <= stop.period.over_ns + BURST_NS for stop in restarts)
-        is_unclean = t.variant_of(one.statement) is t.ReplicaStep.ELECTED_UNCLEANLY
-        if not is_during or is_unclean or not isinstance(one.statement, _STEPS_OF_RESTART):
+        if not isinstance(began := one.statement, t.StopBegan) or began.stop not in restarts:
+            if not _is_step_of_restart(one, [turn for turn in turns if turn.asked_ns <= one.t_ns], failed):
+                yield one
+        elif one.evidence is (stop := restarts[began.stop]).began and stop is not stop.incident[0]:
+            yield one._replace(statement=began._replace(subjects=tuple(turn.broker for turn in stop.absences)))
+        elif any(turn.asked_ns == one.t_ns <= fault.t0_ns < turn.ended_ns for turn in turns for fault in faults):
             yield one
 
 
-def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: int | None = None) -> list[Observed]:
+def _is_step_of_restart(one: Observed, turns: Sequence[Absence], failed: set[int | str]) -> bool:
+    """Return True if a change is routine after these turns of restarts have begun. Faults have hit the `failed`."""
+    away = {turn.broker for turn in turns if one.t_ns <= turn.ended_ns + BURST_NS}
+    match one.statement:
+        case t.ProcessChanged(processes):
+            return away.issuperset(processes)
+        case t.ZnodeChanged(paths):
+            return bool(away) and set(paths) <= {znodes.MASTER, *(f"{znodes.WORKERS}/{broker}" for broker in away)}
+        case t.LeaderChanged(_, old, new) | t.CoordinatorChanged(_, old, new):
+            is_preferred_election = old not in failed and any(turn.broker == new for turn in turns)
+            return (new if old == NO_LEADER else old) in away or is_preferred_election
+        case t.ReplicaChanged(_, broker, t.ReplicaStep.LEFT_ISR | t.ReplicaStep.JOINED_ISR):
+            return broker in away
+        case t.ControllerElected() | t.WritesChanged() | t.SlowWrites():
+            return bool(away)
+    return False
+
+
+def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: float | None = None) -> list[Observed]:
     """Return the changes in a period that `timeline` lists."""
     return [one for one in summary_of(_between(model, begin_ns, end_ns), model.state) if not _is_for_replays(one)]
 
 
-def all_changes(model: ClusterModel, begin_ns: int, end_ns: int | None = None) -> list[Observed]:
+def all_changes(model: ClusterModel, begin_ns: int, end_ns: float | None = None) -> list[Observed]:
     """Return the changes in a period that `timeline --verbose` lists: each step, also of internal topics."""
     history, state = _between(model, begin_ns, end_ns), model.state
     dated = dated_in(history, state)
@@ -88,20 +97,20 @@ def all_changes(model: ClusterModel, begin_ns: int, end_ns: int | None = None) -
     return [one for one in changes if not _is_for_replays(one)]
 
 
-def listed_changes(model: ClusterModel, begin_ns: int, end_ns: int | None = None) -> list[Observed]:
+def listed_changes(model: ClusterModel, begin_ns: int, end_ns: float | None = None) -> list[Observed]:
     """Return the changes in a period that the live page lists: each step, but few of internal topics."""
     changes = observed_in(_between(model, begin_ns, end_ns), model.state)
     return [one for one in changes if not _is_for_replays(one)]
 
 
-def _between(model: ClusterModel, begin_ns: int, end_ns: int | None) -> list[Entry]:
+def _between(model: ClusterModel, begin_ns: int, end_ns: float | None) -> list[Entry]:
     return [entry for entry in model.history_since(begin_ns) if end_ns is None or time_of(entry) < end_ns]
 
 
-def rows_of(model: ClusterModel, changes: list[Observed], charted: Fault | None = None) -> list[Row]:
-    """Word these changes, and mark those that the chart of the fault `charted` shows too."""
+def rows_of(model: ClusterModel, changes: list[Observed], first: Member | None = None) -> list[Row]:
+    """Word these changes, and mark those that the chart of an incident's `first` member shows too."""
     # A row that cannot name all its partitions prefers those that users' producers wrote to.
-    written = set[str]().union(*(fault.clients.written for fault in (charted.incident if charted else model.latest)))
+    written = set[str]().union(*(member.clients.written for member in (first.incident if first else model.latest)))
     rows = []
     for one in changes:
         name = one.statement.injected["fault"] if isinstance(one.statement, t.FaultBegan) else ""
@@ -109,7 +118,7 @@ def rows_of(model: ClusterModel, changes: list[Observed], charted: Fault | None 
         # A deleted znode becomes a fault only after its first effects. The model has dated it back to before them.
         t_ns = model.faults[name].t0_ns if name in model.faults else one.t_ns
         row = Row(t_ns=t_ns, fault=name, text=say(one.statement, written=written))
-        if charted and _is_in_chart(one, charted):
+        if isinstance(first, Fault) and _is_in_chart(one, first):
             row["is_in_chart"] = True
         rows.append(row)
     return sorted(rows, key=lambda row: (row["t_ns"], not row["fault"]))  # at equal times, the fault comes first

@@ -55,7 +55,7 @@ class GroupSample(TypedDict):
 
 
 class Gap(TypedDict):
-    """The longest time for which a record of a producer waited, until its acknowledgement left the broker.
+    """The longest time for which a record of a producer waited, until its acknowledgement or its last rejection.
 
     It ends after `fault` began. If an overlapping fault came first, it may begin with that one.
     """
@@ -149,7 +149,7 @@ class Wait(TypedDict):
     arrived_ns: int
     """When this broker first received it."""
     until_ns: int
-    """When its acknowledgement left the broker, or else the time of the sample."""
+    """When its response left the broker, or else the time of the sample."""
 
 
 class Acked(TypedDict):
@@ -183,6 +183,8 @@ class Writes(TypedDict):
     """The number of acknowledged records."""
     errors: dict[str, int]
     acked: Acked | None
+    rejected: Wait | None
+    """The rejected batch that had waited longest. If its producer retries it, it waits longer still."""
 
 
 class BrokerSample(TypedDict):

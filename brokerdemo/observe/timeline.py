@@ -1,4 +1,4 @@
-"""Decides what a fault's timeline shows: a chart, a list of changes, and the measurements. `waterfall` draws it."""
+"""Decides what an incident's timeline shows: a chart or a table, the changes, and the results. `waterfall` draws it."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -8,9 +8,10 @@ from brokerdemo.observe import broker_stops
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
 from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, processes_name
-from brokerdemo.observe.fault_report import FaultReport, Incident, Row, StopReport
+from brokerdemo.observe.fault_report import FaultReport, IncidentReport, MemberReport, Row, StopReport
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.measurements import Reports, faults_among
 from brokerdemo.observe.statements.types import RecoveryVerdict
 
 ROWS_MAX: Final = 150
@@ -34,48 +35,36 @@ class Timeline(NamedTuple):
     """The time from which all others count."""
     headline: str
     tag: str
-    """The ids of the faults, for the right end of the heading."""
+    """The ids of the faults and stops, for the right end of the heading."""
     stages: Sequence[Stage]
     """Empty if there is no chart."""
     lines: Sequence[Line]
     results: Sequence[t.Statement]
     repair: Sequence[str]
-    table: Sequence[str] = ()
-    """For a stop: a heading, and a line for each broker."""
+    table: Sequence[str]
+    """If there are stops: a heading, and a line for each stopped broker."""
 
 
-def timeline_of_stop(report: StopReport) -> Timeline:
-    """Return what `restart` and `timeline` print about a stop."""
-    brokers = processes_name([row["broker"] for row in report["stops"]])
-    heading = f"restart -> {brokers}" if report["action"] == "restart" else f"SIGSTOP -> {brokers} (by another program)"
-    t0_ns, tag, repair = report["t_ns"], f"stop {report['stop']}", report.get("repair", ())
-    lines, table = lines_of(report.get("changes", ()), t0_ns), broker_stops.table(report["stops"])
-    return Timeline(None, t0_ns, heading, tag, [], lines, answers.of_stop(report), repair, table)
-
-
-def summary_of(command: Sequence[FaultReport], incident: Incident | None = None) -> Timeline:
-    """Return what a fault command prints. It begins with the command, and has either a chart or a list.
+def summary_of(command: Reports, incident: IncidentReport | None = None) -> Timeline:
+    """Return what a fault command or `restart` prints. It begins with the command, and has either a chart or a list.
 
     A supervisor of an earlier release reports no incident.
     """
-    reports = with_latest_answers(command, incident)
-    if incident and measurements.recovery(reports).verdict in (
-        RecoveryVerdict.NO_OUTAGE,
-        RecoveryVerdict.NO_OUTAGE_SO_FAR,
-    ):
-        # The list also has the changes of later faults, so the verdict must not deny their outages. Example: a slow
+    # The incident's reports are the better ones, because the supervisor has sampled the brokers for them.
+    members, names = _members(incident), set(map(_id_of, command))
+    reports = [report for report in members if _id_of(report) in names] or command
+    if measurements.verdict(reports)[0] in (RecoveryVerdict.NO_OUTAGE, RecoveryVerdict.NO_OUTAGE_SO_FAR):
+        # The list also has the changes of later members, so the verdict must not deny their outages. Example: a slow
         # disk causes no outage, but a leader is killed while its command still waits.
-        reports += [report for report in incident["reports"] if report["t_ns"] > command[-1]["t_ns"]]
+        reports = [*reports, *(report for report in members if report["t_ns"] > command[-1]["t_ns"])]
     timeline = _without_list(command, reports, incident)
     if incident and not timeline.stages:
         # The incident may have begun with an earlier command, whose rows are left out. So is the row without a time,
         # which names the brokers that were down before the incident.
         rows = [row for row in incident["changes"] if (row["t_ns"] or 0) >= timeline.t0_ns]
         timeline = timeline._replace(lines=_listed(rows, incident, timeline.t0_ns))
-    timeline = _with_results(timeline, reports, incident)
-    return timeline._replace(
-        results=[result for result in timeline.results if not _is_implied(result, timeline.results)]
-    )
+    results = _results(timeline, reports, incident)
+    return timeline._replace(results=[result for result in results if not _is_implied(result, results)])
 
 
 def _is_implied(result: t.Statement, results: Sequence[t.Statement]) -> bool:
@@ -99,13 +88,15 @@ def _confirms(probed: t.Probed, results: Sequence[t.Statement]) -> bool:
     return wait is None or (not wait.is_waiting and wait.ms <= recovery.ms + answers.SIMILAR_MS)
 
 
-def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None) -> Timeline:
-    """Return what `timeline` prints: the whole incident to which the faults of one command belong.
+def timeline_of(command: Reports, incident: IncidentReport | None = None) -> Timeline:
+    """Return what `timeline` prints: the whole incident to which a stop or the faults of one command belong.
 
     Beside a chart, a long list omits what the chart shows, so that both fit on a screen. Example: "/workers/2 is
     deleted" is the chart's row DETECTED, which also says why.
     """
     timeline = verbose_timeline_of(command, incident)
+    if timeline.table:  # these are about the failover of one fault, and not about the incident
+        return timeline._replace(results=[result for result in timeline.results if not _is_detail(result)])
     if incident is None or not timeline.stages or len(incident["changes"]) <= ROWS_BESIDE_CHART_MAX:
         return timeline
     rows = [row for row in incident["changes"] if not row.get("is_in_chart")]
@@ -113,67 +104,77 @@ def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None
     return timeline._replace(lines=_listed(rows, incident, timeline.t0_ns), results=results)
 
 
-def verbose_timeline_of(command: Sequence[FaultReport], incident: Incident | None) -> Timeline:
+def _is_detail(result: t.Statement) -> bool:
+    return isinstance(result, t.Method) or (isinstance(result, t.Probed) and role_of(result) != "bad")
+
+
+def verbose_timeline_of(command: Reports, incident: IncidentReport | None) -> Timeline:
     """Return what `timeline --verbose` prints: every change in `incident`, also those that the chart shows."""
-    if incident and len(incident["reports"]) > len(command):  # faults of other commands overlap
-        reports = incident["reports"]
-    else:
-        reports = with_latest_answers(command, incident)
+    reports = _members(incident) or command
     timeline = _without_list(command, reports, incident)
     if incident:
         timeline = timeline._replace(lines=_listed(incident["changes"], incident, timeline.t0_ns))
-    timeline = _with_results(timeline, reports, incident)
-    return timeline._replace(results=[*timeline.results, *measurements.circumstances(command[0])])
+    circumstances = measurements.circumstances(timeline.fault) if timeline.fault else ()
+    return timeline._replace(results=[*_results(timeline, reports, incident), *circumstances])
 
 
-def with_latest_answers(command: Sequence[FaultReport], incident: Incident | None) -> list[FaultReport]:
-    """Return the reports of a command with the field `users` of its incident, for which the brokers were sampled."""
-    # The supervisor samples the brokers when it is asked for an incident, but not for a fault's report. A report
-    # has no `users` if the cluster has no topic of a user, or if it is of an earlier release.
-    latest = (
-        {report["fault"]: report["users"] for report in incident["reports"] if "users" in report} if incident else {}
-    )
-    return [
-        report | {"users": latest[report["fault"]]} if report.get("fault") in latest else report for report in command
-    ]
+def _members(incident: IncidentReport | None) -> Reports:
+    """Return the reports of an incident's faults and stops, oldest first."""
+    members: Reports = [*incident["reports"], *incident.get("stops", ())] if incident else []
+    return sorted(members, key=lambda report: report["t_ns"])
 
 
-def _recovery(reports: Sequence[FaultReport], incident: Incident | None) -> t.Recovery:
+def _id_of(report: MemberReport) -> str:
+    return report["stop"] if "stop" in report else report.get("fault", "?")
+
+
+def _recovery(reports: Reports, incident: IncidentReport | None) -> t.Recovery:
     recovery = measurements.recovery(reports, [report["fault"] for report in incident["reports"]] if incident else ())
     return recovery._replace(overlapping=_whole_faults(recovery.overlapping, incident))
 
 
-def _whole_faults(ids: Sequence[str], incident: Incident | None) -> t.Names:
+def _whole_faults(ids: Sequence[str], incident: IncidentReport | None) -> t.Names:
     """Return these ids of faults, with the parts of a client's fault replaced by its one id."""
     whole = {one["fault"]: one["part_of"] for one in incident["reports"] if "part_of" in one} if incident else {}
     return tuple(dict.fromkeys(whole.get(name, name) for name in ids))
 
 
-def _without_list(
-    command: Sequence[FaultReport], reports: Sequence[FaultReport], incident: Incident | None
-) -> Timeline:
-    """Return the heading and the chart. The heading names the first command, from which the times count."""
-    fault, first = command[0], reports[0]
+def _without_list(command: Reports, reports: Reports, incident: IncidentReport | None) -> Timeline:
+    """Return the heading, the table and the chart. The heading names the first command, from which the times count."""
+    first, together = reports[0], measurements.size_of_command(reports[0])
     # While the coordination service is disturbed, the stages say more about that than about the broker.
     is_of_brokers = incident is None or all(isinstance(report["target"], int) for report in incident["reports"])
-    is_charted = len(reports) == 1 and has_chart(fault) and is_of_brokers
-    stages = stages_of(fault, _recovery(reports, incident)) if is_charted else []
-    together = measurements.size_of_command(first)
-    later = _whole_faults([report["fault"] for report in reports[together:]], incident)
-    tag = f"fault {first.get('fault', '?')}" + (f", then {some(later, 3)}" if later else "")
-    return Timeline(fault, first.get("t_ns", 0), headline(reports[:together]), tag, stages, [], [], [*_repair(fault)])
+    stages: list[Stage] = []
+    if "stop" not in first and len(reports) == 1 and is_of_brokers and has_chart(first):
+        stages = stages_of(first, _recovery(reports, incident))
+    later = _whole_faults([*map(_id_of, reports[together:])], incident)
+    tag = f"{'stop' if 'stop' in first else 'fault'} {_id_of(first)}" + (f", then {some(later, 3)}" if later else "")
+    heading = _headline_of_stop(first) if "stop" in first else headline(faults_among(reports)[:together])
+    rows = [row for report in reports if "stop" in report for row in report["stops"]]
+    fault, table = next(iter(faults_among(command)), None), broker_stops.table(rows) if rows else []
+    return Timeline(fault, first.get("t_ns", 0), heading, tag, stages, [], [], [*_repair(command[0])], table)
 
 
-def _listed(rows: Sequence[Row], incident: Incident, t0_ns: int) -> list[Line]:
+def _headline_of_stop(report: StopReport) -> str:
+    brokers = processes_name([row["broker"] for row in report["stops"]])
+    return f"restart -> {brokers}" if report["action"] == "restart" else f"SIGSTOP -> {brokers} (by another program)"
+
+
+def _listed(rows: Sequence[Row], incident: IncidentReport, t0_ns: int) -> list[Line]:
     """Return the lines for some rows of an incident, after a note if its first changes are no longer in memory."""
     earlier = [] if incident["is_complete"] else [Line("", "", "(earlier changes are only in events.ndjson)")]
     return earlier + lines_of(rows, t0_ns)
 
 
-def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: Incident | None) -> Timeline:
-    """Add the results: the verdict, the user's losses and outages, what is still pending, and the prober's line."""
+def _results(timeline: Timeline, reports: Reports, incident: IncidentReport | None) -> list[t.Statement]:
+    """Return the verdict, the user's losses and outages, what is still pending, and the prober's line."""
+    answered: list[t.Statement] = [*answers.answers(reports)]
+    if not faults_among(reports):
+        return answered  # the table has the times of the recovery
+    if any("last_stop" in report for report in reports):  # the outages of a later stop are among its own answers
+        answered = [one for one in answered if not (isinstance(one, t.PartitionsOut) and one.is_after_fault)]
     recovery = _recovery(reports, incident)
-    results: list[t.Statement | None] = [recovery, *answers.answers(reports)]
+    results: list[t.Statement | None] = [recovery, *answered]
     if not timeline.lines:  # otherwise the list has these
         results += [measurements.given_up(reports), *answers.new_coordinators(reports)]
         # The heading does not say which request has triggered a request fault.
@@ -187,7 +188,7 @@ def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: 
     ]
     results += [one for one in pending if not (has_writers and t.variant_of(one) is t.PartitionState.PROBER_WAITS)]
     results.append(answers.prober(reports, recovery.overlapping))
-    return timeline._replace(results=[result for result in results if result])
+    return [result for result in results if result]
 
 
 def lines_of(rows: Sequence[Row], t0_ns: int) -> list[Line]:
@@ -230,10 +231,10 @@ def role_of(statement: t.Statement) -> str:
     return ""
 
 
-def _repair(fault: FaultReport) -> Iterator[str]:
+def _repair(fault: MemberReport) -> Iterator[str]:
     """Yield the supervisor's advice. A supervisor of an earlier release gives none, so derive it from the fault."""
-    if "repair" in fault:
-        yield from fault["repair"]
+    if "repair" in fault or "stop" in fault:
+        yield from fault.get("repair", ())
         return
     if fault.get("healed_ms") is not None or "for_ms" in fault:
         return  # it has ended, or will end by itself

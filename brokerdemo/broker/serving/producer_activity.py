@@ -122,11 +122,12 @@ class ProducerActivity:
                     self._count_ack(exchange, key, sent_ns)
 
     def _count_error(self, exchange: Exchange, key: PartitionKey, sent_ns: int) -> None:
-        errors = self._slice(exchange, key, sent_ns)["errors"]
+        writes = self._slice(exchange, key, sent_ns)
         name = ErrorCode(exchange.errors[key]).name  # type: ignore[call-arg]
-        errors[name] = errors.get(name, 0) + 1
+        writes["errors"][name] = writes["errors"].get(name, 0) + 1
         if (batch := exchange.batches.get(key)) is not None:
             self._rejected_ns.setdefault((exchange.client_id, key, batch.first_ms), exchange.arrived_ns)
+            _add_rejected(writes, self._wait(exchange, key, sent_ns))
             if len(self._rejected_ns) > ENTRIES_MAX:
                 del self._rejected_ns[next(iter(self._rejected_ns))]
 
@@ -153,7 +154,7 @@ class ProducerActivity:
         if not slices or slices[-1]["answered_ns"] // STALL_NS != sent_ns // STALL_NS:
             slices.append({
                 "client_id": exchange.client_id, "partition": str(TopicPartition(*key)), "acks": "", "answered_ns": 0,
-                "records": 0, "errors": {}, "acked": None,
+                "records": 0, "errors": {}, "acked": None, "rejected": None,
             })  # fmt: skip
             if len(slices) > SLICES_MAX:
                 _merge(slices[0], slices.pop(1))
@@ -172,6 +173,13 @@ def _merge(writes: Writes, later: Writes) -> None:
         writes["errors"][name] = writes["errors"].get(name, 0) + count
     if later["acked"] is not None:
         _add_acked(writes, later["acked"])
+    if later["rejected"] is not None:
+        _add_rejected(writes, later["rejected"])
+
+
+def _add_rejected(writes: Writes, later: Wait) -> None:
+    waits = writes["rejected"] or later, later
+    writes["rejected"] = max(waits, key=lambda wait: wait["until_ns"] - min(wait["stamped_ns"], wait["arrived_ns"]))
 
 
 def _add_acked(writes: Writes, later: Acked) -> None:

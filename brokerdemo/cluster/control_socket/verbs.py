@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeAlias, TypeVar
 if TYPE_CHECKING:
     from brokerdemo.cluster import replies
     from brokerdemo.observe.event_types import RecordsChecked
-    from brokerdemo.observe.fault_report import FaultReport, Incident, StopReport
+    from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
 
 _Arguments = ParamSpec("_Arguments")
 Reply = TypeVar("Reply")
@@ -116,7 +116,7 @@ def events(*, follow: bool = False, since: Since = None) -> replies.EventsReply:
 @Verb
 def timeline(*, fault: str = "last") -> FaultReport: ...
 @Verb
-def incident(*, fault: str = "last", verbose: bool = False) -> Incident: ...
+def incident(*, fault: str = "last", verbose: bool = False) -> IncidentReport: ...
 @Verb
 def stop_report(*, stop: str = "last", verbose: bool = False) -> StopReport: ...
 @Verb

@@ -30,7 +30,7 @@ from brokerdemo.listeners import PLAINTEXT, added_listeners
 from brokerdemo.observe.event_types import FaultInjected
 from brokerdemo.observe.fault_kinds import details_of
 from brokerdemo.observe.fault_report import Degraded
-from brokerdemo.observe.model.entities import NO_LEADER, Broker
+from brokerdemo.observe.model.entities import NO_LEADER, Broker, Process
 from brokerdemo.observe.model.outages import has_leader
 from brokerdemo.observe.model.remedies import timers
 from brokerdemo.observe.model.state import State
@@ -219,6 +219,8 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
             "local": broker is not None,
             "data_dir": None if broker is None else str(broker.data_dir),
         }
+        if seen.process is Process.STOPPING:
+            entry["stopping"] = True
         if broker is not None and broker.earlier_addresses:
             entry["port_changes"] = len(broker.earlier_addresses)
         if child is not None:

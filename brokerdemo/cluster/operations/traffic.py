@@ -11,12 +11,12 @@ from brokerdemo.cluster.processes.demo_clients import ACKS, SIGNALS
 from brokerdemo.cluster.replies import SampleReply, TrafficReply
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.fault_report import Incident, StopReport
-from brokerdemo.observe.incident import stop_with_changes
+from brokerdemo.observe.fault_report import IncidentReport, StopReport
+from brokerdemo.observe.incident import incident_of
 
 
-async def incident(context: ClusterContext, request: Request) -> Incident:
-    context.model.fault(request.text("fault", "last"))  # take no sample for an unknown fault
+async def incident(context: ClusterContext, request: Request) -> IncidentReport:
+    context.model.member(request.text("fault", "last"))  # take no sample for an unknown fault
     await context.sampler.before_report()
     return await event_log.incident(context, request)
 
@@ -25,7 +25,8 @@ async def stop_report(context: ClusterContext, request: Request) -> StopReport:
     stop = context.model.stop(request.text("stop", "last"))
     await context.coordination.read_or_last_known()  # this corrects the model
     await context.sampler.before_report()
-    report = stop_with_changes(context.model, stop, time.monotonic_ns(), verbose=request.flag("verbose"))
+    report = context.model.stop_report(stop, time.monotonic_ns())
+    report["changes"] = incident_of(context.model, stop, verbose=request.flag("verbose"))["changes"]
     report["repair"] = obstacles.repairs(context, [one.broker for one in stop.absences if one.in_sync_ns is None])
     return report
 

@@ -7,11 +7,12 @@
     outages.py             the intervals in which partitions took no writes, or lacked an in-sync replica
     history.py             the changes and outages in their order, which `timeline` lists
     remedies.py            the repairs and the announced replica moves that concern an outage
+    incident.py            faults and stops that overlap, and what these members have in common
     fault.py               one fault; `injections.py` says what each kind can do
     failover.py            collects a fault's milestones, with `target_partitions.py`
     stages.py              derives the stages from the milestones
     recovery.py            dates the moment at which clients could write again
-    stop.py                a restart, or a pause by another program; `period.py` has what it shares with a fault
+    stop.py                a restart, or a pause by another program
     reports.py             the JSON objects for a fault and for outages
     producers.py           the rates, errors, waits and silences of users' producers, from the brokers' samples
     disruptions.py         the times from which a producer's silence counts

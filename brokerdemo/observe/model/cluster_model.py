@@ -14,7 +14,6 @@ from itertools import takewhile
 from math import inf
 from typing import Final, cast
 
-from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_types as ev
@@ -27,7 +26,8 @@ from brokerdemo.observe.model.entities import Change, PartitionChange
 from brokerdemo.observe.model.failover import Phase
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of, time_of
-from brokerdemo.observe.model.outages import Outages
+from brokerdemo.observe.model.incident import Incident, Member
+from brokerdemo.observe.model.outages import LATE_NS, Outages
 from brokerdemo.observe.model.reports import outages_json, report_of, stop_report_of
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
@@ -38,7 +38,7 @@ FAULTS_MAX: Final = 1_000
 STOPS_MAX: Final = 100
 HISTORY_MAX: Final = 40_000
 TOUCHED_MAX: Final = 10
-"""Lost records or a producer's gap mark the reports of only this many of an incident's latest faults as changed."""
+"""Lost records or a sample mark the reports of only this many of an incident's latest faults as changed."""
 PARTITION_EVENTS: Final = frozenset({"leader_started", "follower_started", "isr_changed", "partition_offline"})
 """The events that change one partition and nothing else. A failover has about three for each affected partition."""
 
@@ -69,10 +69,6 @@ class Update:
         if fault not in self.to_check:
             self.to_check.append(fault)
 
-    def touch_incident(self, fault: Fault) -> None:
-        """Record that the reports of this fault and of those that overlap with it have changed."""
-        self.touched |= {one.id: one for one in fault.incident[-TOUCHED_MAX:]}
-
 
 class ClusterModel:
     """Everything that is known about one cluster. Pass each event to `apply`, in the order of `seq`."""
@@ -89,6 +85,8 @@ class ClusterModel:
         """The latest stops by id, oldest first."""
         self.open_stops: list[Stop] = []
         """The stops that no later fault or stop has followed since they were over."""
+        self.incident = Incident()
+        """The latest incident."""
         self.now_ns = 0
         """The time of the latest event."""
         self.latest: list[Fault] = []
@@ -123,9 +121,13 @@ class ClusterModel:
             self._end_command(event, update)  # before its own outages begin
         self.history.extend(entries_of(event, update.changes, self.outages.apply(event, update.changes)))
         self._feed_faults(event, update)
-        self._feed_stops(event, update)
+        update.stops = [stop for stop in self.open_stops if stop.feed(event, self.state)]
         if is_a(event, ev.FaultInjected):
             self._add_fault(event, update)
+        elif is_a(event, ev.StopBegan):
+            update.stops = [*update.stops, self._add_stop(event)]
+        elif is_a(event, ev.BrokersSampled):
+            self._note_producers(event)
         elif is_a(event, ev.PartitionsChecked):
             self._decide(event, update)
         return update
@@ -149,23 +151,6 @@ class ClusterModel:
             if fault.failover.phase is not Phase.DONE and fault.failover.partitions.is_affected_by(change):
                 return True
         return False
-
-    def _feed_stops(self, event: BaseEvent, update: Update) -> None:
-        update.stops = [stop for stop in self.open_stops if stop.feed(event, self.state)]
-        self.open_stops = [stop for stop in self.open_stops if stop.next_ns == inf]
-        if not is_a(event, ev.StopBegan):
-            return
-        incident_ns = _in_effect_since([*self.latest, *self.stops.values()], event["t_ns"])
-        stop = self.stops.setdefault(event["stop"], Stop(event, self.state, incident_ns))
-        stop.add(event, self.state)
-        update.stops = [*update.stops, stop]
-        if stop not in self.open_stops:
-            self.open_stops.append(stop)
-        if len(self.stops) > STOPS_MAX:
-            del self.stops[next(iter(self.stops))]
-        for fault in self.latest:
-            if fault.period.over_ns < event["t_ns"]:
-                fault.next_stop_ns = min(fault.next_stop_ns, event["t_ns"])
 
     def _open_faults(self) -> Collection[Fault]:
         """Return the faults that an event can still change."""
@@ -206,21 +191,18 @@ class ClusterModel:
                 if fault.has_moments and fault.moments.replicated_ns is None:
                     fault.impact.given_up += event["records"]
                     update.advance(fault)
-        elif is_a(event, ev.RecordsLost) and self.latest:
-            # The faults of one command share their incident, so any of them will do.
-            update.touch_incident(self.latest[0])
-        elif is_a(event, ev.BrokersSampled):
-            self._note_producers(event, update)
+        elif is_a(event, ev.RecordsLost | ev.BrokersSampled) and self.latest:
+            update.touched |= {one.id: one for one in self.latest[0].incident[-TOUCHED_MAX:] if isinstance(one, Fault)}
         elif is_a(event, ev.GroupResumed | ev.GroupStoodStill):
             for fault in self.latest:
                 recovery.note_group(fault, event, self.state)
 
-    def _note_producers(self, sample: ev.BrokersSampled, update: Update) -> None:
+    def _note_producers(self, sample: ev.BrokersSampled) -> None:
         for fault in self.latest:
             # Waits are measured once for a command such as `kill 1 2`, under the id of its first fault.
-            if (clients := fault.clients.after(sample, self.latest[0].period)) != fault.clients:
-                fault.clients = clients
-                update.touch_incident(fault)
+            fault.clients.note(sample, self.latest[0].period)
+        for stop in self.open_stops:
+            stop.clients.note(sample, stop.period)
 
     def _end_command(self, injected: ev.FaultInjected, update: Update) -> None:
         """Decide the moments that have come before a new command's fault, although no check has followed them yet.
@@ -236,21 +218,42 @@ class ClusterModel:
         """Return True for a further fault of one command, such as that of broker 2 in `kill 1 2`."""
         return bool(self.latest) and self.latest[0].id in injected.get("injected_with", ())
 
+    def _join(self, member: Member, *, overlaps: bool) -> None:
+        """Add a member to the latest incident, or else begin a new incident with it."""
+        if not overlaps:
+            self.incident.next_ns, self.incident = member.t0_ns, Incident()
+        self.incident.add(member)
+        for stop in self.open_stops:
+            stop.next_ns = inf if stop.over_ns == inf else member.t0_ns
+        self.open_stops = [stop for stop in self.open_stops if stop.next_ns == inf]
+
+    def _add_stop(self, began: ev.StopBegan) -> Stop:
+        """Begin to follow a stop, or the next turn of a rolling restart."""
+        is_new = began["stop"] not in self.stops
+        stop = self.stops.setdefault(began["stop"], Stop(began, self.state))
+        stop.add(began, self.state)
+        if is_new:
+            self._join(stop, overlaps=self.incident.recovered_ns >= stop.t0_ns)
+        elif stop.incident is not self.incident:  # these members have begun between two turns
+            for member in self.incident:
+                stop.incident.add(member)
+            self.incident, stop.incident.next_ns = stop.incident, inf
+        if stop not in self.open_stops:
+            self.open_stops.append(stop)
+        if len(self.stops) > STOPS_MAX:
+            del self.stops[next(iter(self.stops))]
+        return stop
+
     def _add_fault(self, injected: ev.FaultInjected, update: Update) -> None:
-        """Begin to follow a fault. It joins the latest incident if that is not over."""
+        """Begin to follow a fault."""
         is_same_command = self._is_of_latest_command(injected)
-        # An incident is over once clients can write again and no cut, pause or the like is in effect. `state` has
-        # already seen this fault, which must not count.
-        other_lasting_faults = self.state.faults.keys() - {injected["fault"]}
-        overlaps = is_same_command or self._awaiting_writable or other_lasting_faults
-        fault = Fault(injected, self.state, self.latest[0].incident if overlaps else [])
-        fault.incident.append(fault)
-        fault.incident_ns = min(fault.incident_ns, _in_effect_since(self.stops.values(), fault.t0_ns))
+        fault = Fault(injected, self.state)
+        self._join(fault, overlaps=is_same_command or self.incident.over_ns == inf)
         if not is_same_command:
             preceding, self.latest = self.latest, []
             for earlier in preceding:
                 # The list is shared, so it also gets the faults of this command that are still to come.
-                earlier.next_faults = self.latest
+                earlier.next_faults, earlier.next_ns = self.latest, fault.t0_ns
                 update.touched[earlier.id] = earlier
         self.latest.append(fault)
         self.faults[fault.id] = self._recovering[fault.id] = update.touched[fault.id] = fault
@@ -374,9 +377,14 @@ class ClusterModel:
             raise ClusterError(Code.NOT_FOUND, f"no stop {name!r}", known, "brokerdemo restart all --rolling")
         return stop
 
+    def member(self, name: str) -> Fault | Stop:
+        """Return the stop with this id, or else what `fault` returns."""
+        return self.stops.get(name) or self.fault(name)
+
     def stop_report(self, stop: Stop, now_ns: int | None = None) -> StopReport:
         """Return a stop's report, as `report` does for a fault."""
-        return stop_report_of(stop, self.state, self.outages, self.now_ns if now_ns is None else now_ns)
+        now_ns = self.now_ns if now_ns is None else now_ns
+        return stop_report_of(stop, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns)
 
     def new_fault_ids(self, count: int) -> list[str]:
         """Return the ids for the faults of the next command."""
@@ -396,9 +404,8 @@ class ClusterModel:
 
     def changes_since(self, t_ns: int) -> list[Change]:
         """Return the recent changes of the state that happened at or after `t_ns`, in the order of their arrival."""
-        late_ns = 1_000 * NS_PER_MS  # how much later than other events an event may arrive
         # The history is in order of arrival, so the backward search must not stop at the first entry before `t_ns`.
-        recent = takewhile(lambda entry: time_of(entry) >= t_ns - late_ns, reversed(self.history))
+        recent = takewhile(lambda entry: time_of(entry) >= t_ns - LATE_NS, reversed(self.history))
         return [entry for entry in recent if isinstance(entry, Change) and time_of(entry) >= t_ns][::-1]
 
     def state_before(self, t_ns: int) -> State:
@@ -415,12 +422,6 @@ class ClusterModel:
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         known = self.state.broker(broker)
         return is_hit or bool(self.state.faults.of(broker)) or known.is_fenced or known.state == "paused"
-
-
-def _in_effect_since(subjects: Iterable[Fault | Stop], t_ns: int) -> int:
-    """Return when the incidents began of those faults and stops that lasted until `t_ns`, or `t_ns` if none did."""
-    periods = (one.period for one in subjects)
-    return min([t_ns, *(period.incident_ns for period in periods if period.over_ns >= t_ns)])
 
 
 def _apply_to_named_fault(fault: Fault, event: BaseEvent, update: Update) -> None:

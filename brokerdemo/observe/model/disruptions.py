@@ -7,10 +7,10 @@ from typing import Final
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.injections import may_stall_writes
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.moments import STALL_NS
 
 IN_USE_NS: Final = 10 * NS_PER_S
@@ -20,11 +20,11 @@ IN_USE_NS: Final = 10 * NS_PER_S
 class Disruptions:
     """The outages, the cuts of single clients and the very slow links of one incident, as of `now_ns`."""
 
-    def __init__(self, subject: Fault | Stop, state: State, outages: Outages, now_ns: int) -> None:
-        self.period = subject.period
+    def __init__(self, member: Member, state: State, outages: Outages, now_ns: int) -> None:
+        self.period = member.period
         self.now_ns = now_ns
-        self.is_fault = isinstance(subject, Fault)
-        self._faults = subject.incident if isinstance(subject, Fault) else []
+        self.is_fault = isinstance(member, Fault)
+        self._faults = [one for one in member.incident if isinstance(one, Fault)]
         self._state = state
         self._outages = outages
 

@@ -10,7 +10,6 @@ from math import inf
 from typing import TypeVar
 
 from brokerdemo import znodes
-from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, GivenUp
 from brokerdemo.observe.events import JSON
@@ -19,8 +18,8 @@ from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change
 from brokerdemo.observe.model.failover import Failover, Phase
-from brokerdemo.observe.model.outages import LATE_NS
-from brokerdemo.observe.model.period import Clients, Period
+from brokerdemo.observe.model.incident import Member
+from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import ReplicaMoves
 from brokerdemo.observe.moments import STALL_NS
@@ -53,35 +52,25 @@ class Impact:
     latest_check: ev.RecordsChecked | None = None
 
 
-class Fault:
+class Fault(Member):
     """A fault. `ClusterModel` feeds it the events, and decides its moments."""
 
-    def __init__(self, injected: ev.FaultInjected, state: State, incident: list["Fault"]) -> None:
+    def __init__(self, injected: ev.FaultInjected, state: State) -> None:
+        super().__init__(injected["fault"], injected["t_ns"], state)
         self.injected = injected
-        self.id = injected["fault"]
         self.target = injected["target"]
         self.has_moments = bool(injected.get("checks_partitions"))
         """False if the partitions are not checked after this fault, as after a request fault."""
-        self.counts_acks = state.counts_all_acks
-        """True if every loss of an acknowledged record causes an event."""
-        self.incident = incident
-        """The faults that overlap with this one or with each other, oldest first. They all share this list."""
         self.next_faults: Sequence[Fault] = ()
         """The faults of the next command. Their own `next_faults` continue the chain."""
-        absent = {broker for broker, known in state.brokers.items() if not known.is_registered}
-        # The deletion of a znode becomes a fault only after it has ended the target's registration.
-        self.absent = tuple(sorted(absent - {self.target} if is_znode_deletion(injected) else absent))
-        """The brokers that were not registered when the fault began."""
+        if is_znode_deletion(injected):  # it becomes a fault only after it has ended the target's registration
+            self.absent = tuple(broker for broker in self.absent if broker != self.target)
+        self.hides_waits = injected["kind"] == "exit" and stops_at_once(injected)
         self.groups = state.groups_by_partition()
         """The consumer groups when the fault began."""
         self.failover = Failover(injected, state)
         self.moments = Moments()
         self.impact = Impact()
-        self.clients = Clients(state.groups)
-        self.incident_ns: int = incident[-1].incident_ns if incident else self.t0_ns
-        """When its incident began, or a stop that was in effect at one of the incident's faults, if that is earlier."""
-        self.next_stop_ns: float = inf
-        """When the first stop began after this fault was over."""
         self.replica_moves = ReplicaMoves(self.target)
         self._state = state
         # A fault can be settled from the start: a pause of a broker whose session has already ended.
@@ -102,6 +91,7 @@ class Fault:
             return has_moved
         phase_before, stages_before = failover.phase, failover.stages
         failover.apply(event, changes)
+        self.t0_ns = failover.t0_ns
         # A fault settles twice if its partitions go offline and get leaders later. The second time counts.
         if failover.phase is not phase_before and self.settled:
             self._settled_seq = event.get("seq")
@@ -109,25 +99,16 @@ class Fault:
         return has_moved or has_reached_stage
 
     @property
-    def t0_ns(self) -> int:
-        return self.failover.t0_ns
+    def over_ns(self) -> float:
+        # Nothing measures when the effect of a request fault ends. It gets as long as a write may wait without a stall.
+        unmeasured_ns = min(self.t0_ns + STALL_NS, self.next_ns)
+        writable_ns = (self.moments.writable_ns or inf) if self.has_moments else unmeasured_ns
+        # A fault such as a kill is never healed.
+        return inf if self.is_lasting else max(writable_ns, self.failover.seen.healed or 0)
 
     @property
-    def period(self) -> Period:
-        writable_ns = self.moments.writable_ns or inf
-        # Nothing measures when the effect of a request fault ends. It gets as long as a write may wait without a stall.
-        over_ns = writable_ns if self.has_moments else self.t0_ns + STALL_NS
-        # A fault such as a kill is never healed.
-        over_ns = max([over_ns, *(inf if one.is_lasting else one.failover.seen.healed or 0 for one in self.incident)])
-        until_ns: float = inf
-        if self.next_faults and not self.is_lasting:
-            ends_ns = writable_ns if self.has_moments else 0, self.failover.seen.healed or 0
-            until_ns = max(self.next_faults[0].t0_ns, *ends_ns)
-        # A loss can come to light for as long as a replica has yet to return, and to truncate its log.
-        replicated_ns = (self.moments.replicated_ns or inf) if self.has_moments else 0
-        harmless_ns = min(max(over_ns, replicated_ns) + LATE_NS, self.next_stop_ns)
-        incident_ns = min(self.incident_ns, self.incident[0].t0_ns)  # the deletion of a znode is dated back later
-        return Period(self.id, self.t0_ns, incident_ns, writable_ns, over_ns, harmless_ns, until_ns)
+    def replicated_ns(self) -> float:
+        return (self.moments.replicated_ns or inf) if self.has_moments else self.t0_ns
 
     @property
     def recovered(self) -> bool:
@@ -162,10 +143,6 @@ class Fault:
         if self.failover.stages.detected is None:
             return None
         return stages.detected_by(self.injected, self.failover.seen, self.failover.partitions.progress)
-
-    def ms(self, t_ns: int) -> float:
-        """Convert a monotonic time to milliseconds since the fault."""
-        return round((t_ns - self.t0_ns) / NS_PER_MS, 3)
 
     def recovered_event(self, *, checking: bool) -> ev.FaultRecovered:
         """Return the event that announces the recovery. `checking` says whether the prober will read its records."""

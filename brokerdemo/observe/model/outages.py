@@ -61,22 +61,26 @@ class Cause(Enum):
         return "rejecting" if self is Cause.TOO_FEW_IN_SYNC else "waiting"
 
 
-def _serves(state: State, broker: int) -> bool:
-    """Return True if a broker is live, or is only fenced and has `--like-kafka`."""
-    known = state.broker(broker)
-    if known.is_fenced and state.started and state.started.get("like_kafka"):
-        known = known._replace(is_fenced=False)
-    return known.state == "live"
+def _serves(state: State, partition: Partition) -> bool:
+    """Return True if a partition's leader answers its producers."""
+    leader = state.broker(partition.leader)
+    if not leader.is_registered or (leader.is_fenced and not state.is_like_kafka):
+        return False
+    if leader.process is Process.STOPPING:
+        # In a controlled shutdown, a broker holds back only the writes to a partition that it can hand over, and with
+        # `--like-kafka` none. An external cluster does not show for how long a stopping broker serves.
+        return not state.is_external and (state.is_like_kafka or len(partition.isr) == 1)
+    return leader.process in (Process.RUNNING, Process.REMOTE)
 
 
 def has_leader(state: State, partition: Partition) -> bool:
-    """Return False if a partition's leader is missing, dead, fenced, starting or stopping.
+    """Return False if a partition's leader is missing, dead, fenced, starting, or holds writes back for its successor.
 
     A paused leader counts for as long as it is registered.
     """
     leader = state.broker(partition.leader)
-    is_present = leader.state == "paused" or _serves(state, partition.leader)
-    return partition.leader != NO_LEADER and leader.is_registered and is_present
+    is_paused = leader.state == "paused" and leader.is_registered
+    return partition.leader != NO_LEADER and (is_paused or _serves(state, partition))
 
 
 def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause | None:
@@ -84,7 +88,7 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
     if partition.leader == NO_LEADER:
         return Cause.NO_LEADER if partition.isr else None  # without an ISR, it is still being created
     leader = state.broker(partition.leader)
-    if not _serves(state, partition.leader):
+    if not _serves(state, partition):
         return Cause.LEADER_PAUSED if has_leader(state, partition) else Cause.LEADER_GONE
     if state.faults and state.faults.are_cut(partition.leader, "clients"):
         return Cause.CUT_FROM_CLIENTS
@@ -212,6 +216,8 @@ class Outages:
         """The ongoing outages that the state shows."""
         self._stalled: dict[TopicPartition, Interval] = {}
         """The ongoing outages that the prober has reported."""
+        self._handing_over: set[TopicPartition] = set()
+        """The partitions whose leader is in a controlled shutdown."""
         self._behind: set[TopicPartition] = set()
         self.spans: deque[Span] = deque(maxlen=SPANS_MAX)
         """The latest periods of outage, oldest first. The last one is ongoing unless `is_writable`."""
@@ -253,7 +259,7 @@ class Outages:
         """Return the outages that are not over. A partition is listed twice if both witnesses report one."""
         return [*self._shown.items(), *self._stalled.items()]
 
-    def shown_since(self, t_ns: int, now_ns: int) -> list[ShownOutage]:
+    def shown_since(self, t_ns: float, now_ns: int) -> list[ShownOutage]:
         """Return the outages that had not ended by `t_ns`, without the prober's stalls: writes may succeed then."""
         # `ended` is in the order in which events arrived, so the search goes on for `LATE_NS` beyond that time.
         recent = takewhile(lambda item: item[1].ended_ns > t_ns - LATE_NS, reversed(self.ended))
@@ -345,7 +351,11 @@ class Outages:
         t_ns, ongoing = event["t_ns"], self._shown.get(key)
         before = None if ongoing is None else ongoing.cause
         cause, has_all_replicas = self._availability(key, partition)
-        if before is None and cause is Cause.TAKING_OVER:
+        if self._state.broker(partition.leader).process is Process.STOPPING:
+            self._handing_over.add(key)
+        elif key in self._handing_over:
+            self._handing_over.remove(key)  # its outage lasts from the election until the takeover
+        elif before is None and cause is Cause.TAKING_OVER:
             cause = None  # a takeover prolongs an outage, but a planned change of leader makes no write fail
         if cause is not None:
             self._last_shown[key] = self._begin(self._shown, key, t_ns, cause)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.model.disruptions import Disruptions
-from brokerdemo.observe.model.period import Period
+from brokerdemo.observe.model.incident import Period
 from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.observe.samples import (
     Acked,
@@ -115,6 +115,8 @@ class Producers:
                     _measure(producer, partition, acked, during)
                 if writes["errors"] and writes["answered_ns"] < during.period.over_ns:
                     producer.join(during.period).has_tried = True
+                    if rejected := writes["rejected"]:
+                        _note_waits(producer, partition, rejected, rejected, during.period)
             if acked is not None:
                 producer.acked_ns[partition] = max(acked["last_ns"], producer.acked_ns.get(partition, 0))
                 is_fresh = acked["least_age_ns"] < SENT_WITHIN_NS
@@ -156,13 +158,20 @@ def _measure(producer: _Producer, partition: str, acked: Acked, during: Disrupti
     if began_ns > period.over_ns and not silence_ns:
         return
     longest = producer.join(period)
+    longest.sets_timestamps |= is_own_stamp and by_stamp["until_ns"] > period.t0_ns
+    _note_waits(producer, partition, by_stamp, by_arrival, period)
+    if silence_ns and during.was_long(producer.name, partition, previous_ns, acked["first_ns"]):
+        longest.silences[partition] = max(longest.silences[partition], silence_ns)
+
+
+def _note_waits(producer: _Producer, partition: str, by_stamp: Wait, by_arrival: Wait, period: Period) -> None:
+    """Note the batches that have waited longest for a response, from their timestamp and from their arrival."""
+    longest = producer.join(period)
     if by_stamp["until_ns"] > period.t0_ns:
-        longest.sets_timestamps |= is_own_stamp
+        longest.sets_timestamps |= _is_own_stamp(by_stamp, producer.acked_ns.get(partition, 0), period)
         longest.from_stamp[partition] = max(longest.from_stamp[partition], _waited_ns(by_stamp, period))
     waited_ns = _waited_ns(by_arrival, period, from_arrival=True)
     longest.from_arrival[partition] = max(longest.from_arrival[partition], waited_ns)
-    if silence_ns and during.was_long(producer.name, partition, previous_ns, acked["first_ns"]):
-        longest.silences[partition] = max(longest.silences[partition], silence_ns)
 
 
 def _is_own_stamp(wait: Wait, previous_ack_ns: int, period: Period) -> bool:

@@ -101,8 +101,9 @@ def _has_moved_coordinator(fault: Fault, resumed: GroupResumed, state: State) ->
     key = TopicPartition(OFFSETS_TOPIC, partition_of(resumed["group"], partitions or 1))
     if (takeover := fault.failover.partitions.takeovers.get(key)) is not None:
         return takeover.leader == resumed["broker"]
-    # No takeover is known, as when the target is a coordination server or did not coordinate this group.
-    return fault.moments.writable_ns is None
+    # No takeover is known, as when the target is a coordination server or did not coordinate this group. A later stop
+    # is then the likelier cause. Example: a partition stays offline, and 10 s later the coordinator is restarted.
+    return fault.moments.writable_ns is None and isinstance(fault.incident[-1], Fault)
 
 
 def _impact_on_group(fault: Fault, event: GroupResumed | GroupStoodStill) -> GroupImpact:

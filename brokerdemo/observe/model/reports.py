@@ -1,6 +1,7 @@
 """Builds the JSON objects that describe a fault and the ongoing outages. These functions change nothing."""
 
 from collections.abc import Callable, Mapping
+from math import inf
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS
@@ -24,7 +25,7 @@ from brokerdemo.observe.model.recovery import later_outages
 from brokerdemo.observe.model.stages import has_handed_over
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
-from brokerdemo.observe.model.users import moved_coordinators, users_of_fault, users_report
+from brokerdemo.observe.model.users import moved_coordinators, users_report
 from brokerdemo.observe.statements import wording
 from brokerdemo.observe.statements.measurements import notes_of
 from brokerdemo.topic_partition import TopicPartition
@@ -122,7 +123,7 @@ def report_of(
     if has_failover and (coordinators := moved_coordinators(fault)):
         report["coordinators"] = coordinators
     if state.has_user_topics:
-        report["users"] = users_of_fault(fault, state, outages, now_ns)
+        report["users"] = users_report(fault, state, outages.shown_since(fault.t0_ns, now_ns))
     if fault.has_moments:
         report["moments"] = _moments(fault, outages, ongoing, now_ns)
     if fault.next_faults:
@@ -140,16 +141,26 @@ def report_of(
     return report
 
 
-def stop_report_of(stop: Stop, state: State, outages: Outages, now_ns: int) -> StopReport:
-    """Return a stop's report as of `now_ns`."""
+def stop_report_of(
+    stop: Stop, state: State, outages: Outages, ongoing: Callable[[], list[Outage]], now_ns: int
+) -> StopReport:
+    """Return a stop's report as of `now_ns`. `ongoing` returns the cluster's ongoing outages."""
     shown = outages.shown_since(stop.t0_ns, now_ns)
+    spans = [span for span in outages.since(stop.t0_ns) if span.began_ns < stop.over_ns]
+    is_out = bool(spans) and spans[-1] is outages.ongoing_span
     report: StopReport = {
         "schema": "brokerdemo.stop/1",
         "stop": stop.id,
         "action": stop.began["action"],
         "t_ns": stop.t0_ns,
         "stops": [absence.row(shown, stop.t0_ns) for absence in stop.absences],
-        "is_over": all(absence.in_sync_ns is not None for absence in stop.absences),
+        # A broker that is killed during its stop has no `in_sync_ns`. Its return is a part of that fault.
+        "is_over": all(absence.in_sync_ns for absence in stop.absences) or stop.incident.recovered_ns < inf,
+        "moments": {
+            "writable_ms": None if is_out else stop.ms(spans[-1].ended_ns if spans else stop.t0_ns),
+            "replicated_ms": None if stop.over_ns == inf else stop.ms(stop.over_ns),
+            "outages": ongoing() if is_out else [],
+        },
     }
     if state.has_user_topics:
         report["users"] = users_report(stop, state, shown)

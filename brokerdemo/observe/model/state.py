@@ -38,6 +38,7 @@ class State:
         self.phase: Literal["starting", "up", "stopping"] | None = None
         self.is_external = False
         """True for a cluster that is observed only through Kafka's API, which shows no znodes."""
+        self.is_like_kafka = False
         self.brokers: dict[int, Broker] = {}
         self.own_registrations: dict[int, OwnRegistration] = {}
         self.removed: frozenset[int] = frozenset()

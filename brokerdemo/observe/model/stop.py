@@ -1,7 +1,7 @@
 """A stop: a `restart` of running brokers, or the pause of a broker by another program.
 
-It has the same answers as a fault. But it takes no fault id and changes no fault's stages or moments, because scripts
-and thresholds rely on those. Its ids are `s1`, `s2` and so on.
+It is a member of an incident, like a fault. But it takes no fault id and changes no fault's stages or moments, because
+scripts and thresholds rely on those. Its ids are `s1`, `s2` and so on.
 """
 
 from collections.abc import Sequence
@@ -13,22 +13,22 @@ from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.broker_stops import BrokerStop, StopAction, TopicOutage
 from brokerdemo.observe.event_types import BaseEvent, is_a
-from brokerdemo.observe.model.outages import LATE_NS, ShownOutage
-from brokerdemo.observe.model.period import Clients, Period
+from brokerdemo.observe.model.incident import Member
+from brokerdemo.observe.model.outages import ShownOutage
 from brokerdemo.observe.model.state import State
 from brokerdemo.topic_partition import TopicPartition
 
 
 @dataclass(slots=True)
 class Absence:
-    """The stop of one broker. Each time is None until it is observed."""
+    """The stop of one broker, also of an external cluster. Each time is None until it is observed."""
 
     broker: int
     action: StopAction
     asked_ns: int
-    pid: int | None
-    partitions: frozenset[TopicPartition]
-    """The users' partitions of which it had a replica."""
+    pid: int | None = None
+    partitions: frozenset[TopicPartition] = frozenset()
+    """The partitions of which it had a replica, and whose outages are of interest."""
     down_ns: int | None = None
     back_ns: int | None = None
     in_sync_ns: int | None = None
@@ -50,13 +50,14 @@ class Absence:
         elif is_a(event, ev.BrokerInSync):
             self.ended_ns = self.in_sync_ns = t_ns
 
-    def row(self, outages: Sequence[ShownOutage], first_turn_ns: int) -> BrokerStop:
+    def row(self, outages: Sequence[ShownOutage], first_turn_ns: float = inf) -> BrokerStop:
         """Return the broker's row in a report, with those of the `outages` that its partitions had in its absence.
 
         `first_turn_ns` is when the same command asked its first broker to stop.
         """
         by_topic: dict[str, list[ShownOutage]] = {}
-        for outage in sorted((one for one in outages if self._overlaps(one, first_turn_ns)), key=lambda one: -one.ms):
+        own = (one for one in outages if self._overlaps(one, first_turn_ns))
+        for outage in sorted(own, key=lambda one: (-one.ms, one.effect)):
             by_topic.setdefault(outage.key.topic, []).append(outage)
         return {
             "broker": self.broker,
@@ -67,7 +68,7 @@ class Absence:
             "outages": [_topic_outage(of_topic) for of_topic in by_topic.values()],
         }
 
-    def _overlaps(self, outage: ShownOutage, first_turn_ns: int) -> bool:
+    def _overlaps(self, outage: ShownOutage, first_turn_ns: float) -> bool:
         # In a rolling restart, the previous broker's outage may end a moment after this broker was asked to stop.
         is_of_earlier_turn = first_turn_ns <= outage.began_ns < self.asked_ns
         is_leftover = outage.ended_ns < (self.down_ns if is_of_earlier_turn and self.down_ns else self.asked_ns)
@@ -88,19 +89,13 @@ def _topic_outage(longest_first: Sequence[ShownOutage]) -> TopicOutage:
     }
 
 
-class Stop:
+class Stop(Member):
     """The brokers that one command or one signal has stopped."""
 
-    def __init__(self, began: ev.StopBegan, state: State, incident_ns: int) -> None:
+    def __init__(self, began: ev.StopBegan, state: State) -> None:
+        super().__init__(began["stop"], began["t_ns"], state)
         self.began = began
-        self.id = began["stop"]
-        self.t0_ns = began["t_ns"]
-        self._incident_ns = incident_ns
-        self.counts_acks = state.counts_all_acks
         self.absences: list[Absence] = []
-        self.clients = Clients(state.groups)
-        self.next_ns: float = inf
-        """When the first fault or stop began after this one was over."""
 
     def add(self, began: ev.StopBegan, state: State) -> None:
         """Add the brokers of one turn."""
@@ -110,25 +105,19 @@ class Stop:
             held = frozenset(key for key, one in users if broker in one.replicas)
             down_ns = t_ns if action == "pause" else None
             self.absences.append(Absence(broker, action, t_ns, state.broker(broker).pid, held, down_ns))
-        self.next_ns = inf
+        self.next_ns, self.hides_waits = inf, action == "pause"
 
     def feed(self, event: BaseEvent, state: State) -> bool:
         """Process an event, and return True if it may have changed the report."""
-        before, ongoing = self.clients, [one for one in self.absences if one.ended_ns == inf]
-        if is_a(event, ev.BrokersSampled):
-            self.clients = self.clients.after(event, self.period)
-        elif is_a(event, ev.FaultInjected) and not ongoing:
-            self.next_ns = event["t_ns"]
-        elif is_a(event, ev.StopBegan):
-            for absence in (one for one in ongoing if one.broker in event["brokers"]):
+        ongoing = [one for one in self.absences if one.ended_ns == inf]
+        for absence in ongoing:
+            if is_a(event, ev.StopBegan) and absence.broker in event["brokers"]:
                 absence.ended_ns = event["t_ns"]
-            self.next_ns = inf if self.period.over_ns == inf else event["t_ns"]
-        else:
-            for absence in (one for one in ongoing if one.broker == event.get("broker")):
+            elif absence.broker == event.get("broker"):
                 absence.feed(event, state)
-        return bool(ongoing) or self.clients != before or is_a(event, ev.RecordsLost)
+        self.hides_waits = any(one.action == "pause" and one.back_ns is None for one in self.absences)
+        return bool(ongoing) or is_a(event, ev.BrokersSampled | ev.RecordsLost | ev.PartitionsChecked)
 
     @property
-    def period(self) -> Period:
-        over_ns = max(one.ended_ns for one in self.absences)
-        return Period(self.id, self.t0_ns, self._incident_ns, over_ns, over_ns, over_ns + LATE_NS, self.next_ns)
+    def over_ns(self) -> float:
+        return max(one.ended_ns for one in self.absences)

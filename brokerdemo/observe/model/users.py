@@ -10,46 +10,46 @@ from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.events import in_display_order, is_internal
 from brokerdemo.observe.fault_report import GroupOutage, MovedCoordinator, PartitionOutage, UsersReport
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.outages import BRIEF_NS, LATE_NS, Cause, Outages, ShownOutage
-from brokerdemo.observe.model.period import Period
+from brokerdemo.observe.model.incident import Member
+from brokerdemo.observe.model.outages import BRIEF_NS, LATE_NS, Cause, ShownOutage
 from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.samples import Gap, Silence, is_final
 
 _WITH_LEADER: Final = (Cause.TOO_FEW_IN_SYNC, Cause.FOLLOWER_CUT, Cause.FOLLOWER_SILENT)
 """The causes of an outage in which the leader serves its clients. As a coordinator, it only cannot store anything."""
 
 
-def users_report(subject: Fault | Stop, state: State, shown: Sequence[ShownOutage]) -> UsersReport:
+def users_report(member: Member, state: State, shown: Sequence[ShownOutage]) -> UsersReport:
     """Return the field `users` of a report, given the outages since the fault or the stop began."""
-    period, clients = subject.period, subject.clients
-    losses = [(t_ns, one) for t_ns, one in state.losses.latest if period.t0_ns <= t_ns < period.until_ns]
-    during, after = _split(period, shown)
-    silences = clients.silences
-    if period.until_ns < inf:  # the samples are about its successor now
+    clients, incident, over_ns = member.clients, member.incident, member.period.over_ns
+    until_ns = max(member.next_ns, member.over_ns)  # then the report of a later member takes over
+    # What happens within `LATE_NS` of the end still belongs to this member, unless another has begun by then.
+    next_ns = min([incident.next_ns, *(one.t0_ns for one in incident if one.t0_ns > over_ns)])
+    during, after = _split(member, [one for one in shown if one.began_ns < until_ns], min(over_ns + LATE_NS, next_ns))
+    losses = [(t_ns, one) for t_ns, one in state.losses.latest if member.t0_ns <= t_ns < until_ns]
+    # A loss can come to light for as long as a replica has yet to return, and to truncate its log.
+    harmless_ns = min(incident.recovered_ns + LATE_NS, next_ns)
+    lost, gaps, silences = [one for t_ns, one in losses if t_ns < harmless_ns], clients.gaps, clients.silences
+    if isinstance(member, Fault):
+        lost += [] if member.counts_acks else _given_up(member, lost)
+        gaps = {producer: _whole_gap(member, producer) for producer in gaps}
+    if until_ns < inf:  # the samples are about its successor now
         silences = {name: _as_ended(one) for name, one in silences.items()}
     return {
         "partitions": sum(key.topic not in OWN_TOPICS for key in state.partitions),
-        "counts_acks": subject.counts_acks,
-        "lost": [one for t_ns, one in losses if t_ns < period.harmless_ns],
-        "lost_after": [one for t_ns, one in losses if t_ns >= period.harmless_ns],
-        "outages": _of_users(during, period),
-        "outages_after": _of_users(after, period),
-        "gaps": dict(sorted(clients.gaps.items())),
+        "counts_acks": member.counts_acks,
+        "is_over": incident.recovered_ns < inf,
+        "lost": lost,
+        "lost_after": [one for t_ns, one in losses if t_ns >= harmless_ns],
+        "outages": _of_users(during, member),
+        "outages_after": _of_users(after, member),
+        "gaps": dict(sorted(gaps.items())),
+        "may_hide_waits": any(one.hides_waits for one in incident),
         "silences": dict(sorted(silences.items())),
-        "groups": _of_groups(during, state, clients.groups),
+        "groups": _of_groups(during, state, member),
         "written": in_display_order(clients.written),
     }
-
-
-def users_of_fault(fault: Fault, state: State, outages: Outages, now_ns: int) -> UsersReport:
-    """Return the field `users` of a fault's report."""
-    users = users_report(fault, state, outages.shown_since(fault.t0_ns, now_ns))
-    users["gaps"] = {producer: _whole_gap(fault, producer) for producer in users["gaps"]}
-    if not fault.counts_acks:
-        users["lost"] += _given_up(fault, users["lost"])
-    return users
 
 
 def _as_ended(silence: Silence) -> Silence:
@@ -81,49 +81,41 @@ def _given_up(fault: Fault, counted: list[Lost]) -> list[Lost]:
     ]
 
 
-def _split(period: Period, shown: Sequence[ShownOutage]) -> tuple[list[ShownOutage], list[ShownOutage]]:
-    """Return the outages during the period, and those after it was over. The longest and the ongoing ones come last.
-
-    One that began before it counts whole. One after it has another cause, such as a rolling restart.
-    """
+def _split(member: Member, shown: Sequence[ShownOutage], end_ns: float) -> tuple[list[ShownOutage], list[ShownOutage]]:
+    """Return the outages that began up to `end_ns`, and the later ones. The longest and the ongoing ones come last."""
     during: list[ShownOutage] = []
     after: list[ShownOutage] = []
+    writable_ns = (member.moments.writable_ns or inf) if isinstance(member, Fault) else member.over_ns
     for outage in sorted(shown, key=lambda one: (one.is_ongoing, one.ms)):
         # Example: a preferred election, a minute after the recovery. The list of changes omits it too.
-        is_later_handover = outage.began_ns > period.writable_ns and outage.ended_ns - outage.began_ns < BRIEF_NS
-        if is_later_handover or outage.began_ns >= period.until_ns:
-            continue
-        # An outage that begins within `LATE_NS` of the end is too close to it to be attributed to another cause.
-        is_after = outage.began_ns > min(period.over_ns + LATE_NS, period.harmless_ns)
-        (after if is_after else during).append(outage)
+        is_later_handover = outage.began_ns > writable_ns and outage.ended_ns - outage.began_ns < BRIEF_NS
+        if not is_later_handover:
+            (after if outage.began_ns > end_ns else during).append(outage)
     return during, after
 
 
-def _of_users(outages: Sequence[ShownOutage], period: Period) -> dict[str, PartitionOutage]:
+def _of_users(outages: Sequence[ShownOutage], member: Member) -> dict[str, PartitionOutage]:
     """Return the last of these outages for each partition of a user."""
     return {
-        str(one.key): {"began_ms": _ms(one.began_ns - period.t0_ns), "ms": one.ms, "is_ongoing": one.is_ongoing}
+        str(one.key): {"began_ms": member.ms(one.began_ns), "ms": one.ms, "is_ongoing": one.is_ongoing}
         for one in sorted(outages, key=lambda one: str(one.key))
         if one.key.topic not in OWN_TOPICS
     }
 
 
-def _of_groups(outages: Sequence[ShownOutage], state: State, names: frozenset[str]) -> dict[str, GroupOutage]:
+def _of_groups(outages: Sequence[ShownOutage], state: State, member: Member) -> dict[str, GroupOutage]:
     """Return the last of these outages for each group, with its longest time without a coordinator in any."""
     worst: dict[str, GroupOutage] = {}
-    groups = state.groups_by_partition(names)
+    groups = state.groups_by_partition(member.clients.groups)
     for one in outages:
         for group in groups.get(one.key, ()):
             causes = one.ns_by_cause.keys() - _WITH_LEADER
             # A takeover alone is that of the same leader, whose epoch has risen because a follower has left the ISR.
             leaderless_ns = 0 if causes == {Cause.TAKING_OVER} else sum(one.ns_by_cause[cause] for cause in causes)
-            ms = max(_ms(leaderless_ns), worst[group]["no_coordinator_ms"] if group in worst else 0)
-            worst[group] = {"ms": one.ms, "no_coordinator_ms": ms, "is_ongoing": one.is_ongoing}
+            ms = max(round(leaderless_ns / NS_PER_MS, 3), worst[group]["no_coordinator_ms"] if group in worst else 0)
+            began_ms = member.ms(one.began_ns)
+            worst[group] = {"began_ms": began_ms, "ms": one.ms, "no_coordinator_ms": ms, "is_ongoing": one.is_ongoing}
     return worst
-
-
-def _ms(ns: int) -> float:
-    return round(ns / NS_PER_MS, 3)
 
 
 def _whole_gap(fault: Fault, producer: str) -> Gap:

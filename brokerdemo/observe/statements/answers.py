@@ -1,4 +1,4 @@
-"""Answers a user's two questions about the faults of one command or of an incident, or about a stop.
+"""Answers a user's two questions about the faults of one command, about a stop, or about a whole incident.
 
 * Did I lose anything? `loss`
 * Which of my partitions were out, and for how long? `partitions_out`, and `gaps` for what the producers experienced
@@ -11,13 +11,13 @@ from typing import Final
 
 from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.events import in_display_order
-from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, StopReport, UsersReport
+from brokerdemo.observe.fault_report import GroupOutage, MemberReport, PartitionOutage, UsersReport
 from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.samples import Gap, Silence, is_final
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
-from brokerdemo.observe.statements.measurements import Reports
+from brokerdemo.observe.statements.measurements import Reports, faults_among
 from brokerdemo.observe.statements.types import NoLoss, RecoveryVerdict
 
 SIMILAR_MS: Final = 500
@@ -33,21 +33,8 @@ HEARTBEAT_MS: Final = 5_000
 def answers(reports: Reports) -> list[t.Measurement]:
     """Return both answers."""
     users, lost = _users(reports), loss(reports)
-    resumed_ms = {one["group"]: one["resumed_ms"] for one in reports[0].get("groups", ())}
     losses: list[t.Measurement] = [*([lost] if lost else []), *later_losses(users)]
-    return [*losses, *partitions_out(reports), *_groups_out(users, resumed_ms), *_of_producers(users)]
-
-
-def of_stop(report: StopReport) -> list[t.Measurement]:
-    """Return both answers about a stop."""
-    if "users" not in report:
-        return []
-    users = [report["users"]]
-    during = _statements_of(report["users"]["outages"], users) or [t.PartitionsOut((), 0.0, is_ongoing=False)]
-    losses: list[t.Measurement] = [_loss(users, is_final=report["is_over"]), *later_losses(users)]
-    # Nobody has asked a broker that another program has paused which producers were writing to it.
-    producers = _of_producers(users, may_grow=not report["is_over"])
-    return [*losses, *during, *_later_outages(users), *_groups_out(users, {}), *producers]
+    return [*losses, *partitions_out(reports), *_groups_out(reports), *_of_producers(users)]
 
 
 def _users(reports: Reports) -> list[UsersReport]:
@@ -77,22 +64,15 @@ def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
     """Return how many acknowledged records of users' partitions are lost."""
     if not (users := _users(reports)):
         return None
-    # A loss can still come to light, for example when a replica is truncated after its return.
-    is_recovered = measurements.recovery(reports).verdict not in (
-        RecoveryVerdict.NOT_RECOVERED,
-        RecoveryVerdict.NOT_CHECKED,
-    )
-    return _loss(users, is_final=is_recovered and not any(map(measurements.is_lasting, reports)))
-
-
-def _loss(users: Sequence[UsersReport], *, is_final: bool) -> t.RecordsLost | NoLoss:
     if lost := _distinct(one for of_fault in users for one in of_fault["lost"]):
         return total_of(lost.values())
     if not all(one["counts_acks"] for one in users):
         return NoLoss.NOT_JUDGED
     if later_losses(users):
         return NoLoss.ONLY_LATER
-    return NoLoss.FINAL if is_final else NoLoss.SO_FAR
+    # A loss can still come to light, for example when a replica is truncated after its return.
+    is_open = measurements.verdict(reports)[0] in (RecoveryVerdict.NOT_RECOVERED, RecoveryVerdict.NOT_CHECKED)
+    return NoLoss.SO_FAR if is_open or any(map(measurements.is_lasting, reports)) else NoLoss.FINAL
 
 
 def later_losses(users: Sequence[UsersReport]) -> list[t.RecordsLost]:
@@ -122,23 +102,19 @@ def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
 def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
     """Return the users' partitions that took no writes, in groups of similar outages, the longest first.
 
-    The outages that began after the faults were over come last. A statement without partitions says that none was out.
+    The outages that began after the recovery come last. A statement without partitions says that none was out.
     """
-    users, led = _users(reports), frozenset(name for report in reports for name in report.get("led", ()))
+    users, led = _users(reports), frozenset(name for one in faults_among(reports) for name in one.get("led", ()))
     during = _statements_of(_worst_of_each(one["outages"] for one in users), users, led)
     during = [one._replace(omits_slow_writes=_has_slow_fault(reports)) for one in during]
     if not during and _has_spared_users(reports):
         during = [t.PartitionsOut((), 0.0, is_ongoing=False)]
-    return [*during, *_later_outages(users, led)]
-
-
-def _later_outages(users: Sequence[UsersReport], led: frozenset[str] = frozenset()) -> list[t.PartitionsOut]:
     after = _statements_of(_worst_of_each(one["outages_after"] for one in users), users, led)
-    return [one._replace(is_after_fault=True) for one in after]
+    return [*during, *(one._replace(is_after_fault=True) for one in after)]
 
 
 def _statements_of(
-    outages: Mapping[str, PartitionOutage], users: Sequence[UsersReport], led: frozenset[str] = frozenset()
+    outages: Mapping[str, PartitionOutage], users: Sequence[UsersReport], led: frozenset[str]
 ) -> list[t.PartitionsOut]:
     """Return one statement for each group of partitions whose outages have a similar length."""
     total = max((one["partitions"] for one in users), default=0)
@@ -212,23 +188,19 @@ def _is_much_shorter(outage: PartitionOutage, longest: PartitionOutage) -> bool:
 
 
 def _has_spared_users(reports: Reports) -> bool:
-    """Return True if the verdict names an outage, and the state would have shown one of a user's partition too.
+    """Return True if a stop or the verdict suggests an outage, and the state would have shown one of a user too.
 
     Example: the killed broker held only the prober's partitions. After a slow link or disk, the state proves nothing.
     """
-    verdict = measurements.recovery(reports).verdict
+    with_outage = RecoveryVerdict.RECOVERED, RecoveryVerdict.RECOVERED_AT_LAST, RecoveryVerdict.NOT_RECOVERED
     is_visible = all("users" in report for report in reports) and not _has_slow_fault(reports)
-    return is_visible and verdict in (
-        RecoveryVerdict.RECOVERED,
-        RecoveryVerdict.RECOVERED_AT_LAST,
-        RecoveryVerdict.NOT_RECOVERED,
-    )
+    return is_visible and (not faults_among(reports) or measurements.verdict(reports)[0] in with_outage)
 
 
 def _has_slow_fault(reports: Reports) -> bool:
     """Return True if one of these faults is a slow link or a slow disk."""
     # A full or failing disk has a `delay_ms` of 0.
-    return any(report.get("delay_ms") or ("disk" in report and report["disk"]["delay_ms"]) for report in reports)
+    return any(one.get("delay_ms") or ("disk" in one and one["disk"]["delay_ms"]) for one in faults_among(reports))
 
 
 def gaps(reports: Reports) -> list[t.ProducerGap]:
@@ -236,9 +208,10 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
     return _gaps(_users(reports))
 
 
-def _gaps(users: Sequence[UsersReport], *, may_grow: bool = False) -> list[t.ProducerGap]:
+def _gaps(users: Sequence[UsersReport]) -> list[t.ProducerGap]:
     # While a partition is out, no wait is final: the producer may have a record for it that no broker has seen.
-    may_grow |= any(outage["is_ongoing"] for one in users for outage in one["outages"].values())
+    may_grow = any(outage["is_ongoing"] for one in users for outage in one["outages"].values())
+    is_over, may_hide = _is_over(users), any(one.get("may_hide_waits") for one in users)
     latest_first = [one["gaps"] for one in reversed(users)]
     longest = []
     for producer in set[str]().union(*latest_first):
@@ -246,8 +219,13 @@ def _gaps(users: Sequence[UsersReport], *, may_grow: bool = False) -> list[t.Pro
         gap = longest_with_others(of_faults)
         # Samples update only the latest fault's gaps, so the field `may_grow` of an earlier fault's gap is out of date.
         is_ongoing = may_grow or gap.get("is_ongoing", False) or not is_final(of_faults[0])
-        longest.append(gap_of(producer, gap)._replace(is_ongoing=is_ongoing))
+        statement = gap_of(producer, gap)
+        longest.append(statement._replace(is_ongoing=is_ongoing, is_after_incident=is_over, may_be_hidden=may_hide))
     return sorted(longest, key=lambda gap: (-gap.ms, gap.producer))
+
+
+def _is_over(users: Sequence[UsersReport]) -> bool:
+    return all(one.get("is_over") for one in users)
 
 
 def gap_of(producer: str, gap: Gap) -> t.ProducerGap:
@@ -277,12 +255,12 @@ def _silences(users: Sequence[UsersReport]) -> Iterator[t.ProducerSilent]:
         elif longest["state"] != "disconnected":
             longest = {**longest, "state": "ended"}
         if longest["state"] in ("cut_off", "disconnected") or longest["ms"] > waits_ms.get(name, 0) + NOTABLE_MS:
-            yield silence_of(name, longest)
+            yield silence_of(name, longest)._replace(is_after_incident=_is_over(users))
 
 
-def _of_producers(users: Sequence[UsersReport], *, may_grow: bool = False) -> list[t.Measurement]:
+def _of_producers(users: Sequence[UsersReport]) -> list[t.Measurement]:
     """Return the longest waits, the most important silences, and the numbers of the others."""
-    waits, silences = _gaps(users, may_grow=may_grow), sorted(_silences(users), key=_rank_of_silence)
+    waits, silences = _gaps(users), sorted(_silences(users), key=_rank_of_silence)
     more = t.MoreProducers(len(waits[STATEMENTS_MAX:]), len(silences[STATEMENTS_MAX:]))
     return [*waits[:STATEMENTS_MAX], *silences[:STATEMENTS_MAX], *([more] if any(more) else [])]
 
@@ -293,28 +271,40 @@ def _rank_of_silence(silent: t.ProducerSilent) -> tuple[bool, bool, float, str]:
     return silent.state == "disconnected", may_be_idle, -silent.ms, silent.producer
 
 
-def _groups_out(users: Sequence[UsersReport], resumed_ms: Mapping[str, float | None]) -> list[t.GroupsOut]:
+def _groups_out(reports: Reports) -> list[t.GroupsOut]:
     """Return the longest outage of each consumer group, the longest first. Similar ones share a statement."""
-    outages = [item for one in users for item in sorted(one.get("groups", {}).items())]
+    outages = [
+        (group, outage, _resumed_ms(report, group, outage))
+        for report in reports
+        if "users" in report
+        for group, outage in sorted(report["users"].get("groups", {}).items())
+    ]
     statements: dict[object, t.GroupsOut] = {}
     named: set[str] = set()
-    for group, outage in sorted(outages, key=lambda item: _severity(item[1]), reverse=True):
-        ms, without_ms, resumed = outage["ms"], outage["no_coordinator_ms"], resumed_ms.get(group)
+    for group, outage, resumed in sorted(outages, key=lambda item: _severity(item[1]), reverse=True):
+        ms, without_ms = outage["ms"], outage["no_coordinator_ms"]
         # The failover of a follower holds a commit up for a moment, which is no news.
         no_commits_ms = ms if ms > without_ms + NOTABLE_MS else None
         if group in named or not (without_ms or no_commits_ms):
             continue
         named.add(group)
-        late_ms = resumed if without_ms and resumed is not None and resumed > ms + HEARTBEAT_MS else None
+        late_ms = resumed if without_ms and resumed > ms + HEARTBEAT_MS else None
         key = ms // SIMILAR_MS, without_ms // SIMILAR_MS, bool(without_ms), outage["is_ongoing"], late_ms
         similar = statements.get(key, t.GroupsOut((), without_ms or None, no_commits_ms, outage["is_ongoing"], late_ms))
         statements[key] = similar._replace(subjects=(*similar.subjects, group))
     return list(statements.values())[:STATEMENTS_MAX]
 
 
+def _resumed_ms(report: MemberReport, group: str, outage: GroupOutage) -> float:
+    """Return the time from the start of a group's outage to its first heartbeat at a new coordinator, or else 0."""
+    impacts = () if "stop" in report else report.get("groups", ())
+    times_ms = (one["resumed_ms"] for one in impacts if one["group"] == group)
+    return next((ms - outage.get("began_ms", 0) for ms in times_ms if ms is not None), 0)
+
+
 def new_coordinators(reports: Reports) -> list[t.CoordinatorChanged]:
     """Return the groups whose coordinator was a target of these faults, and has been replaced."""
-    moves = (move for report in reports for move in report.get("coordinators", ()))
+    moves = (move for report in faults_among(reports) for move in report.get("coordinators", ()))
     by_brokers = grouped(((move["from"], move["to"]), move["group"]) for move in moves)
     return [t.CoordinatorChanged(groups, old, new) for (old, new), groups in by_brokers]
 

@@ -1,6 +1,6 @@
-"""Derives the measurements from the reports of one command's faults, or of an incident's.
+"""Derives the measurements from the reports of one command's faults, or of an incident's faults and stops.
 
-These faults share their recovery: a moment has come when it has come for all of them, and counts from the first. A
+They share their recovery: a moment has come when it has come for all of them, and counts from the first. A
 field that a supervisor of an earlier release omits is left out, never guessed.
 """
 
@@ -11,7 +11,7 @@ from typing import Final
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import Outage
 from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of
-from brokerdemo.observe.fault_report import FaultReport, MomentsReport
+from brokerdemo.observe.fault_report import FaultReport, MemberReport, MomentsReport
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import of_outages
 from brokerdemo.observe.statements.types import Method, RecoveryVerdict
@@ -19,26 +19,30 @@ from brokerdemo.observe.statements.types import Method, RecoveryVerdict
 BUSY: Final = 2
 """The load average per CPU above which the measured times say more about the machine than about the cluster."""
 
-Reports = Sequence[FaultReport]
+Reports = Sequence[MemberReport]
+
+
+def faults_among(reports: Reports) -> list[FaultReport]:
+    """Return the reports that are not those of stops."""
+    return [report for report in reports if "stop" not in report]
 
 
 def recovery(reports: Reports, incident: Sequence[str] = ()) -> t.Recovery:
     """Judge whether and when clients could write again. `incident` has the ids of all faults that overlap."""
-    verdict, ms = _verdict(reports)
-    has_others = len(incident) > size_of_command(reports[0])
-    return t.Recovery(verdict, ms, tuple(incident) if has_others else ())
+    has_others = len(incident) > size_of_command(faults_among(reports)[0])
+    return t.Recovery(*verdict(reports), tuple(incident) if has_others else ())
 
 
-def size_of_command(report: FaultReport) -> int:
+def size_of_command(report: MemberReport) -> int:
     """Return how many faults were injected by the command of this one, such as 2 for `kill 1,3`."""
     return len(report["injected_with"]) if "injected_with" in report else 1
 
 
-def _verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
+def verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
     """Return the verdict, and when the last outage ended: 0 if there was none, and None if that is not known."""
     checked = [(report, report["moments"]) for report in reports if "moments" in report]
     if not checked:
-        return _verdict_from_stages(reports)
+        return _verdict_from_stages(faults_among(reports))
 
     # An outage goes on. If only the prober's waits show it, writes are delayed, but not stopped.
     if outages := _outages(reports):
@@ -65,13 +69,15 @@ def _verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
     return RecoveryVerdict.RECOVERED, ms
 
 
-def is_lasting(report: FaultReport) -> bool:
-    """Return True for a pause, or a fault of a link or a disk, that has not ended."""
+def is_lasting(report: MemberReport) -> bool:
+    """Return True for a stop, a pause, or a fault of a link or a disk, that has not ended."""
+    if "stop" in report:
+        return not report["is_over"]
     # A kill acts only once, so it does not count, even while the process is still down.
     return report["healed_ms"] is None and (kind_of(report).affects_link_or_disk or report["kind"] == "pause")
 
 
-def _verdict_from_stages(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
+def _verdict_from_stages(reports: Sequence[FaultReport]) -> tuple[RecoveryVerdict, float | None]:
     """Judge faults after which the partitions are not checked: request faults, and those of earlier releases."""
     # A stage is None if it was not reached. Without any stage, a failover is either still ahead or not needed.
     stages_ms = [_since_first(reports, report, ms) for report in reports for ms in report["stages_ms"].values() if ms]
@@ -105,18 +111,18 @@ def _outages(reports: Reports) -> list[Outage]:
     return next((r["moments"]["outages"] for r in reports if "moments" in r and r["moments"]["outages"]), [])
 
 
-def _since_first(reports: Reports, report: FaultReport, ms: float) -> float:
+def _since_first(reports: Reports, report: MemberReport, ms: float) -> float:
     """Convert a time since the fault of `report` to a time since the first fault of `reports`."""
     return round(ms + (report.get("t_ns", 0) - reports[0].get("t_ns", 0)) / NS_PER_MS, 3)
 
 
-def _latest_ms(reports: Reports, times_ms: Iterable[tuple[FaultReport, float | None]]) -> float | None:
+def _latest_ms(reports: Reports, times_ms: Iterable[tuple[MemberReport, float | None]]) -> float | None:
     """Return the latest of these times, or None if one is missing. A time of 0 means that nothing had to happen."""
     times = [ms and _since_first(reports, report, ms) for report, ms in times_ms]
     return None if None in times or not times else max(filter(None, times), default=0.0)
 
 
-def stage_ms(reports: Reports, stage: str) -> float | None:
+def stage_ms(reports: Sequence[FaultReport], stage: str) -> float | None:
     """Return when all faults that have a failover had reached a stage.
 
     Example: a command cuts two brokers off, and only one loses its session. The other has no stage to wait for.
@@ -135,10 +141,11 @@ def replicated(reports: Reports) -> t.Replicated | None:
     ms = _latest_ms(reports, ((report, report["moments"]["replicated_ms"]) for report in checked))
     # `replicated_ms` is never below `writable_ms`. Unless a broker was lost, it is reported only if it is higher.
     is_later = any(one["replicated_ms"] != one["writable_ms"] for one in (report["moments"] for report in checked))
-    if ms == 0 or not (is_later or any(report.get("lost_brokers") for report in checked)):
+    if ms == 0 or not (is_later or any("stop" in one or one.get("lost_brokers") for one in checked)):
         return None
-    # An `ms` of None means "not yet". Only the last report's later faults are all outside of `reports`.
-    return t.Replicated(ms, tuple(checked[-1]["moments"].get("shared_with", {}).get("replicated", ())))
+    # An `ms` of None means "not yet". Only the last fault's later faults are all outside of `reports`.
+    shared = [one["moments"].get("shared_with", {}).get("replicated", []) for one in faults_among(checked)]
+    return t.Replicated(ms, tuple(shared[-1] if shared else ()))
 
 
 def longest_wait(reports: Reports) -> t.LongestWait | None:
@@ -155,7 +162,7 @@ def longest_wait(reports: Reports) -> t.LongestWait | None:
 def records(reports: Reports) -> t.RecordsChecked | None:
     """Return the prober's latest check. A check counts the losses since its own fault, so the highest count wins."""
     checks = []
-    for report in reports:
+    for report in faults_among(reports):
         if check := report.get("last_check"):
             counts = check["acked"], check["lost"], check["unreadable"], check["duplicates"]
             checks.append(t.RecordsChecked(_since_first(reports, report, check["ms"]), *counts))
@@ -168,7 +175,8 @@ def records(reports: Reports) -> t.RecordsChecked | None:
 
 def given_up(reports: Reports) -> t.RecordsGivenUp | None:
     """Return the records that these faults have given up, each range once, or None if there are none."""
-    lost = {(one["partition"], one["first"]): one for report in reports for one in report.get("given_up", ())}
+    ranges = (one for report in faults_among(reports) for one in report.get("given_up", ()))
+    lost = {(one["partition"], one["first"]): one for one in ranges}
     return t.RecordsGivenUp(tuple(lost.values())) if lost else None
 
 
@@ -177,7 +185,7 @@ def pending(reports: Reports) -> Iterator[t.Statement]:
     yield from of_outages(_outages(reports))
     if in_sync := replicated(reports):
         yield in_sync
-    for report in reports:
+    for report in faults_among(reports):
         moves = report.get("replica_moves")
         if not moves or (in_ms := moves.get("in_ms")) is None:
             continue

@@ -222,7 +222,7 @@ class PartitionsOut(NamedTuple):
     omits_slow_writes: bool = False
     """True if a slow link or disk can have held up writes for longer. The state does not show that."""
     is_after_fault: bool = False
-    """True if the outages began after the fault was over, so that they have another cause."""
+    """True if the outages began after the recovery, so that they have another cause."""
 
 
 class ProducerGap(NamedTuple):
@@ -236,6 +236,9 @@ class ProducerGap(NamedTuple):
     """The other partitions for which this producer has waited more than a second."""
     counts_from: Literal["creation", "arrival"] | None = None
     """None for the estimate of an earlier release."""
+    is_after_incident: bool = False
+    """True if the incident is over. If the wait `is_ongoing` nevertheless, the producer has yet to write again."""
+    may_be_hidden: bool = False
 
 
 class ProducerSilent(NamedTuple):
@@ -246,6 +249,7 @@ class ProducerSilent(NamedTuple):
     ms: float
     state: "SilenceState"
     has_tried: bool
+    is_after_incident: bool = False
 
     @property
     def is_ongoing(self) -> bool:

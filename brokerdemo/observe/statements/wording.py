@@ -355,21 +355,16 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             # A period that is hardly longer than its longest wait is that wait, and needs no second figure.
             period = f", during the next {readable_ms(lasted_ms)}" if lasted_ms > 1.5 * longest_ms else ""
             return f"the prober waits up to {readable_ms(longest_ms)} for an ack from {partitions(names, most)}{period}"
-        case t.RecordsLost(is_after_fault=True):
+        case t.RecordsLost(is_after_fault=True) | t.PartitionsOut(is_after_fault=True):
             return f"after the recovery, {say(measurement._replace(is_after_fault=False), most)}"
         case t.RecordsLost(names, count, is_exact, settings):
             lost = f"{_records_of(plural(count, 'acknowledged record'), names, most)} {noun_for(count, 'is', 'are')}"
             written = f" (acks={' and '.join(settings)})" if settings else ""
             return f"{'' if is_exact else 'up to '}{lost} lost{written}"
-        case t.PartitionsOut(is_after_fault=True):
-            return f"after the fault was over, {_partitions_out(measurement, most)}"
         case t.PartitionsOut():
             return _partitions_out(measurement, most)
-        case t.ProducerGap(producer, partition, ms, is_ongoing, others, counts_from):
-            length = f"{readable_ms(ms)}{' so far' if is_ongoing else ''}"
-            gap = f"longest {'wait' if counts_from else 'gap'} of {producer}: {length}, on {partition}"
-            gap += ", from its arrival at the leader" if counts_from == "arrival" else ""
-            return gap + (f"; over 1 s also on {partitions(others, most)}" if others else "")
+        case t.ProducerGap():
+            return _gap(measurement, most)
         case t.ProducerSilent():
             return _silence(measurement, most)
         case t.MoreProducers(waits, silences):
@@ -427,12 +422,23 @@ def _partitions_out(out: t.PartitionsOut, most: int) -> str:
     return f"{text}, not counting slow writes" if out.omits_slow_writes else text
 
 
+def _gap(gap: t.ProducerGap, most: int) -> str:
+    length = readable_ms(gap.ms)
+    if gap.is_ongoing:
+        length = f"at least {length}" if gap.is_after_incident else f"{length} so far"
+    text = f"longest {'wait' if gap.counts_from else 'gap'} of {gap.producer}: {length}, on {gap.partition}"
+    text += ", from its arrival at the leader" if gap.counts_from == "arrival" else ""
+    text += f"; over 1 s also on {partitions(gap.others, most)}" if gap.others else ""
+    return text + ("; a stopped broker may hide a longer one" if gap.may_be_hidden else "")
+
+
 def _silence(silent: t.ProducerSilent, most: int) -> str:
     if silent.state == "disconnected":
         return f"{silent.producer} has disconnected"
     nothing = "no acknowledged write" if silent.has_tried else "no write"
     length = f"{'up to ' if len(silent.partitions) > 1 else ''}{readable_ms(silent.ms)}"
-    length += " so far" if silent.is_ongoing else ""
+    if silent.is_ongoing:
+        length = f"the last {readable_ms(silent.ms)}" if silent.is_after_incident else f"{length} so far"
     if silent.state == "cut_off":
         return f"{silent.producer} is cut off: {nothing} for {length}"
     where = f" to {partitions(silent.partitions, most)}" if silent.partitions else ""

@@ -19,7 +19,7 @@ from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.fault_kinds import KINDS
 from brokerdemo.observe.statements import conditions
-from brokerdemo.observe.timeline import summary_of, timeline_of, timeline_of_stop
+from brokerdemo.observe.timeline import summary_of, timeline_of
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cli.witness import Witness
 from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_fields
@@ -149,7 +149,8 @@ class Lecture:
             for select in (timeline_of, summary_of)
         ]
         stops = [self._client.call("stop_report", stop=name) for name in self._recording.model.stops]
-        timelines += map(timeline_of_stop, stops)
+        timelines += [summary_of([stop]) for stop in stops]
+        timelines += [timeline_of([stop], self._client.call("incident", fault=stop["stop"])) for stop in stops]
         shot = Snapshot(began, time.monotonic(), status, shown, timelines, reports, headline(page, status), page, stops)
         self._log.append(f"--- snapshot {len(self.snapshots)} at {began:.2f}: {health.lines_of(shown)}")
         self.snapshots.append(shot)

@@ -24,11 +24,17 @@ def load(name: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (GOLDEN / f"{name}.ndjson").read_text().splitlines()]
 
 
-def text_of(model: ClusterModel, name: str, *, brief: bool = False, verbose: bool = False) -> str:
-    """Return what `timeline` prints for a fault, or with `brief`, what its command prints."""
+def command_of(model: ClusterModel, name: str) -> list[Any]:
+    """Return the report of a stop, or those of the faults that were injected together with this one."""
+    if name in model.stops:
+        return [model.stop_report(model.stop(name))]
     fault = model.fault(name)
-    command = [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [fault.id])]
-    incident = incident_of(model, fault, verbose=verbose)
+    return [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [fault.id])]
+
+
+def text_of(model: ClusterModel, name: str, *, brief: bool = False, verbose: bool = False) -> str:
+    """Return what `timeline` prints for a fault or a stop, or with `brief`, what its command prints."""
+    command, incident = command_of(model, name), incident_of(model, model.member(name), verbose=verbose)
     select = summary_of if brief else verbose_timeline_of if verbose else timeline_of
     return "\n".join(waterfall.render(select(command, incident), width=80))
 

@@ -161,8 +161,7 @@ def test_an_outage_after_the_fault_was_over_is_not_blamed_on_it():
     log.set_isr(50_000, [2])
     log.set_isr(51_500, [2, 3])
     assert (
-        "t/0 took no writes with acks=all for 30.0 ms "
-        "after the fault was over, t/0 took no writes with acks=all for 1.50 s"
+        "t/0 took no writes with acks=all for 30.0 ms after the recovery, t/0 took no writes with acks=all for 1.50 s"
     ) in results(log, brief=True)
 
 

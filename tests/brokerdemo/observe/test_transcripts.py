@@ -13,14 +13,11 @@ import pytest
 from brokerdemo.cluster.health import lines_of
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.fault_kinds import kind_of
-from brokerdemo.observe.incident import stop_with_changes
 from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.remedies import timers
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements.types import FaultActive, MovesDue
-from brokerdemo.observe.timeline import timeline_of_stop
-from brokerdemo.observe.waterfall import render
 from tests.brokerdemo.observe.example_events import TRANSCRIPTS, load
 from tests.brokerdemo.observe.recorded import text_of
 
@@ -64,8 +61,9 @@ def transcript_of(recording):
         for step in (step for step in replay["steps"] if step["title"]):
             yield f"{step['ms']:8.0f} ms  {step['title']} {step['detail']}".rstrip()
     for name, stop in model.stops.items():
-        yield f"\n$ brokerdemo timeline {name}    # it began at {stop.t0_ns / 1e9 - t0:.1f} s"
-        yield from render(timeline_of_stop(stop_with_changes(model, stop)), width=80)
+        if stop is stop.incident[0]:
+            yield f"\n$ brokerdemo timeline {name}    # it began at {stop.t0_ns / 1e9 - t0:.1f} s"
+            yield text_of(model, name)
     for name, fault in model.faults.items():
         report = model.report(fault)
         measured = {key: value for key, value in report.items() if key not in fault.injected and key != "moved"}

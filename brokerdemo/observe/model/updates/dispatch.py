@@ -41,7 +41,7 @@ def _apply_condition(step: Transition, event: BaseEvent) -> None:
     """Apply a change of the cluster's phase, of its settings, or of the supervisor's connection."""
     state = step.state
     if is_a(event, ev.ClusterStarting):
-        state.started, state.phase = event, "starting"
+        state.started, state.phase, state.is_like_kafka = event, "starting", event.get("like_kafka", False)
         state.settings.note_start(event)
         for broker in event.get("brokers", ()):
             step.put_broker(broker, Broker(Process.STARTING, epoch=None))

@@ -1,0 +1,113 @@
+"""An incident: the faults and stops that share one summary. They are its members.
+
+A fault joins the latest incident until that is over: no member is in effect, and clients can write. A stop joins it
+until all replicas are in sync too. Example: broker 3 is dead, and so a restart of broker 1 leaves too few in-sync
+replicas. That outage is due to both.
+"""
+
+from abc import ABC, abstractmethod
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.event_types import BrokersSampled
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.samples import Gap, Silence, delays_of
+
+
+class Period(NamedTuple):
+    """The times between which the waits and the outages of a member count."""
+
+    id: str
+    t0_ns: int
+    incident_ns: int
+    over_ns: float
+    """When it and the members that it overlaps were over. An outage or a wait that begins later has another cause."""
+
+
+@dataclass(slots=True)
+class Clients:
+    """What the samples have shown about users' clients during a fault or a stop. Producers go by their client ids."""
+
+    groups: frozenset[str]
+    """The consumer groups that existed before it was over."""
+    gaps: dict[str, Gap] = field(default_factory=dict)
+    silences: dict[str, Silence] = field(default_factory=dict)
+    written: set[str] = field(default_factory=set)
+    """The partitions of the producers that some sample has shown writing or waiting."""
+
+    def note(self, sample: BrokersSampled, period: Period) -> None:
+        """Apply a later sample. It forgets a producer after some minutes, whose results then remain."""
+        self.groups = self.groups.union(sample["groups"] if sample["t_ns"] < period.over_ns else ())
+        for name, producer in sample["producers"].items():
+            self.gaps.pop(name, None)
+            self.silences.pop(name, None)
+            delays = delays_of(producer, period.id)
+            if delays["wait"]:
+                self.gaps[name] = delays["wait"]
+            if delays["silence"]:
+                self.silences[name] = delays["silence"]
+            if producer["records_per_s"] or name in self.gaps or name in self.silences:
+                self.written.update(producer.get("partitions", ()))
+
+
+class Member(ABC):
+    """A fault or a stop. A time that has not come yet is infinite."""
+
+    def __init__(self, name: str, t0_ns: int, state: State) -> None:
+        self.id, self.t0_ns = name, t0_ns
+        self.incident = Incident()
+        self.incident_ns = t0_ns
+        """Since when members of its incident have been in effect without a pause."""
+        self.next_ns: float = inf
+        """When the next fault began. For a stop: the first fault or stop after it was over."""
+        self.counts_acks = state.counts_all_acks
+        """True if every loss of an acknowledged record causes an event."""
+        self.hides_waits = False
+        """True if a broker has stopped before the supervisor could ask it how long producers have waited."""
+        self.absent = tuple(sorted(broker for broker, known in state.brokers.items() if not known.is_registered))
+        """The brokers that were not registered when it began."""
+        self.clients = Clients(state.groups)
+
+    @property
+    @abstractmethod
+    def over_ns(self) -> float:
+        """When it was no longer in effect, and clients could write again."""
+
+    @property
+    def replicated_ns(self) -> float:
+        """When the replicas that it has left behind were in sync again."""
+        return self.over_ns
+
+    @property
+    def period(self) -> Period:
+        over_ns = max(one.over_ns for one in self.incident if one.incident_ns == self.incident_ns)
+        # The deletion of a znode is dated back after it has joined its incident.
+        return Period(self.id, self.t0_ns, min(self.incident_ns, self.t0_ns), over_ns)
+
+    def ms(self, t_ns: float) -> float:
+        """Convert a monotonic time to milliseconds since this member began."""
+        return round((t_ns - self.t0_ns) / NS_PER_MS, 3)
+
+
+class Incident(list[Member]):
+    """The members of an incident, oldest first."""
+
+    next_ns: float = inf
+    """When the next incident began."""
+
+    def add(self, member: Member) -> None:
+        if self.over_ns >= member.t0_ns:
+            member.incident_ns = self[-1].incident_ns
+        member.incident = self
+        self.append(member)
+
+    @property
+    def over_ns(self) -> float:
+        return max((member.over_ns for member in self), default=-inf)
+
+    @property
+    def recovered_ns(self) -> float:
+        """When all members were over, and all replicas were in sync again."""
+        return max([self.over_ns, *(member.replicated_ns for member in self)])
