@@ -32,7 +32,7 @@ def answer_line(statements: Iterable[t.Statement]) -> list[tuple[str, str]]:
 
 def stop_summary(report: StopReport) -> Values:
     """Return the value `stop ID`. It has the fields of a fault's summary that the line and the banner need."""
-    statements = answers.of_stop(report)
+    statements = answers.answers([report])
     losses = [one for one in statements if isinstance(one, t.RecordsLost)]
     return {
         "name": f"{report['action']} {processes_name([row['broker'] for row in report['stops']])}",

@@ -143,7 +143,9 @@ class FaultRecord:
         for users in (report["users"] for report in reports if "users" in report):
             update_delays(users, self.id, producers or {})
         first, incident = reports[0], self._faults[0].incident
-        recovery = measurements.recovery(reports, [fault.id for fault in incident[-NAMED_FAULTS_MAX:]])
+        recovery = measurements.recovery(
+            reports, [one.id for one in incident[-NAMED_FAULTS_MAX:] if isinstance(one, Fault)]
+        )
         outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
         stages = _stages(reports, recovery)
 
