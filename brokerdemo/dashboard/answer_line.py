@@ -1,7 +1,8 @@
 """Selects the answers that fit into the line below the grid, and builds the page's value for a stop."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
+from brokerdemo.dashboard.captions import title_of
 from brokerdemo.dashboard.page_state import Values
 from brokerdemo.observe.broker_stops import cells
 from brokerdemo.observe.fault_kinds import processes_name
@@ -30,6 +31,11 @@ def answer_line(statements: Iterable[t.Statement]) -> list[tuple[str, str]]:
     return [(as_sentence(one), role_of(one)) for one in kept]
 
 
+def harm_of(losses: Sequence[t.Statement]) -> Values:
+    """Return the text of the banner for the statements about lost records, and the first as a headline."""
+    return {"harm": "; ".join(map(say, losses)), "harm_title": title_of(losses[0]) if losses else ""}
+
+
 def stop_summary(report: StopReport) -> Values:
     """Return the value `stop ID`. It has the fields of a fault's summary that the line and the banner need."""
     statements = answers.answers([report])
@@ -39,7 +45,7 @@ def stop_summary(report: StopReport) -> Values:
         "faults": [report["stop"]],
         "t_ms": round(report["t_ns"] / 1e6, 3),
         "answers": answer_line(statements),
-        "harm": "; ".join(map(say, losses)),
+        **harm_of(losses),
         "lost": sum(one.records for one in losses) or None,
         "table": cells(report["stops"], most_topics=1),
     }

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice, zip_longest
 from typing import Final, NamedTuple, TypeAlias
 
+from brokerdemo.dashboard.restarts import Progress
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a
@@ -48,7 +49,7 @@ _Captioned: TypeAlias = tuple[BaseEvent, t.Statement]
 class Caption(NamedTuple):
     """The text that a replay shows at an event, and how long the replay pauses there."""
 
-    statement: t.Statement
+    statement: t.Statement | Progress
     title: str
     detail: str
     label: str
@@ -85,7 +86,7 @@ def captions_of(
         *_timers(events, state),
         *_checks(reports, events),
         *_first_ack(reports, events),
-        *_losses(events),
+        *losses_in(events),
     ]
     if has_writers or answers.gaps(reports):  # the prober is then mentioned only if it has lost records
         selected = [pair for pair in selected if not _is_prober_without_loss(pair[1])]
@@ -107,7 +108,7 @@ def captions_of(
     return captions
 
 
-def _losses(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
+def losses_in(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     """Yield the total so far at each loss. Losses that are found together share a caption."""
     found = [event for event in events if is_a(event, ev.RecordsLost)]
     for number, (event, following) in enumerate(zip_longest(found, found[1:]), 1):

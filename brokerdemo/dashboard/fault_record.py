@@ -14,12 +14,11 @@ The clients' checks of these faults are added in every state.
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from brokerdemo.dashboard.answer_line import answer_line
+from brokerdemo.dashboard.answer_line import answer_line, harm_of
 from brokerdemo.dashboard.captions import opening, title_of
-from brokerdemo.dashboard.page_state import PageState, Values
+from brokerdemo.dashboard.page_state import Values
 from brokerdemo.dashboard.quiz import Clients, questions
-from brokerdemo.dashboard.replay import Frame, frames_of, steps
-from brokerdemo.dashboard.sample_values import SampleValues
+from brokerdemo.dashboard.replay import Frame, Start, frames_of, steps
 from brokerdemo.dashboard.traffic import has_writers, update_delays
 from brokerdemo.durations import NS_PER_S, readable_ms
 from brokerdemo.internal_topics import PROBER_TOPIC
@@ -30,7 +29,6 @@ from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of,
 from brokerdemo.observe.fault_report import STAGES, FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.state import State
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.observe.samples import ProducerSample
 from brokerdemo.observe.statements import answers, measurements
@@ -58,14 +56,13 @@ _OUTCOMES: Final = {
 class FaultRecord:
     """The faults of one command, the state and the sample from before them, and the events of their replay."""
 
-    def __init__(self, model: ClusterModel, faults: Sequence[Fault], before: State, sampled: SampleValues) -> None:
+    def __init__(self, model: ClusterModel, faults: Sequence[Fault], start: Start) -> None:
         injected = faults[0].injected
         self.id = faults[0].id
         self._model = model
         self._faults = faults
         self._ids = set(injected.get("injected_with", [self.id]))
-        self._before = before
-        self._sampled = sampled
+        self._start = start
         self._events: list[BaseEvent] = [injected, *injected.get("earlier", ())]
         self._complete_ns: int | None = None
         """Since when the replay can be played."""
@@ -155,7 +152,7 @@ class FaultRecord:
         # The prober is the subject only while nobody else writes.
         if gap is None and (probed := answers.prober(reports, recovery.overlapping)):
             answered.append(probed)
-        clients = Clients(gap, loss) if has_writers(self._sampled.values) else None
+        clients = Clients(gap, loss) if has_writers(self._start.sampled.values) else None
         losses = self._losses(reports, loss)
 
         return {
@@ -173,15 +170,15 @@ class FaultRecord:
             "moments": _moments(reports, recovery, outcome) if "moments" in first else [],
             "stages": stages,
             "total_ms": stages[-1]["to_ms"] if stages else 0.0,
-            # What it has cost. `harm` is the text of the banner, and `lost` the first count in it.
+            # What it has cost. `lost` is the first count in the banner.
             "answers": answer_line(answered),
-            "harm": "; ".join(map(say, losses)),
+            **harm_of(losses),
             "lost": next((count for count in map(_count_of, losses) if count), None),
             "is_loss_exact": not isinstance(loss, t.RecordsLost) or loss.is_exact,
             # The replay.
             "complete": self._complete_ns is not None or self._is_followed,
             "failover_ms": self._failover_ms(reports),
-            "questions": questions(reports, self._before, clients),
+            "questions": questions(reports, self._start.state, clients),
         }
 
     def _failover_ms(self, reports: Sequence[FaultReport]) -> float | None:
@@ -202,7 +199,7 @@ class FaultRecord:
         return [one for one in statements if not isinstance(one, t.RecordsChecked) or _count_of(one)]
 
     def frames(self) -> list[Frame]:
-        return list(frames_of(self._faults, self._reports(), self._before, self._sampled, self._events))
+        return list(frames_of(self._faults, self._reports(), self._start, self._events))
 
     def replay(self) -> dict[str, Any]:
         """Return the replay as JSON for the page."""
@@ -215,10 +212,10 @@ class FaultRecord:
             "acks": next((check["acks"] for check in reversed(checks) if check.get("acks")), []),
             "topic": checks[0].get("topic") if checks else PROBER_TOPIC,
             "waited_ms": wait.ms if wait else None,
-            "before": PageState(self._before).values | self._sampled.values,
+            "before": self._start.values(),
             # When the caption about a producer's gap is shown. An automatic replay goes on until then.
             "gap_ms": next((round(self._faults[0].ms(frame.t_ns), 1) for frame in gaps), 0.0),
-            "steps": steps(self._faults, frames),
+            "steps": steps(self._faults[0].t0_ns, frames, self._faults),
         }
 
 

@@ -144,7 +144,8 @@ class Feed:
                 changes = self.view.apply(event)
                 self._has_event.set()
                 if changes and self._viewers:
-                    if "cluster" in changes:
+                    # The steps of a restart are shorter than the time between two polls of the status.
+                    if any(key.startswith(("cluster", "restart ")) for key in changes):
                         changes |= self.view.summary(time.monotonic_ns())
                     causes = {key: event["event"] for key in changes if key.startswith("znode ")}
                     self._notify(changes=changes, causes=causes)

@@ -7,7 +7,9 @@ from typing import Any, Final, TypedDict
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import Status
 from brokerdemo.dashboard.captions import title_of
-from brokerdemo.dashboard.traffic import has_writers, named
+from brokerdemo.dashboard.page_state import named
+from brokerdemo.dashboard.restarts import Progress
+from brokerdemo.dashboard.traffic import has_writers
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
@@ -17,8 +19,8 @@ from brokerdemo.plurals import plural
 DETAIL_MAX: Final = 150
 """The number of characters that fit into two lines of the projector view."""
 _PRECEDENCE: Final = (
-    t.Truncated, t.MemberSilent, t.Copying, t.MemberExpired, t.OwnerChanged, t.ReplicaChanged,
-    t.PartitionState.WATERMARK_WAITS, t.AckedOnlyOn, t.PartitionState.TRANSACTION_OPEN,
+    t.ProcessStep.STOPPING, t.Truncated, t.MemberSilent, t.Copying, t.MemberExpired, t.OwnerChanged,
+    t.ReplicaChanged, t.PartitionState.WATERMARK_WAITS, t.AckedOnlyOn, t.PartitionState.TRANSACTION_OPEN,
 )  # fmt: skip
 """What can be the title while all partitions take writes."""
 _NOT_UP: Final = {
@@ -39,7 +41,12 @@ class Headline(TypedDict):
     """The other problems. The projector does not show them."""
 
 
-def headline(values: Mapping[str, Any], status: Status | None, current: Sequence[t.Statement] = ()) -> Headline:
+def headline(
+    values: Mapping[str, Any],
+    status: Status | None,
+    current: Sequence[t.Statement] = (),
+    restart: Progress | None = None,
+) -> Headline:
     """Return the headline for the page's `values` and the supervisor's latest `status`, which is None if unknown.
 
     `current` has the `lasting_sessions`, the conditions of the traffic, and the latest changes, newest first.
@@ -48,9 +55,12 @@ def headline(values: Mapping[str, Any], status: Status | None, current: Sequence
     if state != "up" or status is None:
         title, detail = _NOT_UP.get(state, ("Waiting for the cluster's status.", ""))
         return {"title": title, "detail": detail, "more": []}
-    subject, troubles = select(values, status, current)
-    title = title_of(subject)
+    subject, troubles = select(values, status, current, restart)
+    troubles = list(_unplanned(troubles, values))
     problems = [*_lines(troubles), *status.get("stalls", ())]
+    if isinstance(subject, Progress):
+        return {"title": subject.title, "detail": subject.detail, "more": problems}
+    title = title_of(subject)
     if explain(subject) or not problems:
         return {"title": title, "detail": explain(subject), "more": problems}
     reasons = _lines([one for one in troubles if _is_reason_for(subject, one)]) or problems
@@ -68,6 +78,23 @@ def lasting_sessions(values: Mapping[str, Any], now_ns: int) -> list[t.SessionLa
     # A session outlasts its timeout if the coordination service was away meanwhile.
     left_ms = max(broker["session"]["until_ms"] for broker in silent.values()) - now_ns / NS_PER_MS
     return [t.SessionLasts(tuple(sorted(silent)), state, left_ms if left_ms > 0 else None)]
+
+
+def _unplanned(troubles: Sequence[t.Condition], values: Mapping[str, Any]) -> Iterator[t.Condition]:
+    """Leave out that a broker is suspect or dead, and that its replicas will move, while it restarts or shuts down."""
+    for trouble in troubles:
+        match trouble:
+            case t.ProcessesAre(processes, state) if state not in ("fenced", "draining"):
+                if others := tuple(one for one in processes if not _is_planned(one, values)):
+                    yield trouble._replace(subjects=others)
+            case t.MovesDue(broker, is_lost=True) if _is_planned(broker, values):
+                continue
+            case _:
+                yield trouble
+
+
+def _is_planned(broker: int | str, values: Mapping[str, Any]) -> bool:
+    return f"restart {broker}" in values or "is_stopping" in values.get(f"broker {broker}", {})
 
 
 def _lines(troubles: Sequence[t.Condition]) -> list[str]:
@@ -99,8 +126,8 @@ def _fitted(problems: list[str]) -> tuple[str, list[str]]:
 
 
 def select(
-    values: Mapping[str, Any], status: Status, current: Sequence[t.Statement] = ()
-) -> tuple[t.Statement, list[t.Condition]]:
+    values: Mapping[str, Any], status: Status, current: Sequence[t.Statement] = (), restart: Progress | None = None
+) -> tuple[t.Statement | Progress, list[t.Condition]]:
     """Return the statement for the title, and the conditions below it. Users' producers displace the prober."""
     model, total = health.as_model(status), len(health.partitions_of(status["topics"]))
     # Like Kafka's metric, the page does not call a partition under-replicated while its new replica fills.
@@ -111,8 +138,13 @@ def select(
     troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
     prober = [] if has_writers(values) else stalled
     planned = list(health.planned(status, model))
-    titles: list[t.Statement] = [  # the first one wins, and the last one always applies
-        *_outages(status, troubles, current, total),
+    outages = _outages(values, status, troubles, current, total)
+    # A handover holds writes back for some milliseconds. The status may have caught that, but the events are newer.
+    is_handing_over = restart is not None or t.ProcessStep.STOPPING in map(t.variant_of, current)
+    is_outdated = is_handing_over and not any(one["outage"] for one in named(values, "problems").values())
+    titles: list[t.Statement | Progress] = [  # the first one wins, and the last one always applies
+        *(one for one in outages if not (is_outdated and isinstance(one, t.Availability))),
+        *filter(None, [restart]),
         *(one for kind in _PRECEDENCE for one in current if kind in (type(one), t.variant_of(one))),
         *prober,
         *(one for one in planned if isinstance(one, t.MovesDue) and one.is_lost),
@@ -122,7 +154,11 @@ def select(
 
 
 def _outages(
-    status: Status, troubles: Sequence[t.Condition], current: Sequence[t.Statement], total: int
+    values: Mapping[str, Any],
+    status: Status,
+    troubles: Sequence[t.Condition],
+    current: Sequence[t.Statement],
+    total: int,
 ) -> Iterator[t.Statement]:
     """Yield the possible titles for a cluster in which clients cannot write, the most serious first."""
     if status["coordination"]["state"] != "connected":
@@ -135,12 +171,18 @@ def _outages(
     if offline := health.degraded(health.partitions_of(status["topics"]).values())[1]:
         yield t.Availability("offline", offline, total)
     # A broker that hangs or has died keeps its registration, and its partitions, until its session ends.
-    if silent := [one for one in status["brokers"] if one["state"] != "live" and one["epoch"] is not None]:
+    registered = (one for one in status["brokers"] if one["state"] != "live" and one["epoch"] is not None)
+    if silent := [one for one in registered if one.get("fenced") or not _is_heard(one["id"], values)]:
         state = "fenced" if all(one.get("fenced") for one in silent) else "silent"
         yield t.ProcessesAre(tuple(one["id"] for one in silent), state)
     if blocked := sum(len(one.subjects) for one in troubles if isinstance(one, t.Unwritable)):
         yield from at_risk
         yield t.Availability("not writable", blocked, total)
+
+
+def _is_heard(broker: int, values: Mapping[str, Any]) -> bool:
+    """Return True if the events explain a broker that `status` calls suspect: it starts, restarts or shuts down."""
+    return f"restart {broker}" in values or values.get(f"broker {broker}", {}).get("state") in ("live", "starting")
 
 
 def _sentence(problems: Sequence[str], count: int) -> str:

@@ -12,8 +12,9 @@ from typing import Final
 
 from brokerdemo.cluster.replies import SampleReply, Status
 from brokerdemo.dashboard.headline import headline, lasting_sessions
-from brokerdemo.dashboard.page_state import Values
+from brokerdemo.dashboard.page_state import Values, named
 from brokerdemo.dashboard.recording import Recording
+from brokerdemo.dashboard.restarts import Step, progress_of
 from brokerdemo.dashboard.sample_values import TRUNCATION_SHOWN_NS, Letters, SampleValues
 from brokerdemo.dashboard.traffic import Dated, Traffic, has_writers
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -52,13 +53,13 @@ class LiveView:
     def add_sample(self, sample: SampleReply, requested_ns: int, now_ns: int) -> Values:
         """Apply a sample that was requested at `requested_ns`, and has arrived at `now_ns`."""
         changes = self._sampled.replace(sample, requested_ns, sample["demo_clients"])
-        self._traffic.observe(self.values, now_ns)
+        changes |= self._traffic.observe(self.values, now_ns)
         changes |= self.recording.advance(now_ns, sample["producers"])
         return changes | self.summary(now_ns) if self._traffic.conditions else changes  # they quote the sample
 
     @property
     def values(self) -> Values:
-        return self.recording.values | self._sampled.values
+        return self.recording.values | self._sampled.values | self._traffic.rebalances.values
 
     def summary(self, now_ns: int) -> Values:
         """Return the headline and the other values that this module adds."""
@@ -66,9 +67,14 @@ class LiveView:
         of_groups = (change for change in self._traffic.changes if change[0] >= since_ns)
         recent = sorted([*self._changes(since_ns), *of_groups], key=lambda change: change[0])
         current = [*lasting_sessions(values, now_ns), *self._traffic.conditions, *_news(recent, now_ns)]
+        if stopping := tuple(int(name) for name, one in named(values, "broker").items() if "is_stopping" in one):
+            current.append(t.ProcessChanged(stopping, t.ProcessStep.STOPPING))
+        restart = progress_of(values)
+        if restart and restart.step is Step.DONE and now_ns - restart.at_ms * NS_PER_MS > TITLE_FOR_NS:
+            restart = None
         brokers = self.status["brokers"] if self.status else []
         return {
-            "headline": headline(values, self.status, current),
+            "headline": headline(values, self.status, current, restart),
             "headline_ms": now_ns / NS_PER_MS,
             "recent": [(t_ns // NS_PER_MS, say(change, 2)) for t_ns, change in recent[-RECENT_MAX:]],
             "has_writers": has_writers(values),

@@ -20,13 +20,14 @@ A broker's `session` is None while it sends heartbeats. Otherwise it is {until_m
 latest monotonic time at which the session expires. `faults` has a label for each of its network and disk faults, by
 fault id. A broker is `away` if it is dead, paused or cut off. It is `stale` if it was replaced, is not fenced, and
 believes that it still leads the partitions in `led`: it has just been resumed, or it is cut from the coordination
-service. A partition's `serving` is false while its new leader is elected but has not taken over yet. Its
-`outage` is offline, rejecting, waiting or None, and `counts` names Kafka's metrics that would count it.
+service. In a controlled shutdown, it is live and `is_stopping`. A partition's `serving` is false while its new leader
+is elected but has not taken over yet. Its `outage` is offline, rejecting, waiting or None, and `counts` names Kafka's
+metrics that would count it.
 """
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from brokerdemo.durations import NS_PER_MS
@@ -54,6 +55,17 @@ Values = dict[str, Any]
 
 CUT_OFF: Final = "cut off"
 _STATES: Final = {Process.STARTING: "starting", Process.PAUSED: "paused", Process.DEAD: "dead"}
+
+
+def named(values: Mapping[str, Any], kind: str) -> Values:
+    """Return the values of one kind, such as `group`, by name."""
+    prefix = f"{kind} "
+    return {key.removeprefix(prefix): value for key, value in values.items() if key.startswith(prefix)}
+
+
+def differences(old: Values, new: Values) -> Values:
+    """Return the changes that turn the `old` values into the `new` ones."""
+    return dict.fromkeys(old.keys() - new.keys()) | {key: one for key, one in new.items() if old.get(key) != one}
 
 
 class PageState:
@@ -185,7 +197,11 @@ class PageState:
             "faults": faults,
             "away": state in ("dead", "paused") or CUT_OFF in faults.values(),
         }
-        self._set(f"broker {broker}", {**shown, "led": list(known.led)} if known.led else shown)
+        if known.led:
+            shown["led"] = list(known.led)
+        if known.process is Process.STOPPING:
+            shown["is_stopping"] = True
+        self._set(f"broker {broker}", shown)
 
     def _show_partition(self, key: TopicPartition) -> None:
         """Show a user's partition, its problems, its reassignment and its znode, or delete them all."""

@@ -4,15 +4,17 @@
     last master      the broker that held /master until that znode was deleted
     notified N       {znode, watcher, at_ms}   a watcher has reacted to the deletion of this znode of broker N
     moves due N      the time in ms at which the controller will move the replicas of broker N
-    moved TOPIC/P    {what, pairs, at_ms}      its latest move: of the `leader` or of a `replica`, as [from, to] pairs
+    moved TOPIC/P    {what, pairs, at_ms}      its latest move, as [from, to] pairs
 
-A new fault deletes the arrows of the earlier ones.
+`what` has moved is a `replica` or the `leader`. The move of a leader that is shutting down is a `handover`. A new
+fault, or the next broker's restart, deletes the earlier arrows. The values include those of `restarts`.
 """
 
 from collections.abc import Iterator, Sequence
 from typing import Final, TypeAlias
 
 from brokerdemo.dashboard.page_state import Values
+from brokerdemo.dashboard.restarts import restart_updates
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
@@ -24,6 +26,7 @@ from brokerdemo.observe.model.entities import (
     ControllerChange,
     Leadership,
     PartitionChange,
+    Process,
 )
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.state import State
@@ -42,8 +45,8 @@ _CHANGES_TIMERS: Final = {
 class Reactions:
     """The page's `values` for the reactions. Call `apply` with each event, after the state has applied it."""
 
-    def __init__(self, state: State) -> None:
-        self.values: Values = {}
+    def __init__(self, state: State, restarts: Values | None = None) -> None:
+        self.values: Values = dict(restarts or {})
         self._state = state
         self._controller_at_loss: dict[int, Leadership | None] = {}
         self._candidates: set[int] = set()
@@ -64,7 +67,8 @@ class Reactions:
 
     def _updates(self, event: BaseEvent, changes: Sequence[Change]) -> _Updates:
         at_ms = event["t_ns"] / NS_PER_MS
-        if is_a(event, ev.FaultInjected):
+        yield from restart_updates(self.values, self._state, event, changes)
+        if is_a(event, ev.FaultInjected | ev.StopBegan):
             yield from self._deleted("moved ", "notified ").items()
         elif is_a(event, ev.AssignmentPlanned) and event["moves"]:
             self._vacated |= {one for one in event.get("brokers", ()) if not self._state.broker(one).is_registered}
@@ -82,7 +86,9 @@ class Reactions:
             broker, controller = event["broker"], self._state.controller
             yield f"ended {broker}", event.get("by")
             # A controller that was elected after the deletion has read the list of brokers, and got no watch event.
-            if is_a(event, ev.BrokerLost) and controller and controller == self._controller_at_loss[broker]:
+            is_notified = is_a(event, ev.BrokerLost) and controller == self._controller_at_loss[broker]
+            # In a restart, the leaders have moved before, and an arrow would suggest that they wait for the watch.
+            if controller and is_notified and f"restart {broker}" not in self.values:
                 yield f"notified {broker}", {"znode": "workers", "watcher": controller.broker, "at_ms": at_ms}
         if event["event"] in _CHANGES_TIMERS:
             due = moves_due(self._state).items()
@@ -133,5 +139,7 @@ class Reactions:
             yield f"moved {key}", None  # it was cancelled, or has replaced no replica
         elif after.leader != before.leader:
             has_moved = old_leader is not None and after.leader not in (NO_LEADER, old_leader)
-            arrow = {"what": "leader", "pairs": [(old_leader, after.leader)], "at_ms": at_ms}
+            old = self._state.broker(before.leader)
+            what = "handover" if old.process is Process.STOPPING and old.is_registered else "leader"
+            arrow = {"what": what, "pairs": [(old_leader, after.leader)], "at_ms": at_ms}
             yield f"moved {key}", arrow if has_moved else None

@@ -15,14 +15,16 @@ from brokerdemo.dashboard.answer_line import stop_summary
 from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
-from brokerdemo.dashboard.replay import Frame
+from brokerdemo.dashboard.replay import Frame, Start
+from brokerdemo.dashboard.restart_record import RestartRecord
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
 from brokerdemo.dashboard.traffic import update_delays
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import BaseEvent, FaultInjected, is_a
+from brokerdemo.observe.event_types import BaseEvent, FaultInjected, StopBegan, is_a
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.samples import ProducerSample
 from brokerdemo.observe.visible_text import visible_line
@@ -35,7 +37,7 @@ class Recording:
 
     `values` has the keys of `page_state` and `reactions`, and a key `fault ID` with each fault's summary. The faults of
     one command share a replay and a summary, which have the id of the first. A key `stop ID` has the summary of a
-    restart, or of a pause by another program. These have no replay.
+    restart, or of a pause by another program. Only a restart has a replay.
     """
 
     def __init__(self, events: Iterable[JSON] = (), letters: Letters | None = None) -> None:
@@ -44,6 +46,7 @@ class Recording:
         self._reactions = Reactions(self.model.state)
         self._records: dict[str, FaultRecord] = {}
         self._latest: FaultRecord | None = None
+        self._restarts: dict[str, RestartRecord] = {}
         self.last_seq = self._advanced_ns = 0
         for event in events:
             update, _ = self._apply(cast("BaseEvent", event))
@@ -76,7 +79,10 @@ class Recording:
             report = self.model.stop_report(stop, now_ns)
             if "users" in report:
                 update_delays(report["users"], stop.id, producers)
-            if (summary := stop_summary(report)) != self._summaries.get(key := f"stop {stop.id}"):
+            summary = stop_summary(report) | {
+                "complete": stop.id in self._restarts and self._restarts[stop.id].is_complete
+            }
+            if summary != self._summaries.get(key := f"stop {stop.id}"):
                 changes[key] = self._summaries[key] = summary
         return changes
 
@@ -88,6 +94,7 @@ class Recording:
             # A replay begins with the state before its command. A deleted znode becomes a fault only after its first
             # effects, which must be undone.
             before = model.state_before(event["t_ns"]) if is_znode_deletion(event) else model.state.copy()
+        self._follow_restart(event)
         update = model.apply(event)
         self._sampled.apply(event)
         changed = {_record_id(fault.injected) for fault in update.touched.values()}
@@ -96,11 +103,23 @@ class Recording:
             if record is not None and record.feed(event):
                 changed.add(record.id)
         if before is not None and event["fault"] in model.faults:
-            sampled = self._sampled.at_fault(event["t_ns"])
-            self._records[event["fault"]] = self._latest = FaultRecord(model, model.latest, before, sampled)
+            self._records[event["fault"]] = self._latest = FaultRecord(model, model.latest, self._start(before, event))
             if len(self._records) > FAULTS_MAX:
                 changed.add(self._records.pop(next(iter(self._records))).id)
         return update, changed
+
+    def _follow_restart(self, event: BaseEvent) -> None:
+        """Add an event to the record of the latest restart, or begin a record, before the model applies the event."""
+        if self._restarts:
+            next(reversed(self._restarts.values())).feed(event)
+        if is_a(event, StopBegan) and event["action"] == "restart" and event["stop"] not in self._restarts:
+            self._restarts[event["stop"]] = RestartRecord(event, self._start(self.model.state.copy(), event))
+            if len(self._restarts) > FAULTS_MAX:
+                del self._restarts[next(iter(self._restarts))]
+
+    def _start(self, state: State, event: BaseEvent) -> Start:
+        restarts = {key: one for key, one in self._reactions.values.items() if key.startswith("restart ")}
+        return Start(state, self._sampled.at_fault(event["t_ns"]), restarts)
 
     def _find(self, name: str) -> FaultRecord | None:
         """Return the record that has the fault with this id, or None if it is unknown or was dropped."""
@@ -129,12 +148,13 @@ class Recording:
         """Drop all faults and stops except these. Call this only after the last event."""
         kept = {record.id for record in map(self._find, faults) if record is not None}
         self._records = {name: record for name, record in self._records.items() if name in kept}
+        self._restarts = {name: record for name, record in self._restarts.items() if name in faults}
         keys = {f"fault {name}" for name in kept} | {f"stop {name}" for name in faults}
         self._summaries = {key: summary for key, summary in self._summaries.items() if key in keys}
 
     def replay(self, fault: str) -> dict[str, Any] | None:
-        """Return the replay of a fault as JSON for the page, or None if the fault is unknown."""
-        record = self._find(fault)
+        """Return the replay of a fault or a restart as JSON for the page, or None if it is unknown."""
+        record = self._restarts.get(fault) or self._find(fault)
         return None if record is None else record.replay()
 
     def frames(self, fault: str) -> list[Frame]:
@@ -144,6 +164,10 @@ class Recording:
     def replays(self) -> Mapping[str, Any]:
         """Return the replays of all faults by id, for a report."""
         return {fault: self.replay(fault) for fault in self._records}
+
+    def restart_replays(self) -> Mapping[str, Any]:
+        """Return the replays of the complete restarts by id, for a report."""
+        return {name: record.replay() for name, record in self._restarts.items() if record.is_complete}
 
 
 def _record_id(injected: FaultInjected) -> str:
@@ -178,13 +202,14 @@ def page_with(
     values: dict[str, Any] = {}
     replays: dict[str, Any] = {}
     for run, recording in enumerate(recordings, 1):
-        several = len(recordings) > 1
+        prefix = f"{run}-" if len(recordings) > 1 else ""
         for key, value in recording.values.items():
-            if several and key.startswith("fault "):
-                values[f"fault {run}-{key.removeprefix('fault ')}"] = {**value, "run": run}
+            kind, _, name = key.partition(" ")
+            if prefix and kind in ("fault", "stop"):
+                values[f"{kind} {prefix}{name}"] = {**value, "run": run}
             else:
                 values[key] = value
-        replays |= {f"{run}-{fault}" if several else fault: replay for fault, replay in recording.replays().items()}
+        replays |= {prefix + name: one for name, one in {**recording.replays(), **recording.restart_replays()}.items()}
     # The page expects every field, even if it is empty.
     outcome = {
         "status": status,

@@ -15,6 +15,7 @@ from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic, has_writers
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.observe.events import partition_of
@@ -25,6 +26,7 @@ from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.types import ReplicaStep
 from brokerdemo.observe.statements.wording import explain
 from brokerdemo.topic_partition import TopicPartition
 
@@ -69,37 +71,56 @@ class _Sampled(NamedTuple):
     condition: t.Statement
 
 
-def frames_of(
-    faults: Sequence[Fault],
-    reports: Sequence[FaultReport],
-    before: State,
-    sampled: SampleValues,
-    events: Iterable[BaseEvent],
-) -> Iterator[Frame]:
-    """Yield the frames of a replay, given the state and the sample from before the faults, and the events since."""
-    state, sampled, ordered = before.copy(), sampled.copy(), list(_in_order(events, faults))
-    page, outages, had_writers = PageState(state), Outages(state), has_writers(sampled.values)
-    history: list[Entry] = []
-    frames: list[Frame] = []
-    traffic, reactions = Traffic(), Reactions(state)
-    sampled_conditions: list[_Sampled] = []
-    # First apply the events to copies of the state and the sample, and note what each changes on the page.
+class Start(NamedTuple):
+    """The cluster as it was before a fault or a restart. `restarts` has the values of those that were under way."""
+
+    state: State
+    sampled: SampleValues
+    restarts: Values
+
+    def values(self) -> Values:
+        return PageState(self.state).values | self.sampled.values | self.restarts
+
+
+class Applied(NamedTuple):
+    """A frame without a caption for each event, and what the captions are selected from."""
+
+    frames: list[Frame]
+    history: list[Entry]
+    conditions: list[_Sampled]
+    state: State
+
+
+def applied(start: Start, ordered: Iterable[tuple[int, BaseEvent]]) -> Applied:
+    """Apply events to copies of the state and the sample, and note what each changes on the page."""
+    state, sampled, traffic = start.state.copy(), start.sampled.copy(), Traffic()
+    page, outages, reactions = PageState(state), Outages(state), Reactions(state, start.restarts)
+    result = Applied([], [], [], state)
     for t_ns, event in ordered:
         is_expiring = any(broker.silence for broker in state.brokers.values())
         changed = apply_event(state, event)
         if is_evidence(event):
-            history += entries_of(event, changed, outages.apply(event, changed))
+            result.history.extend(entries_of(event, changed, outages.apply(event, changed)))
         changes = page.update(changed) | reactions.apply(event, changed) | sampled.apply(event)
-        if frames and is_a(event, ev.FaultInjected) and t_ns == faults[0].t0_ns:
-            frames[0].changes.update(changes)  # the opening caption is about all processes
-        frames.append(Frame(t_ns, event, changes, is_expiring))
         if is_a(event, ev.BrokersSampled):
-            traffic.observe(page.values | sampled.values, t_ns)
-            sampled_conditions += [_Sampled(event, condition) for condition in traffic.conditions]
-    # Then add the captions. An event gets a frame for each, and none if it neither has one nor changes anything.
-    captions = captions_of(reports, [event for _, event in ordered], history, state, had_writers)
-    for event_id, caption in _key_moments(sampled_conditions).items():
+            changes |= traffic.observe(page.values | sampled.values, t_ns)
+            result.conditions.extend(_Sampled(event, condition) for condition in traffic.conditions)
+        if result.frames and is_a(event, ev.FaultInjected) and t_ns == result.frames[0].t_ns:
+            result.frames[0].changes.update(changes)  # the opening caption is about all processes
+        result.frames.append(Frame(t_ns, event, changes, is_expiring))
+    return result
+
+
+def frames_of(
+    faults: Sequence[Fault], reports: Sequence[FaultReport], start: Start, events: Iterable[BaseEvent]
+) -> Iterator[Frame]:
+    """Yield the frames of the replay of some faults, given the events since them."""
+    frames, history, conditions, state = applied(start, in_order(events, faults[0].t0_ns, faults))
+    has_had_writers = has_writers(start.sampled.values)
+    captions = captions_of(reports, [frame.event for frame in frames], history, state, has_had_writers)
+    for event_id, caption in _key_moments(conditions).items():
         captions.setdefault(event_id, []).insert(0, caption)
+    # An event gets a frame for each of its captions, and none if it neither has one nor changes anything.
     for frame in frames:
         if id(frame.event) in captions:
             yield from (frame._replace(caption=caption) for caption in captions[id(frame.event)])
@@ -119,14 +140,14 @@ def _key_moments(conditions: Sequence[_Sampled]) -> dict[int, Caption]:
     return captions
 
 
-def steps(faults: Sequence[Fault], frames: Iterable[Frame]) -> list[dict[str, Any]]:
+def steps(t0_ns: int, frames: Iterable[Frame], faults: Sequence[Fault] = ()) -> list[dict[str, Any]]:
     """Return the frames as JSON for the page, each with its time in the playback."""
-    failover_end_ns = max(t_ns or 0 for fault in faults for t_ns in fault.failover.stages)
+    failover_end_ns = max((t_ns or 0 for fault in faults for t_ns in fault.failover.stages), default=0)
     at_s = last_ms = 0.0
     waited_s = 0.0  # the time in slow motion since the last caption
     replay: list[dict[str, Any]] = []
     for t_ns, event, changes, is_expiring, caption in frames:
-        ms = faults[0].ms(t_ns)
+        ms = round((t_ns - t0_ns) / NS_PER_MS, 3)
         wait_ms, skipped_ms = ms - last_ms, 0.0
         if wait_ms < LONG_WAIT_MS:  # slow motion, until the limit between two captions is used up
             limit_s = WAIT_MAX_S if t_ns <= failover_end_ns else LATER_WAIT_MAX_S
@@ -152,6 +173,7 @@ def steps(faults: Sequence[Fault], frames: Iterable[Frame]) -> list[dict[str, An
                 "detail": detail,
                 "label": label,
                 "is_loss": caption is not None and isinstance(caption.statement, t.RecordsLost),
+                "is_move": _is_move(caption),
                 "event": event["event"],
                 "changes": changes,
             }
@@ -160,8 +182,14 @@ def steps(faults: Sequence[Fault], frames: Iterable[Frame]) -> list[dict[str, An
     return replay
 
 
-def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[tuple[int, BaseEvent]]:
-    """Yield the events since the fault in causal order, each with its time.
+def _is_move(caption: Caption | None) -> bool:
+    """Return True if a caption says that a broker gets or loses a replica."""
+    statement = caption and caption.statement
+    return isinstance(statement, t.ReplicaChanged) and statement.step in (ReplicaStep.ADDED, ReplicaStep.REMOVED)
+
+
+def in_order(events: Iterable[BaseEvent], t0_ns: int, faults: Sequence[Fault] = ()) -> Iterator[tuple[int, BaseEvent]]:
+    """Yield the events since `t0_ns` in causal order, each with its time.
 
     A controller's write is dated no later than the first broker that acted on it. As in the fault's report, the
     prober's first acknowledgement is dated no earlier than the last new leader. The delay of a reassignment is shown
@@ -169,7 +197,7 @@ def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[
     """
     known = list(events)
     ids = {fault.id for fault in faults}
-    serving_ns = max(fault.failover.stages.serving or 0 for fault in faults)
+    serving_ns = max((fault.failover.stages.serving or 0 for fault in faults), default=0)
     checks_ns = [one["t_ns"] for one in known if is_a(one, ev.RecordsChecked) and one.get("fault") in ids]
     moves_ns = [one["t_ns"] for one in known if is_a(one, ev.AssignmentPlanned) and one["moves"]]
     # The delay is shown once the failover is over and checked, or with the moves. Without moves, it keeps its time.
@@ -180,7 +208,7 @@ def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[
     def happened_ns(event: BaseEvent) -> int:
         t_ns = event["t_ns"]
         if is_a(event, ev.FaultInjected) and event["fault"] in ids:
-            return faults[0].t0_ns
+            return t0_ns
         if is_a(event, ev.SessionClosed | ev.RegistrationEnded):
             return deleted_ns.get(t_ns, t_ns)
         if is_a(event, ev.FirstAck):
@@ -195,7 +223,7 @@ def _in_order(events: Iterable[BaseEvent], faults: Sequence[Fault]) -> Iterator[
 
     # At equal times, a write comes before its effects.
     rank = {"fault_injected": -2, "assignment_written": -1, "first_ack": 1, "replica_moves_scheduled": 2}
-    dated = [(max(happened_ns(event), faults[0].t0_ns), event) for event in known]
+    dated = [(max(happened_ns(event), t0_ns), event) for event in known]
     return iter(sorted(dated, key=lambda entry: (entry[0], rank.get(entry[1]["event"], 0))))
 
 

@@ -20,7 +20,7 @@ from itertools import count, product
 from string import ascii_uppercase
 from typing import Final, Self
 
-from brokerdemo.dashboard.page_state import Values
+from brokerdemo.dashboard.page_state import Values, differences
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
@@ -108,10 +108,17 @@ class SampleValues:
         self._keep_exact_values(new, sample, t_ns)
         new |= {f"group {name}": self._with_letters(name, group) for name, group in sorted(sample["groups"].items())}
         new |= {f"producer {name}": producer for name, producer in sample["producers"].items()}
-        new |= {f"demo {name}": client for name, client in (demo_clients or {}).items()}
+        if demo_clients:
+            # The supervisor forgets a dead consumer when it adds another, but the group keeps it as a member.
+            new |= self._demo_members_as_dead(sample) | {f"demo {name}": one for name, one in demo_clients.items()}
         self._brokers = [logs["broker"] for logs in sample["logs"]]
         old, self.values, self._sampled_ns = self.values, new, t_ns
-        return dict.fromkeys(old.keys() - new.keys()) | {key: one for key, one in new.items() if old.get(key) != one}
+        return differences(old, new)
+
+    def _demo_members_as_dead(self, sample: Sample) -> Values:
+        """Return the values of the known demo consumers that are members of a group, with the state `dead`."""
+        keys = (f"demo {member['client_id']}" for group in sample["groups"].values() for member in group["members"])
+        return {key: self.values[key] | {"state": "dead"} for key in keys if key in self.values}
 
     def _keep_exact_values(self, new: Values, sample: Sample, t_ns: int) -> None:
         """Copy into `new` the values from events that this sample must not replace, and forget the others.

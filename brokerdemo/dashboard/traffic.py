@@ -4,7 +4,8 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from brokerdemo.dashboard.page_state import Values
+from brokerdemo.dashboard.page_state import Values, differences, named
+from brokerdemo.dashboard.rebalances import Rebalances, state_of
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.fault_report import UsersReport
 from brokerdemo.observe.samples import ProducerSample, delays_of
@@ -18,12 +19,6 @@ END, HIGH_WATERMARK = 1, 2
 """Positions in a `LogSample`."""
 
 Dated = tuple[int, t.Statement]
-
-
-def named(values: Mapping[str, Any], kind: str) -> Values:
-    """Return the values of one kind, such as `group`, by name."""
-    prefix = f"{kind} "
-    return {key.removeprefix(prefix): value for key, value in values.items() if key.startswith(prefix)}
 
 
 def has_writers(values: Mapping[str, Any]) -> bool:
@@ -56,35 +51,31 @@ class Traffic:
     def __init__(self) -> None:
         self.conditions: list[t.Statement] = []
         self.changes: deque[Dated] = deque(maxlen=CHANGES_MAX)
-        self._groups: Values = {}
-        self._owners: dict[tuple[str, str], str] = {}
-        """The member that last owned a partition, by group and partition."""
+        self.rebalances = Rebalances()
         self._awaited: dict[tuple[str, int], _AwaitedOffset] = {}
         """By partition and leader epoch."""
         self._stable_ns: dict[tuple[str, int], int] = {}
         """Since when a partition has had its last stable offset, by both."""
 
-    def observe(self, values: Values, now_ns: int) -> None:
-        """Compare the page's values after a sample with those after the previous one."""
+    def observe(self, values: Values, now_ns: int) -> Values:
+        """Compare the page's values after a sample with those before it. Return the changes of `rebalances.values`."""
         leaders = {  # by partition: the log of its leader, if that is live and sampled
             name: log
             for name, one in named(values, "partition").items()
             if (log := values.get(f"log {name} {one['leader']}"))
             and values.get(f"broker {one['leader']}", {}).get("state") == "live"
         }
-        groups = named(values, "group")
         watermarks = self._waiting_watermarks(leaders, values, now_ns)
         self.conditions = [
-            *_silent_members(groups, leaders, values),
+            *_silent_members(named(values, "group"), leaders, values),
             *_copies(leaders, values),
             *watermarks,
             *_unreplicated_writes(values, {name for one in watermarks for name in one.subjects}),
             *self._open_transactions(leaders, values, now_ns),
         ]
-        for name, group in groups.items():
-            self.changes.extend((now_ns, change) for change in self._changes_of(name, group, now_ns))
-        self._groups = groups
-        self._owners = {key: owner for key, owner in self._owners.items() if key[0] in groups}
+        before = dict(self.rebalances.values)
+        self.changes.extend((now_ns, change) for change in self.rebalances.observe(values, now_ns / NS_PER_MS))
+        return differences(before, self.rebalances.values)
 
     def _waiting_watermarks(self, leaders: Values, values: Values, now_ns: int) -> list[t.PartitionsAre]:
         """Return the partitions whose high watermark has waited for a second, by the in-sync replicas that are behind.
@@ -118,34 +109,17 @@ class Traffic:
         if names := tuple(name for (name, _), t_ns in self._stable_ns.items() if now_ns - t_ns >= TRANSACTION_OPEN_NS):
             yield t.PartitionsAre(names, t.PartitionState.TRANSACTION_OPEN)
 
-    def _changes_of(self, name: str, group: Values, now_ns: int) -> Iterator[t.Statement]:
-        """Yield the members of a group that have expired since the last sample, and the new owners of partitions."""
-        present = {member["member_id"] for member in group["members"]}
-        for member in self._groups.get(name, group)["members"]:
-            # Only a silent member has a `session`. One that is gone before its session has run out has left by itself.
-            if member["member_id"] not in present and member.get("session"):
-                expires_ms, timeout_ms = member["session"]
-                if expires_ms * NS_PER_MS <= now_ns:
-                    yield t.MemberExpired((member["letter"],), name, timeout_ms)
-        for member in group["members"]:
-            owner, owned = member["member_id"], member["partitions"]
-            # The first owner of a partition takes it over from nobody.
-            if taken := tuple(one for one in owned if self._owners.get((name, one), owner) != owner):
-                yield t.OwnerChanged(taken, member["letter"], name)
-            self._owners |= {(name, one): owner for one in owned}
-
 
 def _silent_members(groups: Values, leaders: Values, values: Values) -> Iterator[t.MemberSilent]:
     """Yield the members that miss their heartbeats, and the demo consumers that are known to be dead or paused."""
     for name, group in groups.items():
         for member in group["members"]:
-            state = values.get(f"demo {member['client_id']}", {}).get("state", "live")
-            if state == "live" and not member.get("session"):
+            if (state := state_of(member, values)) == "live":
                 continue
             owned, offsets = member["partitions"], group["offsets"]
             is_known = all(one in leaders and one in offsets for one in owned)
             lag = sum(max(0, leaders[one][HIGH_WATERMARK] - offsets[one]) for one in owned) if is_known else None
-            yield t.MemberSilent(member["letter"], name, "silent" if state == "live" else state, lag)
+            yield t.MemberSilent(member["letter"], name, state, lag)
 
 
 def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedOnlyOn | t.AwaitingAck]:

@@ -18,9 +18,14 @@ class Answers {
     banner.append(this.text, button({ "aria-label": "Close the banner", onclick: close }, "Close"));
   }
 
+  /** Return the loss of a `fault` as a title, unless it has none or the user has closed its banner. */
+  lossOf(fault) {
+    return fault?.harm && !this.closed.has(harmKey(fault)) ? fault.harm_title : undefined;
+  }
+
   /** Draw the banner for these `faults`, oldest first. */
   drawBanner(faults) {
-    this.harmful = faults.filter((fault) => fault.harm && !this.closed.has(harmKey(fault)));
+    this.harmful = faults.filter((fault) => this.lossOf(fault));
     // The latest fault that has a count of lost records comes first, and else the latest with any harm.
     const alarm = this.harmful.findLast(({ lost }) => lost) ?? this.harmful.at(-1);
     this.banner.hidden = !alarm;
@@ -39,10 +44,10 @@ class Answers {
   }
 }
 
-/** Draw a row for each broker of a restart or of a pause by another program, or hide the section without a `stop`. */
+/** Draw a row for each broker of a restart or of a pause by another program, or else hide the section. */
 function drawStop(section, stop) {
-  section.hidden = !stop;
-  if (!stop || section.drawn === stop) return;
+  section.hidden = !stop?.table;
+  if (section.hidden || section.drawn === stop) return;
   section.drawn = stop;
   // The heading names the action, so its column is left out.
   const row = ([broker, , ...others], index) =>

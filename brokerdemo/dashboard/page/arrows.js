@@ -1,8 +1,6 @@
 // Draws arrows from one broker's column to another: a watch event, and the move of a leader or of a replica.
 "use strict";
 
-const ARROW_FOR_MS = 15_000; // how long the live view keeps an arrow
-
 class Arrows {
   /** `brokers` are the ids of the columns. */
   constructor(brokers) {

@@ -8,13 +8,13 @@ const HEADLINE_CURRENT_MS = 600;
 const LEGEND = {
   "token leader": "leader",
   "log sync": "in sync",
-  "log behind": "not in sync",
   watermark: "high watermark (HW)",
-  uncommitted: "not readable yet",
   acked: "acked",
   lost: "lost",
   consumed: "committed offset",
   undecided: "open transaction",
+  "log behind": "not in sync",
+  uncommitted: "not readable yet",
 };
 const COUNTS = {
   OfflinePartitionsCount: "offline",
@@ -63,17 +63,17 @@ class Brokers {
   }
 
   /** Draw the state at `nowMs` on the events' clock. `groupOf(topic)` names a topic's consumer group, if any is shown, and
-   * `selected` the enlarged partition. The rows count the records that were lost since `lostSinceMs`. A replay passes
-   * the partitions that it `moves`, and its `losses`. If `onlySampled`, nothing but logs and clients has changed. */
-  draw(values, nowMs, { groupOf, selected, lostSinceMs, moves, losses, onlySampled }) {
+   * `selected` the enlarged partition. The rows count the records that were lost since `lostSinceMs`, and have arrows
+   * for the moves since `arrowsSinceMs`. A replay passes the partitions that it `moves`, and its `losses`. If
+   * `onlySampled`, nothing but logs and clients has changed. */
+  draw(values, nowMs, { groupOf, selected, lostSinceMs, arrowsSinceMs, moves, losses, onlySampled }) {
     const brokers = keysOf(values, "broker ").map(Number);
     const writers = writersByTopic(values);
     const has = { producer: writers.size > 0, group: keysOf(values, "group ").length > 0 && Boolean(groupOf) };
     groupOf ??= () => undefined;
     const columns = `${brokers} ${has.producer} ${has.group}`;
     if (columns !== this.columns) this.build(brokers, has);
-    Object.assign(this, { columns, has, values, writers, groupOf, selected, lostSinceMs, moves });
-    this.arrowsSinceMs = moves ? -Infinity : nowMs - ARROW_FOR_MS;
+    Object.assign(this, { columns, has, values, writers, groupOf, selected, lostSinceMs, arrowsSinceMs, moves });
     this.drawWatchEvents();
     this.enlarged.draw(selected, values, {
       consumed: selected && values[`group ${groupOf(topicOf(selected))}`]?.offsets[selected],
@@ -219,7 +219,9 @@ class Brokers {
         row.draw(this.byName.get(row.name), values, writers.get(row.name) ?? [], readers);
         row.group.draw(shown.length > 1 ? groups.get(row.name) : undefined, values);
       } else {
-        row.drawLogs(values, values[`group ${groups.get(topicOf(row.name))}`]);
+        const group = groups.get(topicOf(row.name));
+        const taken = values[`taken ${row.name} ${group}`];
+        row.drawLogs(values, values[`group ${group}`], taken?.at_ms >= this.arrowsSinceMs ? taken : undefined);
         row.drawMove(values, this.arrowsSinceMs);
         const gapMs = gaps.get(row.name);
         const backlog = demo?.backlog[row.name] ?? (demo?.partitions.includes(row.name) ? 0 : undefined);
@@ -233,6 +235,7 @@ class Brokers {
     this.legend.undecided.hidden = !this.hadTransaction;
     // If the topics have different groups, each is named in its topic's heading instead.
     this.group.draw(shown.length === 1 ? shown[0] : undefined, values);
+    this.absent.draw(values, shown, this.arrowsSinceMs);
     this.drawProducers([...new Set(topics.flatMap((topic) => writers.get(topic) ?? []))]);
   }
 
@@ -264,13 +267,14 @@ class Brokers {
     this.heads = new Map(brokers.map((id) => [id, new BrokerHead(id)]));
     this.watchEvents = new Arrows(brokers);
     [this.start, this.rows] = [null, []];
-    this.group = new GroupLabel();
+    [this.group, this.absent] = [new GroupLabel(), new ConsumerHead()];
     this.producer = { name: element("b", { class: "name" }), acks: element("b"), rate: element("small") };
     this.links = element("div", { class: "links" });
     const heads = [...this.heads.values()];
     this.corner = element("span");
     const columns = element("small", {}, element("span", {}, "owner"), element("span", {}, "lag"));
-    const group = has.group && element("th", { scope: "col", class: "consumer" }, this.group.parts, columns);
+    const group =
+      has.group && element("th", { scope: "col", class: "consumer" }, this.absent.head, this.group.parts, columns);
     const producer = has.producer && element("th", { scope: "col", class: "producer" }, Object.values(this.producer));
     const { classList, style } = this.table.parentNode;
     classList.toggle("many", brokers.length > 5);
@@ -280,7 +284,8 @@ class Brokers {
     classList.toggle("packed", brokers.length > 10);
     style.setProperty("--brokers", brokers.length);
     const znodes = element("span", { class: "nodes-label" }, "znodes");
-    const names = element("td", {}, this.corner, znodes, this.links, this.watchEvents.box);
+    const rings = element("span", { class: "rings-label" }, "brokers");
+    const names = element("td", {}, this.corner, znodes, rings, this.links, this.watchEvents.box);
     this.table.replaceChildren(
       element("colgroup", {}, element("col", { span: 1 + has.producer }), ...heads.map((part) => part.column)),
       element("thead", {}, element("tr", {}, names, producer, ...heads.map((part) => part.head), group)),
@@ -292,10 +297,14 @@ class Brokers {
   tick(nowMs) {
     const textMs = nowMs - this.values?.headline_ms < HEADLINE_CURRENT_MS ? this.values.headline_ms : nowMs;
     const heads = [...this.heads.values()];
-    for (const head of heads) head.tick(nowMs, textMs);
+    for (const head of heads) head.tick(nowMs, textMs, this.arrowsSinceMs);
+    if (this.absent?.head.hidden === false) this.absent.tick(nowMs, textMs);
     // A timer is wider than its column, so it is shortened if its neighbour has one too.
     const wide = heads.length > 5 || !this.isProjected ? ["wait", "ended"] : ["wait"];
-    const hasTimer = (place) => wide.includes(heads[place]?.timer.dataset.kind);
-    heads.forEach(({ timer }, place) => timer.classList.toggle("short", hasTimer(place - 1) || hasTimer(place + 1)));
+    heads.forEach(({ timer }, place) => {
+      const rivals = wide.includes(timer.dataset.kind) ? [...wide, "step", "done"] : wide;
+      const isRival = (head) => rivals.includes(head?.timer.dataset.kind);
+      timer.classList.toggle("short", isRival(heads[place - 1]) || isRival(heads[place + 1]));
+    });
   }
 }

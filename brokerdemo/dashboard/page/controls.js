@@ -18,20 +18,21 @@ class BrokerControls {
     this.ids = `${ids}`;
     ids.forEach((id, column) => {
       const [buttons, broker] = [this.row.children[column], values[`broker ${id}`]];
+      const isRestarted = broker?.state === "dead" && `restart ${id}` in values; // the command will start it
       if (broker && !values.remote.includes(id))
-        return this.drawButtons(buttons, id, broker, values.cluster?.state === "up");
+        return this.drawButtons(buttons, id, broker, values.cluster?.state === "up" && !isRestarted);
       buttons.dataset.drawn = "";
       setText(buttons, broker ? "on another host" : "removed");
     });
   }
 
   /** Draw the buttons that apply to a broker's state. They are replaced only when that changes, so no click is lost. */
-  drawButtons(buttons, id, broker, isUp) {
-    const now = `${broker.state} ${isUp} ${Object.keys(broker.faults)}`;
+  drawButtons(buttons, id, broker, isEnabled) {
+    const now = `${broker.state} ${isEnabled} ${Object.keys(broker.faults)}`;
     if (buttons.dataset.drawn === now) return;
     buttons.dataset.drawn = now;
     const choice = (verb, text, label = `${text} broker ${id}`, onclick = () => this.act(verb, id)) =>
-      button({ class: verb, disabled: !isUp, "aria-label": label, onclick }, text);
+      button({ class: verb, disabled: !isEnabled, "aria-label": label, onclick }, text);
     const hadFocus = buttons.contains(document.activeElement);
     const more = choice("more", "More", `More for broker ${id}`, () => this.openMore(id));
     const heal = Object.keys(broker.faults).length ? choice("heal", "Heal") : null;

@@ -64,7 +64,7 @@ document.addEventListener("keydown", (event) => {
   else if (event.key === "f") at("projector").click();
   else if (event.key === "e") selectNext();
   else if (event.key === "q") at("predict-first").click();
-  else if (event.key === "s" && lastFault()) scheduler.watch(lastFault());
+  else if (event.key === "s" && lastReplay()) scheduler.watch(lastReplay());
   else if (event.key === "Escape" && selected) select(null);
   else if (event.key === "Escape" && live) scheduler.interrupt();
   else if (isPauseKey(event)) player.toggle();

@@ -21,11 +21,21 @@ function logsOf(name, values) {
     const alone = writes?.only_here ? [acked[1] - writes.only_here, acked[1]] : undefined;
     replicas.set(id, { start, end, highWatermark, epochs, truncated, acked, alone });
   }
-  const known = [...replicas.values()].map((log) => log.highWatermark);
-  // Without a sample of the leader, the highest value that any replica has heard of is the best.
-  const highWatermark = replicas.get(leader)?.highWatermark ?? (known.length ? Math.max(...known) : undefined);
+  const highWatermark = highWatermarkOf(values[`partition ${name}`], replicas);
   const [stable, lost = []] = [values[`stable ${name} ${leader}`], values[`lost ${name}`]];
   return { replicas, highWatermark, stable, lost, leader: replicas.get(leader) };
+}
+
+/** Return the highest offset that is known to be committed, or undefined. Each replica's own value is a lower limit.
+ *
+ * Example: a new replica is sampled while it is empty, copies the log, and is elected. Its value is 0 until it serves,
+ * and may then still be a fetch behind that of the old leader. */
+function highWatermarkOf({ leader, serving, isr }, replicas) {
+  const [logs, own] = [[...replicas.values()], replicas.get(leader)];
+  if (!isr.some((id) => replicas.has(id))) return undefined; // the others may be far behind
+  if (!serving || !own) return Math.max(...logs.map((log) => log.highWatermark));
+  // After an unclean election, the leader lacks records that were committed, and the high watermark does fall.
+  return Math.max(...logs.map((log) => Math.min(log.highWatermark, own.end, divergesAt(log, { leader: own }))));
 }
 
 /** Return a function that maps an offset to a share of the frame. */
@@ -57,19 +67,20 @@ const offsetText = (offset) => (offset < 1e6 ? `${offset}` : compact.format(offs
 
 class Log {
   constructor() {
-    const names = ["committed", "undecided", "uncommitted", "watermark", "unconsumed", "consumed", "removed"];
+    const names = ["committed", "undecided", "uncommitted", "watermark", "reread", "unconsumed", "consumed", "removed"];
     for (const name of names) this[name] = element("i", { class: name, hidden: true });
     this.end = element("b", { class: "end" });
     this.frame = element("span", { class: "log" }, ...names.map((name) => this[name]), this.end);
   }
 
-  /** Draw one of a partition's `logs`, and the offset up to which a group has `consumed`. Each may be undefined. */
-  draw(log, logs, scale, consumed) {
+  /** Draw one of a partition's `logs`, the offset up to which a group has `consumed`, and the range that it has
+   * `reread`. Each may be undefined. */
+  draw(log, logs, scale, { consumed, reread = [] }) {
     // A comparison with undefined is false, which hides each part for which a value is missing.
     const committed = log && Math.min(log.end, logs.highWatermark, divergesAt(log, logs));
     const place = (part, isShown, from, to) => {
-      part.hidden = !isShown;
-      if (!isShown) return;
+      part.hidden = !isShown || logs.highWatermark === undefined; // the scale depends on that
+      if (part.hidden) return;
       part.style.left = `${(100 * scale(from)).toFixed(1)}%`;
       if (to !== undefined) part.style.width = `${(100 * (scale(to) - scale(from))).toFixed(1)}%`;
     };
@@ -79,6 +90,7 @@ class Log {
     const isLost = log && hasLost(logs, divergesAt(log, logs), log.end);
     this.uncommitted.dataset.writes = isLost ? "lost" : log?.acked ? "acked" : "";
     place(this.watermark, log, logs.highWatermark);
+    place(this.reread, log && reread.length, ...reread);
     place(this.unconsumed, log && consumed < logs.highWatermark, consumed, logs.highWatermark);
     place(this.consumed, log && consumed !== undefined, consumed);
     place(this.end, log, log?.end);

@@ -7,7 +7,7 @@ const at = (id) => document.getElementById(id);
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
 // The keys of the values that are polled. They change all the time, but never the roles in the table.
-const SAMPLED = /^(log|truncated|stable|writes|group|producer|demo|headline|headline_ms|recent|has_writers|remote)\b/;
+const SAMPLED = /^(log|truncated|stable|writes|group|consumer|taken|producer|demo|headline|recent|has_writers|remote)/;
 
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0, isConnected: false };
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
@@ -27,7 +27,7 @@ const player = new Player(at("track"), at("controls"), {
   show: drawMoment,
   leave: live && (() => scheduler.leave()),
   save: live && "report.html",
-  ended: (id) => predict.compare(id, faultOf(id).questions, () => live && scheduler.leaveSoon()),
+  ended: () => scheduler.finish(),
 });
 const predict = new Predict();
 const scheduler = new ReplayScheduler(player, predict, {
@@ -38,7 +38,8 @@ const scheduler = new ReplayScheduler(player, predict, {
 
 /** Return the current time on the clock that events use. */
 const nowMs = () => performance.now() + present.clockMs;
-const faultOf = (id) => present.values[`fault ${id}`];
+/** Return the summary of a fault, or of a stop such as a restart. */
+const faultOf = (id) => present.values[`fault ${id}`] ?? present.values[`stop ${id}`];
 
 /** Draw the brokers, the partitions and the clients. If `onlySampled`, nothing but logs and clients has changed. */
 function drawCluster(values, atMs, { moves, losses, onlySampled } = {}) {
@@ -47,7 +48,8 @@ function drawCluster(values, atMs, { moves, losses, onlySampled } = {}) {
   const groupOf = hidesGroups ? null : clients.groupChooser(values);
   const lostSinceMs = player.open ? player.replay.t0_ms : answers.lostSinceMs;
   const enlarged = selected ?? (player.open ? player.enlarged : null);
-  brokers.draw(values, atMs, { groupOf, selected: enlarged, lostSinceMs, moves, losses, onlySampled });
+  const arrowsSinceMs = player.open ? -Infinity : scheduler.newsSinceMs(atMs);
+  brokers.draw(values, atMs, { groupOf, selected: enlarged, lostSinceMs, arrowsSinceMs, moves, losses, onlySampled });
   controls?.draw([...brokers.heads.keys()], present.values);
   const nameOf = (id) => (present.values[`stop ${id}`] ?? faultOf(player.open ? player.replay.fault : id))?.name ?? id;
   clients.draw(values, present.values, nameOf);
@@ -82,7 +84,7 @@ function heard(message) {
   brokers.topics.noteTraffic(present.values, message.changes ?? {});
   apply(present.values, message.changes ?? {});
   if (message.acks) present.acks = message.acks;
-  scheduler.noteEarlierFaults(keysOf(present.values, "fault "));
+  scheduler.noteEarlierFaults(idsIn(present.values));
   const now = present.values.cluster;
   const isNewCluster = before && now?.started_ms !== before.started_ms;
   if (isNewCluster) scheduler.forgetFaults();
@@ -91,6 +93,7 @@ function heard(message) {
     if (notice?.fault === id) Object.assign(notice, faultOf(id).verdict); // it has changed since the announcement
     scheduler.heardOf(id);
   }
+  for (const id of keysOf({ ...message.values, ...message.changes }, "stop ")) scheduler.heardOfStop(id);
   scheduler.yieldToOutage();
   drawSoon(message);
 }
@@ -136,24 +139,35 @@ function drawPresent(causes) {
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
   // The banner would give away the end of a replay that is about to begin, and the line what a class is to predict.
-  const stops = keysOf(values, "stop ").map((id) => values[`stop ${id}`]);
-  const faults = [...faultsInOrder().map(faultOf), ...stops].sort((a, b) => a.t_ms - b.t_ms);
-  drawStop(at("stop"), stops.includes(faults.at(-1)) ? faults.at(-1) : undefined);
+  const faults = faultsAndStopsInOrder().map(faultOf);
+  drawStop(at("stop"), faults.at(-1));
   answers.drawBanner(scheduler.isReplayDue ? [] : faults);
-  answers.drawLine(scheduler.isReplayDue && predict.isOn ? undefined : faults.at(-1));
+  answers.drawLine(latestOutcome());
   drawCluster(values, nowMs());
   znodes.draw(values, values, causes);
   waterfall.draw(values, null);
   at("time").hidden = true;
   drawNow();
-  at("watch").hidden = !lastFault();
+  at("watch").hidden = !lastReplay();
   if (live) drawConnection(present.isConnected);
+}
+
+/** Return the summary of the latest fault or stop, unless a class is about to predict it. */
+const latestOutcome = () => (scheduler.isReplayDue && predict.isOn ? undefined : faultOf(faultsAndStopsInOrder().at(-1)));
+
+/** Return a `headline`. If the `fault` has lost records, that is the title instead, and the rest moves down a line. */
+function belowLoss(fault, headline) {
+  const [loss, { title, detail, more = [] }] = [answers.lossOf(fault), headline];
+  if (!loss || title === loss) return { ...headline, isLoss: Boolean(loss) };
+  return { title: loss, detail: title, more: [detail, ...more].filter(Boolean), isLoss: true };
 }
 
 /** Draw the live headline, and the latest changes beside it. */
 function drawNow() {
   const { headline = {}, recent = [] } = present.values;
-  drawHeadline(notice ?? { ...headline, detail: headline.detail || suggestion() });
+  const usual = notice ?? { ...headline, detail: headline.detail || suggestion() };
+  const isReplyToUser = notice && !notice.fault;
+  drawHeadline(isReplyToUser || present.values.cluster?.state !== "up" ? usual : belowLoss(latestOutcome(), usual));
   const list = at("recent").firstChild;
   const rows = recent.map(([atMs, text]) => [`${Math.max(0, Math.round((nowMs() - atMs) / 1000))} s ago`, text]);
   const isDrawn = at("recent").hidden === !rows.length && list.textContent === rows.flat().join("");
@@ -167,12 +181,13 @@ function drawNow() {
 function suggestion() {
   const { values } = present;
   if (!command || values.cluster?.state !== "up" || lastFault() || !brokers.names.length) return "";
-  if (values.has_writers) return "Kill a broker or a consumer, and watch the logs.";
+  if (values.has_writers) return "Kill a broker or a consumer.";
   return `${canStartTraffic(values) ? "Press Start traffic" : "Start a producer"} to fill the logs. Then kill a broker.`;
 }
 
 /** Draw the title, the line below it, and the `more` problems that did not fit into that line. */
-function drawHeadline({ title = "", detail = "", more = [] }) {
+function drawHeadline({ title = "", detail = "", more = [], isLoss = false }) {
+  at("title").classList.toggle("loss", isLoss);
   // A screen reader must not repeat the title at each step of a countdown.
   const [before, now] = [at("title").textContent, title].map((text) => text.replace(/[\d.]+ s\b/, ""));
   if (at("title").textContent !== title) at("title").setAttribute("aria-live", before === now ? "off" : "polite");
@@ -207,8 +222,11 @@ function drawWrites() {
   writes.drawLive(present.acks, nowMs());
 }
 
-const faultsInOrder = () => keysOf(present.values, "fault ").sort((a, b) => faultOf(a).t_ms - faultOf(b).t_ms);
+const idsIn = (values) => [...keysOf(values, "fault "), ...keysOf(values, "stop ")];
+const faultsAndStopsInOrder = () => idsIn(present.values).sort((a, b) => faultOf(a).t_ms - faultOf(b).t_ms);
+const faultsInOrder = () => faultsAndStopsInOrder().filter((id) => `fault ${id}` in present.values);
 const lastFault = () => faultsInOrder().findLast((id) => faultOf(id).complete);
+const lastReplay = () => faultsAndStopsInOrder().findLast((id) => faultOf(id).complete);
 
 /** Show whether the server answers. If it does not, the headline says how to start it. A replay is not disturbed. */
 function drawConnection(isConnected) {
@@ -244,14 +262,18 @@ function announce(text, forMs) {
 
 // ---- replays --------------------------------------------------------------------------------------------------------
 
+/** Return the summary of the replayed fault at the last caption. Nothing tells how it ends before the replay does. */
+function replayedOutcome() {
+  const { replay, index, captioned } = player;
+  return index >= replay.steps.indexOf(captioned.at(-1)) ? faultOf(replay.fault) : undefined;
+}
+
 /** Draw the cluster as of the player's current step. */
 function drawReplayed(causes) {
   const { values, replay, moved, losses, index } = player;
-  // Nothing tells how the fault ends before the replay does.
-  const isAtEnd = index >= replay.steps.indexOf(player.captioned.at(-1));
   answers.drawBanner([]);
-  drawStop(at("stop"), undefined);
-  answers.drawLine(isAtEnd ? faultOf(replay.fault) : undefined);
+  drawStop(at("stop"), replayedOutcome());
+  answers.drawLine(replayedOutcome());
   drawCluster(values, replay.t0_ms + player.msAt(index), { moves: moved, losses });
   znodes.draw(values, present.values, causes);
   waterfall.draw(present.values, replay.fault);
@@ -273,7 +295,7 @@ function drawMoment({ causes, step, ms, pace }) {
   setText(at("connection"), "slow motion");
   setText(at("clock"), duration(ms));
   setText(at("pace"), pace);
-  drawHeadline(step);
+  drawHeadline(step.is_loss ? { ...step, isLoss: true } : belowLoss(replayedOutcome(), step));
 }
 
 // ---- the buttons of the page ----------------------------------------------------------------------------------------
@@ -306,7 +328,7 @@ at("projector").onclick = () => {
   redraw();
 };
 at("help-button").onclick = () => at("help").showModal();
-at("watch").onclick = () => scheduler.watch(lastFault());
+at("watch").onclick = () => scheduler.watch(lastReplay());
 
 // ---- start-up -------------------------------------------------------------------------------------------------------
 

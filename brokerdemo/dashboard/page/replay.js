@@ -11,7 +11,7 @@ const SOON_S = 0.001; // tolerance for the slider's rounding
 
 class Player {
   /** `show({causes, step, ms, pace})` draws a moment; `causes` has the event behind each new change, or is null.
-   * `ended(id)` is called at the end of the replay, and `leave()` to return to the live view. */
+   * `ended()` is called at the end of the replay, and `leave()` to return to the live view. */
   constructor(track, controls, { show, leave, save, ended }) {
     this.parts = [track, controls];
     this.show = show;
@@ -43,8 +43,8 @@ class Player {
     return !this.parts[0].hidden;
   }
 
-  /** Load a replay and play it, unless the user prefers reduced motion. */
-  load(replay) {
+  /** Load a replay and play it from `atS`, unless the user prefers reduced motion. */
+  load(replay, atS = 0) {
     this.replay = replay;
     this.isFinished = false;
     const last = replay.steps.at(-1);
@@ -59,9 +59,17 @@ class Player {
     [this.enlarged = null] = this.losses.keys(); // until the user chooses another partition, or none
     this.drawMarks();
     for (const part of this.parts) part.hidden = false;
-    this.redraw(0);
+    this.redraw(atS);
     if (still.matches) this.stop();
     else this.play();
+  }
+
+  /** Replace the replay with a longer one of the same fault, and go on from the same moment, as it was played. */
+  extend(replay) {
+    const wasStepped = !this.isFinished;
+    const reached = replay.steps.findLast((step) => step.ms <= this.replay.steps.at(-1).ms);
+    this.load(replay, reached.at_s + reached.stands_s);
+    if (wasStepped) this.step(1);
   }
 
   /** Draw a mark on the time axis for each caption. A label that is too close to the previous one is `crowded`. */
@@ -109,7 +117,7 @@ class Player {
       if (this.atS < this.endS) return requestAnimationFrame(frame);
       this.stop();
       this.isFinished = true;
-      this.ended(this.replay.fault);
+      this.ended();
     };
     requestAnimationFrame(frame);
   }
@@ -139,8 +147,8 @@ class Player {
   step(direction) {
     this.stop();
     const next = this.captioned.findLastIndex((step) => step.at_s <= this.atS + SOON_S) + direction;
-    if (next === this.captioned.length) this.ended(this.replay.fault);
     this.seek(this.captioned[Math.min(this.captioned.length - 1, Math.max(0, next))].at_s);
+    if (next === this.captioned.length) this.ended();
   }
 
   /** Redraw the replay from scratch at the playback time `atS`, by default the current one. */

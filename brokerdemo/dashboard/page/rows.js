@@ -32,7 +32,9 @@ class PartitionRow {
     this.cells = new Map(brokers.map((id) => [id, element("td")]));
     this.logs = new Map();
     [this.owner, this.lag] = [element("span"), element("b", { class: "lag" })];
-    const consumer = has.group && element("td", { class: "consumer" }, this.owner, this.lag);
+    [this.former, this.resumption] = [element("i", { class: "former" }), element("small", { class: "resumption" })];
+    const consumer =
+      has.group && element("td", { class: "consumer" }, this.former, this.owner, this.lag, this.resumption);
     this.producer = element("td", { class: "producer" }, element("b"), element("small"));
     const cells = [has.producer && this.producer, ...this.cells.values(), consumer];
     this.arrows = new Arrows(brokers);
@@ -83,19 +85,29 @@ class PartitionRow {
     });
   }
 
-  /** Draw the logs, and the partition's consumer in `group`, if there is such a group. */
-  drawLogs(values, group) {
+  /** Draw the logs, and the partition's consumer in `group`, if there is such a group. It may just have `taken` it. */
+  drawLogs(values, group, taken) {
     if (!values[`partition ${this.name}`]) return; // it was deleted, and the table has yet to be rebuilt
     const logs = logsOf(this.name, values);
     const [scale, { leader }] = [scaleOf(logs), values[`partition ${this.name}`]];
-    for (const [id, log] of this.logs)
-      log.draw(logs.replicas.get(id), logs, scale, id === leader ? group?.offsets[this.name] : undefined);
+    const reread = taken?.again ? [taken.offset, taken.offset + taken.again] : [];
+    const ofGroup = { consumed: group?.offsets[this.name], reread };
+    for (const [id, log] of this.logs) log.draw(logs.replicas.get(id), logs, scale, id === leader ? ofGroup : {});
     const watermark = logs.highWatermark === undefined ? "" : `HW ${offsetText(logs.highWatermark)}`;
     this.hasTransaction = logs.stable !== undefined;
     const stable = this.hasTransaction && `LSO ${offsetText(logs.stable)}`;
     const notes = [OUTAGES[this.outage] ?? stable, watermark].filter(Boolean);
     setText(this.note, notes.join(", ").length > NOTE_MAX ? notes[0] : notes.join(", "));
+    this.drawConsumer(values, group, taken);
+  }
+
+  /** Draw the partition's owner and lag. After a move, draw also its former owner, and where the new one has resumed. */
+  drawConsumer(values, group, taken) {
     const owner = group?.members.find((member) => member.partitions.includes(this.name));
+    const hasMoved = Boolean(owner) && taken?.to === owner.letter;
+    this.former.hidden = !hasMoved;
+    setText(this.former, hasMoved ? taken.from : "");
+    setText(this.resumption, hasMoved ? resumptionOf(taken) : "");
     const isRead = group && (this.name in group.offsets || group.topics.includes(topicOf(this.name)));
     if (owner) drawLetter(this.owner, owner, values);
     else {
@@ -117,6 +129,12 @@ class PartitionRow {
     setText(this.producer.firstChild, text);
     setText(this.producer.lastChild, note);
   }
+}
+
+/** Say how many records a new owner reads again or, if that is unknown, at which offset it starts. */
+function resumptionOf({ offset, again }) {
+  if (again !== null) return `reads ${again} again`;
+  return offset === null ? "" : `starts at ${offsetText(offset)}`;
 }
 
 /** Return the ranges of a partition's acknowledged records that were lost at `sinceMs` or later. */

@@ -1,4 +1,4 @@
-// Decides when a replay begins and ends. The page plays each failover once by itself, and any fault on request.
+// Decides when a replay begins and ends. The page plays each failover and restart once by itself, and any on request.
 //
 //   LIVE        No replay is open or due. `interrupt` leads here from every state.
 //   ANNOUNCED   A failover is over, and the headline shows its verdict. After VERDICT_MS, `watch` follows.
@@ -16,13 +16,20 @@ const VERDICT_MS = 2400; // how long the result of a fault is shown before its r
 const LAST_STEP_MS = 2000; // how long a finished replay stays before the page returns to the live view
 const OUTCOME_MS = 1000; // how much of the time after the failover an automatic replay includes
 const OUTAGE_MS = 1000; // an outage that lasts this long ends an automatic replay
+const NEWS_FOR_MS = 15_000; // how long the live view keeps an arrow
 const POSTPONED_MAX_MS = 15_000; // long enough for the replica moves after the default reassign.delay.ms
 
 const [LIVE, ANNOUNCED, POSTPONED, ASKING] = ["live", "announced", "postponed", "asking"];
 const [INCOMPLETE, LOADING, SHOWN] = ["incomplete", "loading", "shown"];
 
-/** Return true if some partition takes no writes at present. */
-const hasOutage = () => Object.entries(present.values).some(([key, one]) => key.startsWith("problems ") && one.outage);
+/** Return true if some partition takes no writes at present, or a broker is restarting. No replay may hide that. */
+const hasOutage = () =>
+  Object.entries(present.values).some(
+    ([key, one]) => (key.startsWith("problems ") && one.outage) || (key.startsWith("restart ") && one.step !== "done"),
+  );
+
+/** Return the first `ms` of a replay. */
+const until = (ms, replay) => ({ ...replay, steps: replay.steps.filter((step) => step.ms <= ms) });
 
 class ReplayScheduler {
   /** `load(id)` returns a replay, or null. `announce(notice, forMs)` replaces the headline, and `showLive()` draws the
@@ -33,11 +40,18 @@ class ReplayScheduler {
     // `id` is the fault. `endsAtLoss` is true for an automatic replay that was announced before any loss.
     this.state = { name: LIVE };
     this.wasPlayed = null; // by known fault: true once its replay must no longer start by itself
+    this.hidden = null; // when the latest replay has covered the live view, as {fromMs, untilMs}
   }
 
   /** True while a replay is about to begin. */
   get isReplayDue() {
     return [ANNOUNCED, ASKING, LOADING].includes(this.state.name);
+  }
+
+  /** Return since when the live view draws moves at `nowMs`. Those that a replay has hidden get their time after it. */
+  newsSinceMs(nowMs) {
+    const { fromMs, untilMs } = this.hidden ?? {};
+    return (nowMs - untilMs < NEWS_FOR_MS ? fromMs : nowMs) - NEWS_FOR_MS;
   }
 
   /** Note the faults that the page finds when it opens. Those that are complete are not played by themselves. */
@@ -67,16 +81,25 @@ class ReplayScheduler {
     if (failover_ms && !this.wasPlayed.get(id)) this.playFailover(id);
   }
 
+  /** Handle an update of a stop. A restart is shown live, and then played. Each further broker begins that again. */
+  heardOfStop(id) {
+    const { complete } = faultOf(id);
+    if (complete && !this.wasPlayed.get(id)) return this.playFailover(id);
+    if (complete || this.wasPlayed.get(id) === false) return;
+    this.wasPlayed.set(id, false);
+    this.interrupt();
+  }
+
   /** Show a fault's verdict and then its failover, unless the user is busy with another replay. */
   playFailover(id) {
     this.wasPlayed.set(id, true);
-    if (still.matches || this.player.open || id !== faultsInOrder().at(-1)) return;
+    if (still.matches || this.player.open || id !== faultsAndStopsInOrder().at(-1)) return;
     const { verdict, lost } = faultOf(id);
     // Without fencing, a loss does not end the replay, because only the replay shows the two leaders.
     const automatic = { isAutomatic: true, endsAtLoss: !lost && !present.values.cluster?.unsafe };
     const state = (this.state = { name: ANNOUNCED, id, ...automatic });
-    this.announce({ ...verdict, fault: id }, VERDICT_MS);
-    const play = () => this.watch(id, faultOf(id).failover_ms + OUTCOME_MS, automatic);
+    if (verdict) this.announce({ ...verdict, fault: id }, VERDICT_MS); // a restart has its last step as the headline
+    const play = () => this.watch(id, (faultOf(id).failover_ms ?? Infinity) + OUTCOME_MS, automatic);
     setTimeout(() => this.state === state && (hasOutage() ? this.postpone(play) : play()), VERDICT_MS);
   }
 
@@ -100,7 +123,7 @@ class ReplayScheduler {
     this.wasPlayed?.set(id, true);
     const { happened, questions, complete } = faultOf(id);
     const enter = (name) => (this.state = { name, id, ...automatic });
-    if (this.predict.isOn && !this.predict.answers.has(id)) {
+    if (this.predict.isOn && questions && !this.predict.answers.has(id)) {
       enter(ASKING);
       return this.predict.ask(id, happened, questions, () => this.watch(id));
     }
@@ -110,9 +133,20 @@ class ReplayScheduler {
     if (this.state !== state) return; // the user or a newer fault has interrupted
     if (!replay) return void (this.state = { name: this.player.open ? SHOWN : LIVE });
     enter(SHOWN);
+    if (!this.player.open) this.hidden = { fromMs: nowMs() };
     // A stock producer may need a second or two to find the new leader, and its gap belongs to the failover.
-    const gapMs = replay.gap_ms;
-    this.player.load({ ...replay, steps: replay.steps.filter((step) => step.ms <= Math.max(untilMs, gapMs)) });
+    this.player.load(until(Math.max(untilMs, replay.gap_ms), replay));
+  }
+
+  /** Handle the end of a replay. It goes on if replicas have moved since its last step, which it has then hidden. */
+  async finish() {
+    const { player, state } = this;
+    const { replay: shown, atS } = player;
+    const replay = await this.load(shown.fault);
+    if (this.state !== state || player.replay !== shown || player.atS !== atS) return; // the user has acted meanwhile
+    const lastMove = replay?.steps.findLast((step) => step.is_move);
+    if (lastMove?.ms > shown.steps.at(-1).ms) return player.extend(until(lastMove.ms + OUTCOME_MS, replay));
+    this.predict.compare(shown.fault, faultOf(shown.fault).questions ?? [], () => live && this.leaveSoon());
   }
 
   /** Return to the live view in a few seconds, if the replay has played to its end and the user leaves it there. */
@@ -125,6 +159,7 @@ class ReplayScheduler {
   leave() {
     if (this.state.name === SHOWN) this.state = { name: LIVE };
     this.player.close();
+    this.hidden = { ...this.hidden, untilMs: nowMs() };
     this.showLive();
   }
 

@@ -1,10 +1,87 @@
 """Open the dashboard with invented clusters, and check its accessibility."""
 
+import json
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
-from brokerdemo.dashboard.recording import Recording, page_with
-from tests.brokerdemo.observe.recorded import Log
+from brokerdemo.dashboard.live_view import LiveView
+from brokerdemo.dashboard.recording import PAGE, Recording, page_with
+from tests.brokerdemo.dashboard.inputs import status
+from tests.brokerdemo.observe.recorded import START_MS, Log, t_ns
+
+ARROWS = """() => [...document.querySelectorAll(".arrow")].map((arrow) => {
+  const { left, right } = arrow.getBoundingClientRect();
+  const brokerAt = (x) => [...brokers.heads.values()].find(({ head }) => x < head.getBoundingClientRect().right).id;
+  return [arrow.textContent, ...(arrow.matches(".rightwards") ? [left, right] : [right, left]).map(brokerAt)];
+})"""
+
+
+def seek(page, ms):
+    page.evaluate("(ms) => player.seek(player.replay.steps.findLast((step) => step.ms <= ms).at_s)", ms)
+
+
+def texts(page, selector):
+    return page.locator(selector).all_inner_texts()
+
+
+class LivePage(Log):
+    """An invented cluster with the live page on a projector, whose clock only the test advances.
+
+    The test stands in for the server: `show` sends what the feed would, and `commands` has those of the buttons.
+    """
+
+    def __init__(self, page: Any) -> None:
+        super().__init__()
+        self.page, self.commands = page, []
+        self.view = LiveView(self.events)
+        self.view.status = status()
+        page.set_viewport_size({"width": 1280, "height": 720})
+        page.clock.install(time=0)
+        page.clock.pause_at(1)
+        page.add_init_script("window.EventSource = class { close() {} }")
+        page.route("http://127.0.0.1/**", self._respond)
+        page.goto("http://127.0.0.1/#t=token")
+        page.evaluate("clearTimeout(live.timer); drawConnection(true)")
+        page.keyboard.press("f")
+        self.show(-100)
+
+    def _respond(self, route: Any) -> None:
+        path = urlsplit(route.request.url).path.removeprefix("/")
+        if path == "commands":
+            self.commands.append((route.request.post_data_json["verb"], route.request.post_data_json["target"]))
+            route.fulfill(json={})
+        elif path.startswith("replays/"):
+            route.fulfill(json=self.view.recording.replay(path.removeprefix("replays/")))
+        else:
+            route.fulfill(path=PAGE / (path or "index.html"))
+
+    def show(self, ms: float, polled: dict[str, Any] | None = None) -> str:
+        """Send the page its values at `ms`, after the new events and a `polled` sample. Return its title."""
+        for event in self.events[self.view.recording.last_seq :]:
+            self.view.apply(event)
+        if polled is not None:
+            self.view.add_sample({"demo_clients": {}} | polled, t_ns(ms), t_ns(ms))
+        message = {"values": self.view.values | self.view.summary(t_ns(ms)), "now_ms": START_MS + ms}
+        self.page.evaluate("(message) => (heard(JSON.parse(message)), player.open || showLive())", json.dumps(message))
+        return self.page.locator("#title").inner_text()
+
+    def violations(self) -> list[str]:
+        """Return the accessibility violations in both colour schemes. The clock runs meanwhile, for axe's timers."""
+        self.page.clock.resume()
+        violations = [*serious(self.page, "light"), *serious(self.page, "dark")]
+        self.page.clock.pause_at(self.page.evaluate("Date.now()") / 1_000 + 60)
+        return violations
+
+    def play_until(self, condition: str) -> list[str]:
+        """Advance the clock until a condition in JavaScript holds, and return the titles on the way."""
+        titles: dict[str, None] = {}
+        for _ in range(1_000):
+            titles[self.page.locator("#title").inner_text()] = None
+            if self.page.evaluate(condition):
+                return list(titles)
+            self.page.clock.fast_forward(200)
+        raise AssertionError(f"not {condition} after {list(titles)}")
 
 
 def draw(page: Any, log: Log, folder: Path) -> None:

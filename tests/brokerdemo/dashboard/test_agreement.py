@@ -52,7 +52,7 @@ def brokerdemo(command):
 
 def assert_health_agrees(page):
     table, complaints = brokerdemo("status --check")
-    title = page.locator("#title").inner_text()
+    title = page.locator("#detail" if page.locator("#title.loss").count() else "#title").inner_text()
     shown = " ".join(page.locator("#title, #detail, #more").all_text_contents()).lower()
     problems = [line.strip().lower() for line in complaints.splitlines()[1:-1]]
     assert [problem for problem in problems if problem not in shown] == []

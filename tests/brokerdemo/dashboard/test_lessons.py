@@ -79,6 +79,37 @@ def test_the_live_values_follow_the_logs_and_the_clients(start):
     poll_until(lambda _: not [key for key in view.values if "demo/" in key])
 
 
+def test_a_dead_demo_consumer_has_reported_how_far_it_has_read(start):
+    cluster = start(topics=(TopicSpec(name="demo", partitions=2, rf=1),), session_timeout_ms=LONG_TIMEOUT_MS)
+    cluster.call("traffic", action="start", target="1")
+
+    def sample_when(holds):
+        deadline = time.monotonic() + 50
+        while not holds(sample := cluster.call("sample")):
+            assert time.monotonic() < deadline, sample
+            time.sleep(0.1)  # the page polls too
+        return sample
+
+    def has_committed(sample):
+        group, positions = sample["groups"].get("demo-group"), sample["demo_clients"]["demo-consumer-1"]["positions"]
+        return len(positions) == 1 and len(group["members"]) == 2 and group["offsets"].get(*positions, 0) > 0
+
+    sample_when(has_committed)
+    cluster.call("traffic", action="kill", target="demo-consumer-1")
+    sample = sample_when(lambda sample: sample["demo_clients"]["demo-consumer-1"]["state"] == "dead")
+    ((name, position),) = sample["demo_clients"]["demo-consumer-1"]["positions"].items()
+    (end,) = (logs["partitions"][name][1] for logs in sample["logs"] if name in logs["partitions"])
+    assert 0 < sample["groups"]["demo-group"]["offsets"][name] <= position <= end
+
+
+def test_a_rolling_restart_has_the_same_steps_for_each_broker(start):
+    cluster = start(topics=(TopicSpec(name="t", partitions=3, rf=3),), session_timeout_ms=LONG_TIMEOUT_MS)
+    cluster.call("restart", targets="1,2", rolling=True)
+    steps = ("asked to stop", "handing over leaders", "away", "back, and catching up", "in sync again")
+    titles = titles_of(recording_of(cluster).replay("s1"))
+    assert [title.partition(": ")[2] for title in titles] == [f"{step}." for step in steps] * 2
+
+
 def test_the_replay_continues_with_the_reassignment(start):
     cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
     settings = {"reassign.delay.ms": "1000", "leader.imbalance.check.interval.seconds": "0"}

@@ -5,34 +5,28 @@ import pytest
 from brokerdemo.dashboard.recording import Recording
 from tests.brokerdemo.dashboard.conftest import cut_texts
 from tests.brokerdemo.dashboard.inputs import heal_and_truncate, sample
-from tests.brokerdemo.dashboard.pages import draw, draw_shop, send, serious
+from tests.brokerdemo.dashboard.pages import ARROWS, LivePage, draw, draw_shop, seek, send, serious, texts
 from tests.brokerdemo.observe.recorded import Log
 
-ARROWS = """() => [...document.querySelectorAll(".arrow")].map((arrow) => {
-  const { left, right } = arrow.getBoundingClientRect();
-  const brokerAt = (x) => [...brokers.heads.values()].find(({ head }) => x < head.getBoundingClientRect().right).id;
-  return [arrow.textContent, ...(arrow.matches(".rightwards") ? [left, right] : [right, left]).map(brokerAt)];
-})"""
 
-
-def seek(page, ms):
-    page.evaluate("(ms) => player.seek(player.replay.steps.findLast((step) => step.ms <= ms).at_s)", ms)
-
-
-def texts(page, selector):
-    return page.locator(selector).all_inner_texts()
-
-
-def lost_broker():
-    log = Log()
+def dead_broker(log):
     log.inject(0, "kill", 1)
     log.lose(1_400, 1, "session_timeout")
     log.elect(1_410, 2, [2, 3])
     log.add(1_430, "replica_moves_scheduled", 4, broker=1, in_ms=10_000, reason="broker_lost")
     log.check(1_500)
+
+
+def move_replica(log):
     plan = {"controller_epoch": 1, "partitions": ["t/0"]}
     log.add(11_430, "assignment_planned", 4, moves=1, lower_bound=1, brokers=[1], reason="broker_lost", **plan)
     log.add(11_440, "assignment_written", 4, replicas=[["t", 0, [4, 2, 3, 1]]], **plan)
+
+
+def lost_broker():
+    log = Log()
+    dead_broker(log)
+    move_replica(log)
     return log
 
 
@@ -157,3 +151,68 @@ def test_an_automatic_replay_gives_way_to_an_outage(page, tmp_path):
     assert not replays_by_itself()
     send(page, {"problems t/0": None})
     assert page.evaluate("player.open")
+
+
+def test_a_button_kills_a_broker_and_then_restarts_it(page):
+    live = LivePage(page)
+    assert texts(page, "#brokers .buttons button:visible") == ["Kill"] * 4
+    for name in ("Kill broker 1", "Restart broker 1"):
+        with page.expect_response("**/commands"):
+            page.get_by_role("button", name=name).click()
+        live.inject(0, "kill", 1)
+        live.show(0)
+    assert live.commands == [("kill", 1), ("restart", 1)]
+
+
+def test_an_automatic_replay_goes_on_with_the_reassignment_that_it_has_hidden(page):
+    live = LivePage(page)
+    dead_broker(live)
+    live.show(1_600)
+    live.play_until("player.open")
+    move_replica(live)
+    live.add(11_450, "assignment_written", 4, controller_epoch=1, partitions=["t/0"], replicas=[["t", 0, [4, 2, 3]]])
+    live.show(30_000)
+    titles = live.play_until("!player.open")
+    assert [title for title in titles if title.startswith("Reassignment")] == [
+        "Reassignment: broker 4 gets a replica of t/0.",
+        "Reassignment: broker 1 loses its replica of t/0.",
+    ]
+    assert ["replica", 1, 4] in page.evaluate(ARROWS)  # its 15 s in the live view begin now
+    live.show(120_000)
+    assert page.evaluate(ARROWS) == []
+
+
+def test_a_loss_is_the_headline_before_the_replay_at_its_end_and_until_its_banner_is_closed(page):
+    loss = "4 acknowledged records of t/0 are lost (acks=1)."
+    live = LivePage(page)
+    live.events = lost_records().events
+    assert live.show(4_200) == loss
+    assert page.locator("#detail").inner_text() == live.view.values["fault f1"]["verdict"]["title"]
+    page.keyboard.press("s")
+    live.play_until("player.open")
+    live.play_until("player.isFinished")
+    assert texts(page, "#title, #detail") == [loss, "Broker 1 truncates 4 records of t/0."]
+    page.keyboard.press("Escape")
+    assert live.show(60_000) == loss
+    page.get_by_role("button", name="Close the banner").click()
+    assert live.show(60_000) == "Every partition is served."
+
+
+@pytest.mark.parametrize(
+    ("partition", "logs", "note"),
+    [
+        # The sample of a new leader is from before it has copied the log.
+        ({"serving": False}, {1: [0, 90, 90, [[0, 0]]], 2: [0, 0, 0, []]}, "HW 90"),
+        # It serves, but its last fetch had an older high watermark.
+        ({}, {1: [0, 90, 90, [[0, 0]]], 2: [0, 90, 80, [[0, 0], [1, 90]]]}, "HW 90"),
+        # After an unclean election, it has other records from offset 40 on.
+        ({}, {1: [0, 90, 90, [[0, 0]]], 2: [0, 70, 60, [[0, 0], [1, 40]]]}, "HW 60"),
+        # Only an empty replica outside the ISR is known.
+        ({}, {3: [0, 0, 0, []]}, ""),
+    ],
+)
+def test_the_high_watermark_is_not_that_of_a_replica_that_is_behind(partition, logs, note, page):
+    LivePage(page)
+    state = {"leader": 2, "epoch": 1, "serving": True, "isr": [2], "replicas": [1, 2, 3]} | partition
+    send(page, {"partition t/0": state} | {f"log t/0 {broker}": log for broker, log in logs.items()})
+    assert texts(page, "tbody .note") == [note]

@@ -227,6 +227,8 @@ def test_the_projector_tells_of_a_consumer_that_dies(lesson, page):
     lesson.says(rf"Consumer {dead} of demo-group is dead, with a lag of [2-9]\d\d\.", "consumer-2")
     lesson.says(f"The session of consumer {dead} of demo-group has expired after 10 s")
     lesson.says(f"Consumer [^{dead}] of demo-group takes over 3 partitions", "consumer-3")
+    assert page.locator(".former:visible").all_inner_texts() == [dead] * 3
+    assert re.fullmatch(r"(reads \d+ again){3}", "".join(page.locator(".resumption").all_inner_texts()))
     page.keyboard.press("f")
     assert (
         f"the session of consumer {dead} of demo-group has expired after 10 s" in page.locator("#recent").inner_text()

@@ -1,0 +1,108 @@
+"""Follows the consumer groups from sample to sample: members that fall silent, and partitions that change hands.
+
+    consumer LETTER       {group, coordinator, state, session, at_ms}   a member that is dead, paused or silent
+    taken TOPIC/P GROUP   {group, from, to, offset, again, at_ms}       the letters of its old and its new owner
+
+A consumer's `session` is {until_ms, timeout_ms}, like that of a broker, and None once it has expired at `at_ms`.
+`offset` is the committed offset at which the new owner starts, and `again` the number of records from there that the
+old owner has read already. Both are None unless the samples prove them.
+"""
+
+from collections.abc import Iterator
+from typing import Final, Literal, NamedTuple
+
+from brokerdemo.client.group_member import SESSION_TIMEOUT_MS as DEMO_TIMEOUT_MS
+from brokerdemo.dashboard.page_state import Values, named
+from brokerdemo.observe.samples import DemoClientState
+from brokerdemo.observe.statements import types as t
+
+KEPT_MS: Final = 120_000
+"""For how long an expiry or a move keeps its value. The page shows them for less, unless a replay has hidden them."""
+
+
+class _Owner(NamedTuple):
+    """The member that last owned a partition.
+
+    A live member commits once more when it gives the partition up, so only a silent one has a known `offset`. Brokers
+    do not know how far a consumer has read, so only a demo consumer has a `position`.
+    """
+
+    letter: str
+    offset: int | None = None
+    position: int | None = None
+
+
+def state_of(member: Values, values: Values) -> Literal["live", "silent", "dead", "paused"]:
+    """Return `dead` or `paused` for a demo consumer that is, `silent` if heartbeats are overdue, and else `live`."""
+    state: DemoClientState = values.get(f"demo {member['client_id']}", {}).get("state", "live")
+    return "silent" if state == "live" and member.get("session") else state
+
+
+class Rebalances:
+    """The page's `values` for the consumers. Call `observe` after each sample."""
+
+    def __init__(self) -> None:
+        self.values: Values = {}
+        self._owners: dict[tuple[str, str], _Owner] = {}
+        """By group and partition."""
+
+    def observe(self, values: Values, now_ms: float) -> list[t.Statement]:
+        """Update the values from those of a new sample, and return the sessions that have expired and the moves."""
+        groups, consumers = named(values, "group"), named(self.values, "consumer")
+        current = (item for item in self.values.items() if item[1]["group"] in groups)
+        self.values = {key: one for key, one in current if now_ms - one["at_ms"] < KEPT_MS}
+        self._owners = {key: owner for key, owner in self._owners.items() if key[0] in groups}
+        changes: list[t.Statement] = []
+        for name, group in groups.items():
+            running_down = {letter: one for letter, one in consumers.items() if one["group"] == name and one["session"]}
+            for member in group["members"]:
+                running_down.pop(member["letter"], None)
+                self._note_silence(name, member, values, now_ms)
+            changes += self._expiries(name, running_down, now_ms)
+            changes += self._moves(name, group, values, now_ms)
+        return changes
+
+    def _note_silence(self, group: str, member: Values, values: Values, now_ms: float) -> None:
+        key, state = f"consumer {member['letter']}", state_of(member, values)
+        if state == "live":
+            self.values.pop(key, None)
+            return
+        coordinator, before = values[f"group {group}"].get("coordinator"), self.values.get(key)
+        if overdue := member.get("session"):
+            session = {"until_ms": overdue[0], "timeout_ms": overdue[1]}
+        elif before and before["session"] and before["coordinator"] == coordinator:
+            session = before["session"]
+        else:  # a demo consumer has just stopped, or a new coordinator has begun its session again
+            session = {"until_ms": now_ms + DEMO_TIMEOUT_MS, "timeout_ms": DEMO_TIMEOUT_MS}
+        self.values[key] = {
+            "group": group,
+            "coordinator": coordinator,
+            "state": state,
+            "session": session,
+            "at_ms": now_ms,
+        }
+
+    def _expiries(self, group: str, gone: Values, now_ms: float) -> Iterator[t.MemberExpired]:
+        """Note the silent members that are `gone`. One whose session has not run out has left by itself."""
+        for letter, consumer in gone.items():
+            self.values.pop(f"consumer {letter}", None)
+            if consumer["session"]["until_ms"] <= now_ms:
+                self.values[f"consumer {letter}"] = consumer | {"session": None, "at_ms": now_ms}
+                yield t.MemberExpired((letter,), group, consumer["session"]["timeout_ms"])
+
+    def _moves(self, name: str, group: Values, values: Values, now_ms: float) -> Iterator[t.OwnerChanged]:
+        """Note the owner of each partition, and yield those that it has taken over. The first owner takes over none."""
+        for member in group["members"]:
+            letter, taken = member["letter"], []
+            positions = values.get(f"demo {member['client_id']}", {}).get("positions", {})
+            for partition in member["partitions"]:
+                old = self._owners.get((name, partition), _Owner(letter))
+                if old.letter != letter:
+                    taken.append(partition)
+                    again = None if old.offset is None or old.position is None else max(0, old.position - old.offset)
+                    move = {"from": old.letter, "to": letter, "offset": old.offset, "again": again}
+                    self.values[f"taken {partition} {name}"] = {"group": name, **move, "at_ms": now_ms}
+                offset = group["offsets"].get(partition) if f"consumer {letter}" in self.values else None
+                self._owners[name, partition] = _Owner(letter, offset, positions.get(partition))
+            if taken:
+                yield t.OwnerChanged(tuple(taken), letter, name)
