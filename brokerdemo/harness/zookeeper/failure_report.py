@@ -17,6 +17,7 @@ def explain(injector: Injector, test: str, failure: str, reports: Path) -> str:
     members = injector.members.states() if injector.members else {}
     texts = {
         "The faults": injector.recent.faults or ["none were injected"],
+        "Why the server has closed connections": injector.describe_closed_connections(),
         "When the test failed": [
             *(f"member {member}: {state}" for member, state in members.items()),
             *(injector.describe_sessions() or ["no client had a session through zookeeper.hosts"]),
@@ -30,7 +31,8 @@ def explain(injector: Injector, test: str, failure: str, reports: Path) -> str:
         if body
         for line in (f"{title}:", *(f"  {line}" for line in body))
     )
-    sections = [Section("The failure", failure), *(Section(title, displayed(body)) for title, body in texts.items())]
+    sections = [Section("The failure", failure)]
+    sections += [Section(title, displayed(body)) for title, body in texts.items() if body]
     sections += [Section(REQUESTS, messages=requests)] if requests else []
     try:
         folder = folder_for(test, reports, failure)

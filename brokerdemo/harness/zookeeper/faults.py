@@ -21,6 +21,7 @@ from brokerdemo.durations import parse_ms
 from brokerdemo.harness.control.selected_request import REQUESTS_SHOWN, NotStruck, Process
 from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.harness.observation.waiting import run_in_real_time
+from brokerdemo.harness.zookeeper.closed_connections import reasons_in, size_of
 from brokerdemo.harness.zookeeper.history import Call, History
 from brokerdemo.harness.zookeeper.members import Members
 from brokerdemo.harness.zookeeper.points import ZooKeeperPoint, name_and_path
@@ -46,6 +47,7 @@ class Injector:
         self.recent = RecentTraffic()
         self.logs: dict[str, Path] = {}
         """The log of each server that the fixture has started, by a name for its copy."""
+        self._earlier_log_bytes: dict[str, int] = {}
         self._upstream = connect_string.parse(hosts)
         self._earlier_sessions: set[int] = set()
         self._known_sessions: set[int] = set()  # including those that have ended
@@ -85,7 +87,16 @@ class Injector:
     def begin_test(self, chroot: str) -> None:
         """Exempt the clients that earlier tests have left running."""
         self.chroot, self._earlier_sessions = chroot, set(self._proxy.history.sessions)
+        self._earlier_log_bytes = {name: size_of(log) for name, log in self.logs.items()}
         self.recent.clear()
+
+    def describe_closed_connections(self) -> list[str]:
+        """Return a line for each reason for which a server has closed a connection during this test."""
+        return [
+            f"{name}: {reason}"
+            for name, log in self.logs.items()
+            for reason in reasons_in(log, self._earlier_log_bytes.get(name, 0))
+        ]
 
     def describe_sessions(self) -> list[str]:
         """Return a line for each session of the current test that the proxy has not seen end."""

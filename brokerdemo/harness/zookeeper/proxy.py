@@ -189,6 +189,8 @@ class _Piece(NamedTuple):
 
     data: bytes
     is_frame: bool = True
+    oversized_bytes: int = 0
+    """If it begins a frame that is too long to wait for: the length of that frame."""
 
     @property
     def header(self) -> tuple[int, int] | tuple[None, None]:
@@ -218,6 +220,7 @@ class _Peer:
         return [_Piece(self._take(len(self._received)), is_frame=False)] if self._received else []
 
     def _split(self) -> _Piece | None:
+        length = 0
         if not self._opaque_bytes and len(self._received) >= LENGTH_BYTES:
             length = int.from_bytes(self._received[:LENGTH_BYTES])
             if length <= self._frame_bytes_max():
@@ -226,7 +229,7 @@ class _Peer:
             self._opaque_bytes = LENGTH_BYTES + length if length <= _FRAME_BYTES_MAX else math.inf
         size = int(min(self._opaque_bytes, len(self._received)))
         self._opaque_bytes -= size
-        return _Piece(self._take(size), is_frame=False) if size else None
+        return _Piece(self._take(size), is_frame=False, oversized_bytes=length) if size else None
 
     def _take(self, size: int) -> bytes:
         data = bytes(self._received[:size])
@@ -347,6 +350,10 @@ class _Connection:
         xid, opcode = request.header
         if xid is not None and self._proxy.recent:
             self._proxy.recent.add_frame(self.session, request.data, is_request=True)
+        elif request.oversized_bytes and self.session and self._proxy.recent:
+            self._proxy.recent.note(
+                self.session, f"sends {request.oversized_bytes} bytes, above the default jute.maxbuffer"
+            )
         if xid is not None and opcode is not None and (call := self._decode(xid, opcode, request.data)):
             await self._server.flush()
             self._is_held = True  # other tasks see this only if a hook waits

@@ -35,6 +35,8 @@ def test_fails(zookeeper, request):
     client = connect(request, zookeeper.hosts)
     client.create("/lock", b"s3cr" + b"et", ephemeral=True)
     assert client.exists("/other") is None
+    assert client.set_async("/lock", bytes(1_200_000)).wait(10)
+    client.retry(client.exists, "/lock")
     zookeeper.kill(1)
     assert 1 + 1 == 3
 
@@ -138,6 +140,8 @@ def test_the_fixtures_in_a_users_suite(project):
     assert re.search(r"session \d \(0x\w+\): timeout \d+ ms, no connection", section)
     assert "create /lock (ephemeral) -> ok" in section
     assert "exists /other -> NoNode" in section
+    assert re.search(r"closed connections:\n +member-\d: .* a frame of 1200\d+ bytes.*jute.maxbuffer", section), section
+    assert re.search(r"sends 1200\d+ bytes", section)
     assert "/mine" not in section, "that was an earlier test"
     assert "s3cret" not in out
     folder = project / "brokers-report" / "test_it.py-test_fails"
