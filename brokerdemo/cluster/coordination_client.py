@@ -1,12 +1,13 @@
 """The supervisor's client of the coordination service. It reads the cluster's state and watches remote brokers.
 
 The supervisor has one session. It owns no ephemeral znode, so its timeout is long. An expired session is replaced.
+If its member of an ensemble is slow, a read uses a short session with another member.
 Losing and regaining the connection emit `coordination_suspended` and `coordination_resumed`.
 """
 
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import replace
 from typing import TypeVar
 
@@ -22,11 +23,15 @@ from brokerdemo.observe.event_types import ControllerElected, ControllerEvent, L
 from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.model.entities import Broker
 from brokerdemo.observe.model.updates.znodes import compare
+from coordination import connect_string
 from coordination.exception_groups import first_leaf
 
 # Within the range that ZooKeeper grants with its default settings.
 OWN_SESSION_TIMEOUT_MS = 10_000
 READ_WITHIN_S = 1.0
+# After this time without a reply from its own member of an ensemble, a read also asks the others.
+OWN_MEMBER_WITHIN_S = 0.3
+CLOSE_WITHIN_MS = 100
 # Each znode that was read extends that time, so that a large cluster is not mistaken for a silent service.
 READ_EXTENSION_S = 0.003
 RETRY_AFTER_S = 0.2
@@ -154,9 +159,8 @@ class CoordinationClient:
                 await self._zk_ready.wait()
                 if self._zk is None:
                     return self.last_known, False
-                return await self._read(self._zk), True
-            except* coordination.CoordinationError:
-                pass
+                if (state := await self._read_at_first_member(self._zk)) is not None:
+                    return state, True
             finally:
                 del self._patience[patience]
         known = self._log.model.state
@@ -165,13 +169,41 @@ class CoordinationClient:
             self.last_known, controller=known.controller, partitions=dict(known.partitions), topics=topics
         ), False
 
-    async def _read(self, zk: coordination.Client) -> cluster_state.ClusterState:
-        """Return a state that has every change before this call, and correct the model with it.
+    async def _read_at_first_member(self, own: coordination.Client) -> cluster_state.ClusterState | None:
+        """Read the state at the member that is up to date first. Return None if every attempt has failed.
+
+        Example: the supervisor's member has a slow link to its leader, while the other two answer at once.
+        """
+        began_ns, servers = time.monotonic_ns(), connect_string.parse(self.connect)
+        state, synced = None, trio.Event()
+
+        async def read_at(session: AbstractAsyncContextManager[coordination.Client]) -> None:
+            nonlocal state
+            try:
+                async with session as zk:
+                    await zk.sync()  # a member of an ensemble may be behind the broker that has just registered
+                    if not synced.is_set():
+                        synced.set()
+                        state = await self._read(zk, began_ns)
+                        nursery.cancel_scope.cancel()
+            except* coordination.CoordinationError:
+                pass
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read_at, nullcontext(own))
+            if len(servers.addresses) > 1:
+                with trio.move_on_after(OWN_MEMBER_WITHIN_S):
+                    await synced.wait()
+                for address in () if synced.is_set() else servers.addresses:
+                    member = connect_string.host_and_port(*address) + servers.chroot
+                    nursery.start_soon(read_at, coordination.connect(member, close_timeout_ms=CLOSE_WITHIN_MS))
+        return state
+
+    async def _read(self, zk: coordination.Client, began_ns: int) -> cluster_state.ClusterState:
+        """Return the state at a member that has synced since `began_ns`, and correct the model with it.
 
         The znodes are read only if one has changed since the last read began. So concurrent callers share a read.
         """
-        began_ns = time.monotonic_ns()
-        await zk.sync()  # a member of an ensemble may be behind the broker that has just registered
         needed_zxid = zk.last_zxid
         async with self._reading:
             session, zxid = zk.session_id, zk.last_zxid
