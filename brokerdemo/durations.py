@@ -2,13 +2,18 @@
 
 from coordination.durations import parse_ms
 
-__all__ = ["NEVER_MS", "NEVER_NS", "NS_PER_MS", "NS_PER_S", "clock", "format_ms", "parse_ms", "readable_ms"]
+__all__ = ["NEVER_MS", "NEVER_NS", "NS_PER_MS", "NS_PER_S", "clock", "format_ms", "ms_since", "parse_ms", "readable_ms"]
 
 NS_PER_MS = 1_000_000
 NS_PER_S = 1_000_000_000
 # Deadlines that no clock reaches.
 NEVER_MS = 1 << 62
 NEVER_NS = 1 << 63
+
+
+def ms_since(t0_ns: int, t_ns: int | None) -> float | None:
+    """Return the milliseconds from `t0_ns` to `t_ns`, or None if that time has not come."""
+    return None if t_ns is None else round((t_ns - t0_ns) / NS_PER_MS, 3)
 
 
 def format_ms(ms: float) -> str:

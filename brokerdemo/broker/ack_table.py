@@ -8,6 +8,9 @@ leader epoch. Words are written one at a time, so the table is valid at whicheve
 
 An entry does not say which offsets in its range were not acknowledged. So the entries are followed by a ring of the
 latest runs of consecutive acknowledged offsets, and by the number of runs so far.
+
+A partition's committed transactions have entries of their own, under `commits_of`. Their offsets are those at which the
+transactions began.
 """
 
 import mmap
@@ -69,6 +72,11 @@ _SIZE_BYTES: Final = (_RUN_COUNT_AT + 1) * _COUNT.size
 @lru_cache(maxsize=1 << 15)
 def hash_of(key: PartitionKey) -> int:
     return int.from_bytes(blake2b(f"{key[0]}/{key[1]}".encode(), digest_size=8).digest(), "big", signed=True)
+
+
+def commits_of(key: PartitionKey) -> PartitionKey:
+    """Return the key of a partition's committed transactions. No topic has a slash in its name."""
+    return f"{key[0]}/commits", key[1]
 
 
 class AckTableWriter:

@@ -10,7 +10,7 @@ import typer
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import as_model, lines_of
+from brokerdemo.cluster.health import as_model, lines_of, orphan_lines
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import JSON, describe_given_up, some
@@ -201,3 +201,5 @@ def remove_brokers(
         return
     for broker in found["removed"]:
         screen.out(f"{screen.look().paint(f'broker {broker}', 'strong')} removed")
+    for line in orphan_lines(opt.client().call(verbs.status())):
+        screen.say(screen.typeable(line))

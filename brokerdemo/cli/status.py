@@ -158,7 +158,8 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
     partitions |= health.partitions_of(found.get("internal_topics", []))
     if wide and partitions:
         lines += _partition_lines(partitions)
-    if problems := health.problems(found):
+    scheduled = [due["broker"] for due in found.get("replica_moves_due", ())]
+    if problems := health.problems(found) + health.orphan_lines(found, scheduled):
         lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
     return lines + _moves(found) + _next_steps(found)
 

@@ -102,6 +102,13 @@ def planned(status: "Status", state: State) -> Iterator[t.Condition]:
     yield from conditions.moving(state)
 
 
+def on_removed_brokers(state: State, brokers: Collection[int]) -> list[t.PartitionsAre]:
+    """Return the partitions that are assigned to some of these removed brokers, and are not moving away from them."""
+    keys = [key for key, one in state.partitions.items() if not set(one.target).isdisjoint(brokers)]
+    holders = tuple(sorted({broker for key in keys for broker in state.partitions[key].target if broker in brokers}))
+    return [t.PartitionsAre(tuple(map(str, keys)), t.PartitionState.ON_REMOVED_BROKER, holders)] if keys else []
+
+
 def stalled(status: "Status") -> list[t.PartitionsAre]:
     """Return the prober's stalls. They are no problem of their own, because it may be backing off after a repair."""
     prober = status.get("prober")
@@ -118,6 +125,16 @@ def lines_of(selected: Iterable[t.Condition]) -> list[str]:
             chosen = names if len(names) <= NAMED_MAX else sorted({TopicPartition.parse(name).topic for name in names})
             lines.append(f"  to continue without those records: brokerdemo elect --unclean {' '.join(chosen)}")
     return lines
+
+
+def orphan_lines(status: "Status", ignored: Collection[int] = ()) -> list[str]:
+    """Say which partitions have replicas on removed brokers other than the `ignored`, and how to move them."""
+    state = as_model(status)
+    if not (orphans := on_removed_brokers(state, state.removed.difference(ignored))):
+        return []
+    needed = max(len(state.partitions[TopicPartition.parse(name)].target) for name in orphans[0].subjects)
+    add = f"brokerdemo add {needed - len(state.brokers)}, then " if needed > len(state.brokers) else ""
+    return [*lines_of(orphans), f"  to move the replicas: {add}brokerdemo reassign plan | brokerdemo reassign apply -"]
 
 
 def problems(status: "Status") -> list[str]:

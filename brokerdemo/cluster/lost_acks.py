@@ -4,13 +4,15 @@ The brokers' tables (`broker/ack_table.py`) say which offsets were acknowledged 
 which offset on the records of earlier epochs are gone. Whatever lies beyond a cut and was acknowledged is lost, for any
 client and any setting of `acks`. A truncation of records that nobody has acknowledged is no loss, and neither
 are records that retention or DeleteRecords had deleted before.
+
+A transaction that was committed, and is open again in a new leader's log, has lost its marker. It will be aborted.
 """
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from brokerdemo.broker.ack_table import AckedOffsets, AckTableReader
+from brokerdemo.broker.ack_table import AckedOffsets, AckTableReader, commits_of
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.fault_table import is_client_end
 from brokerdemo.internal_topics import OWN_TOPICS
@@ -51,6 +53,8 @@ class _History:
     """The leader's latest log start offset, by leader epoch."""
     reported: dict[tuple[int | None, int], range] = field(default_factory=dict)
     """The offsets that were reported as lost, by the broker and the number of its entry."""
+    aborted: set[int] = field(default_factory=set)
+    """The first offsets of the transactions whose commit was reported as lost."""
 
 
 class LostAcks:
@@ -109,10 +113,34 @@ class LostAcks:
         cut = Cut(event["leader_epoch"], event["log_end_offset"])
         if (history := self._histories.get(key)) is None:
             history = self._histories[key] = _History(cut.leader_epoch, inherited=cut.offset)
-        self._report(self._cut(key, cut))
+        self._report([*self._cut(key, cut), *self._lost_commits(key, event)])
         history.leaders.add(event["broker"])
         if len(history.leaders) > 1 and self._has_stale_leader(key):
             self._with_stale_leader.add(key)
+
+    def _lost_commits(self, key: TopicPartition, started: LeaderStarted) -> Iterator[Lost]:
+        """Yield the records of the transactions that an earlier leader has committed, and that are open in this log.
+
+        They are not exact: other producers' records may lie between, and the producer's next commit may include them.
+        """
+        history = self._histories[key]
+        for first, last in started.get("transactions", ()):
+            # After a cut at or below it, the offset is that of another transaction.
+            since_epoch = max([history.first_epoch, *(cut.leader_epoch for cut in history.cuts if cut.offset <= first)])
+            epochs = range(since_epoch, started["leader_epoch"])
+            if first not in history.aborted and self._was_committed(key, first, epochs):
+                history.aborted.add(first)
+                yield Lost(partition=str(key), first=first, last=last, is_exact=False, acks=["all"], is_aborted=True)
+
+    def _was_committed(self, key: TopicPartition, first_offset: int, leader_epochs: range) -> bool:
+        """Return True if a leader in one of these epochs has committed the transaction that began at this offset."""
+        for table in (self._tables[broker] for broker in self._histories[key].leaders & self._tables.keys()):
+            for number, commits in enumerate(table.entries(commits_of(key))):
+                may_have_it = commits.leader_epoch in leader_epochs and first_offset < commits.end
+                runs = table.runs(commits_of(key), number) if may_have_it else ()
+                if any(run.first <= first_offset < run.end for run in runs):
+                    return True
+        return False
 
     def _on_log_truncated(self, event: LogTruncated) -> None:
         """Cut what a former leader has acknowledged itself, where it truncates its log.

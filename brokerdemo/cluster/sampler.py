@@ -21,9 +21,7 @@ from brokerdemo.observe.events import some
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.disruptions import Disruptions
 from brokerdemo.observe.model.entities import BrokerChange
-from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.producers import Producers
-from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.samples import (
     BrokerLogs,
     BrokerSample,
@@ -109,9 +107,8 @@ class Sampler:
 
     def _sample_producers(self, now_ns: int) -> dict[str, ProducerSample]:
         model = self._model
-        subjects: list[Fault | Stop] = [*model.latest[:1], *model.open_stops]
-        subjects.sort(key=lambda one: one.t0_ns)
-        measured = [Disruptions(one, model.state, model.outages, now_ns) for one in subjects]
+        members = sorted([*model.latest[:1], *model.open_stops], key=lambda one: one.t0_ns)
+        measured = [Disruptions(one, model.state, model.outages, now_ns) for one in members]
         self._producers.add(self._writes, measured)
         self._writes.clear()
         running = (broker for broker in self._unanswered if model.state.broker(broker).is_running)
@@ -174,12 +171,12 @@ class Sampler:
                 if was_running and event["t_ns"] - logs["t_ns"] > VALID_NS:
                     del self._logs[change.broker]  # if the broker has stopped, they are not its last offsets
         if is_a(event, FaultInjected) and self._model.latest and self._model.latest[-1].id == event["fault"]:
-            self._producers.begin(self._model.latest[0].period, self._connected_at(event["t_ns"]))
+            self._producers.begin(self._model.latest[0], self._connected_at(event["t_ns"]))
             self._fault_ns = event["t_ns"]
             if "damage" in event and isinstance(event["target"], int):
                 self._logs.pop(event["target"], None)
         elif is_a(event, StopBegan) and update.stops:
-            self._producers.begin(self._model.stop(event["stop"]).period, self._connected_at(event["t_ns"]))
+            self._producers.begin(self._model.stop(event["stop"]), self._connected_at(event["t_ns"]))
             self._fault_ns = event["t_ns"]
         elif is_a(event, ProcessExited) and "broker" in event:
             self._departed.difference_update(self._connected.pop(event["broker"], ()))
@@ -190,7 +187,7 @@ class Sampler:
             self._changed.set()
 
     def _is_recovering(self) -> bool:
-        return self._model.needs_checks or any(stop.period.over_ns == inf for stop in self._model.open_stops)
+        return self._model.needs_checks or any(stop.over_ns == inf for stop in self._model.open_stops)
 
     def _connected_at(self, t_ns: int) -> set[str]:
         """Return the producers that have a connection to some broker. Without a recent sample, none is known."""

@@ -130,9 +130,7 @@ class Recording:
         """Update the times "so far" of the latest fault and stops once a second, as they grow without an event."""
         if now_ns - self._advanced_ns < NS_PER_S:
             return {}
-        changes = self._show_stops(
-            (one for one in self.model.open_stops if one.period.over_ns == inf), now_ns, producers
-        )
+        changes = self._show_stops((one for one in self.model.open_stops if one.over_ns == inf), now_ns, producers)
         if (record := self._latest) is not None and record.is_ongoing:
             key = f"fault {record.id}"
             changes[key] = self._summaries[key] = record.summary(now_ns, producers)

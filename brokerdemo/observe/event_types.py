@@ -224,6 +224,8 @@ class Lost(TypedDict):
     """False if some of these records may never have been acknowledged, or are transaction markers."""
     acks: list[str]
     """The settings with which they were written: `1`, `all` or both. Empty if that is not known."""
+    is_aborted: NotRequired[bool]
+    """True if the records remain, but their transaction's commit marker is lost, so `read_committed` omits them."""
 
 
 Ack: TypeAlias = tuple[float, float, int]
@@ -738,6 +740,8 @@ class LeaderStarted(Inferable):
     isr: NotRequired[list[int]]
     log_end_offset: NotRequired[int]
     high_watermark: NotRequired[int]
+    transactions: NotRequired[list[tuple[int, int]]]
+    """The first and the last offset of each transaction that is open in its log."""
 
 
 class FollowerStarted(Attributable):

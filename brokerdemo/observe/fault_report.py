@@ -127,12 +127,13 @@ class PartitionOutage(TypedDict):
 class GroupOutage(TypedDict):
     """An outage of the partition of `__consumer_offsets` that stores a consumer group."""
 
-    began_ms: NotRequired[float]
     ms: float
     """For how long the group could commit no offsets."""
     no_coordinator_ms: float
     """The longest time for which no coordinator served the group."""
     is_ongoing: bool
+    resumed_ms: NotRequired[float]
+    """After a fault: the time from the start of this outage until a member reached the new coordinator."""
 
 
 class UsersReport(TypedDict):

@@ -1,6 +1,7 @@
 """Selects what `timeline` lists: the members of an incident, and the changes up to the next incident."""
 
 from collections.abc import Iterator, Sequence
+from math import inf
 from typing import Final
 
 from brokerdemo import znodes
@@ -8,7 +9,7 @@ from brokerdemo.observe.fault_report import IncidentReport, Row
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.history import Entry, time_of
+from brokerdemo.observe.model.history import time_of
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.stop import Absence, Stop
 from brokerdemo.observe.statements import types as t
@@ -26,34 +27,31 @@ def incident_of(
     """Return the incident of a fault or a stop. `verbose` lists `all_changes` instead of the summarised ones."""
     incident, index = member.incident, member.incident.index(member)
     members = incident[max(0, index - NEIGHBOURS_MAX) : index + NEIGHBOURS_MAX]
-    first, faults = members[0], [one for one in members if isinstance(one, Fault)]
-    stops = [one for one in members if isinstance(one, Stop)]
-    end_ns = min([incident.next_ns, *(later.t0_ns for later in incident[index + NEIGHBOURS_MAX :])])
+    first, end_ns = members[0], min([incident.next_ns, *(later.t0_ns for later in incident[index + NEIGHBOURS_MAX :])])
     if verbose:
         listed = all_changes(model, first.t0_ns, end_ns)
     else:
-        listed = [*_with_folded_restarts(summarised_changes(model, first.t0_ns, end_ns), faults, stops)]
-        if any(one.clients.gaps for one in members):  # the gaps of users' producers replace the prober's waits
+        listed = [*_with_folded_restarts(summarised_changes(model, first.t0_ns, end_ns), members)]
+        if any(one.gaps for one in members):  # the gaps of users' producers replace the prober's waits
             listed = [one for one in listed if not isinstance(one.statement, t.SlowWrites)]
     changes = rows_of(model, listed, first)
     if first.absent:  # brokers that were down before the incident get a row without a time
         changes.insert(0, {"t_ns": None, "fault": "", "text": say(t.ProcessesAre(first.absent, "unregistered"))})
     return {
-        "reports": [model.report(one, now_ns) for one in faults],
-        "stops": [model.stop_report(one, now_ns) for one in stops],
+        "reports": [model.report(one, now_ns) for one in members if isinstance(one, Fault)],
+        "stops": [model.stop_report(one, now_ns) for one in members if isinstance(one, Stop)],
         "changes": changes,
         "is_complete": len(model.history) != model.history.maxlen or time_of(model.history[0]) < first.t0_ns,
     }
 
 
-def _with_folded_restarts(
-    changes: list[Observed], faults: Sequence[Fault], stops: Sequence[Stop]
-) -> Iterator[Observed]:
+def _with_folded_restarts(changes: list[Observed], members: Sequence[Member]) -> Iterator[Observed]:
     """Leave out the routine steps of restarts, because the table has a row for each restarted broker.
 
     The list keeps the beginning of a restart, unless the heading has it, and each turn during which a fault began.
     """
-    restarts = {stop.id: stop for stop in stops if stop.began["action"] == "restart"}
+    restarts = {stop.id: stop for stop in members if isinstance(stop, Stop) and stop.began["action"] == "restart"}
+    faults = [fault for fault in members if isinstance(fault, Fault)]
     turns = [turn for stop in restarts.values() for turn in stop.absences]
     failed = {NO_LEADER, *(fault.target for fault in faults)}
     for one in changes:
@@ -84,33 +82,29 @@ def _is_step_of_restart(one: Observed, turns: Sequence[Absence], failed: set[int
     return False
 
 
-def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: float | None = None) -> list[Observed]:
+def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that `timeline` lists."""
-    return [one for one in summary_of(_between(model, begin_ns, end_ns), model.state) if not _is_for_replays(one)]
+    return [one for one in summary_of(model.history_between(begin_ns, end_ns), model.state) if not _is_for_replays(one)]
 
 
-def all_changes(model: ClusterModel, begin_ns: int, end_ns: float | None = None) -> list[Observed]:
+def all_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that `timeline --verbose` lists: each step, also of internal topics."""
-    history, state = _between(model, begin_ns, end_ns), model.state
+    history, state = model.history_between(begin_ns, end_ns), model.state
     dated = dated_in(history, state)
     changes = merged_in([*dated, *new_coordinators(dated, state)], history, state)
     return [one for one in changes if not _is_for_replays(one)]
 
 
-def listed_changes(model: ClusterModel, begin_ns: int, end_ns: float | None = None) -> list[Observed]:
+def listed_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that the live page lists: each step, but few of internal topics."""
-    changes = observed_in(_between(model, begin_ns, end_ns), model.state)
+    changes = observed_in(model.history_between(begin_ns, end_ns), model.state)
     return [one for one in changes if not _is_for_replays(one)]
-
-
-def _between(model: ClusterModel, begin_ns: int, end_ns: float | None) -> list[Entry]:
-    return [entry for entry in model.history_since(begin_ns) if end_ns is None or time_of(entry) < end_ns]
 
 
 def rows_of(model: ClusterModel, changes: list[Observed], first: Member | None = None) -> list[Row]:
     """Word these changes, and mark those that the chart of an incident's `first` member shows too."""
     # A row that cannot name all its partitions prefers those that users' producers wrote to.
-    written = set[str]().union(*(member.clients.written for member in (first.incident if first else model.latest)))
+    written = set[str]().union(*(member.written for member in (first.incident if first else model.latest)))
     rows = []
     for one in changes:
         name = one.statement.injected["fault"] if isinstance(one.statement, t.FaultBegan) else ""

@@ -95,6 +95,10 @@ class Silence(TypedDict):
     """True if brokers have received writes of the producer that they have rejected, or not answered in time."""
 
 
+def as_ended(silence: Silence) -> Silence:
+    return silence if silence["state"] == "disconnected" else {**silence, "state": "ended"}
+
+
 class Delays(TypedDict):
     """What a fault or a stop has meant for one producer."""
 

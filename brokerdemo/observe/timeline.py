@@ -1,6 +1,6 @@
 """Decides what an incident's timeline shows: a chart or a table, the changes, and the results. `waterfall` draws it."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, readable_ms
@@ -58,34 +58,26 @@ def summary_of(command: Reports, incident: IncidentReport | None = None) -> Time
         # disk causes no outage, but a leader is killed while its command still waits.
         reports = [*reports, *(report for report in members if report["t_ns"] > command[-1]["t_ns"])]
     timeline = _without_list(command, reports, incident)
-    if incident and not timeline.stages:
+    if not timeline.stages:
         # The incident may have begun with an earlier command, whose rows are left out. So is the row without a time,
         # which names the brokers that were down before the incident.
-        rows = [row for row in incident["changes"] if (row["t_ns"] or 0) >= timeline.t0_ns]
-        timeline = timeline._replace(lines=_listed(rows, incident, timeline.t0_ns))
+        timeline = _with_list(timeline, incident, lambda row: (row["t_ns"] or 0) >= timeline.t0_ns)
     results = _results(timeline, reports, incident)
     return timeline._replace(results=[result for result in results if not _is_implied(result, results)])
 
 
 def _is_implied(result: t.Statement, results: Sequence[t.Statement]) -> bool:
     """Return True for a result that adds nothing to the other results of a fault command. `timeline` prints it."""
-    match result:
-        # "Replicas of broker 2 move in 10 s" says that they are not in sync yet, and what happens next.
-        case t.Replicated(None):
-            return any(isinstance(other, t.MovesDue) for other in results)
-        case t.Probed():
-            return _confirms(result, results)
-    return False
-
-
-def _confirms(probed: t.Probed, results: Sequence[t.Statement]) -> bool:
-    """Return True if the prober agrees with the other results: no loss, and no wait much longer than the outage."""
-    recovery = next(result for result in results if isinstance(result, t.Recovery))
-    is_loss_judged = t.NoLoss.FINAL in results or t.NoLoss.SO_FAR in results
-    if not is_loss_judged or role_of(probed) == "bad" or not recovery.ms:
+    # "Replicas of broker 2 move in 10 s" says that they are not in sync yet, and what happens next.
+    if isinstance(result, t.Replicated):
+        return result.ms is None and any(isinstance(other, t.MovesDue) for other in results)
+    if not isinstance(result, t.Probed) or role_of(result) == "bad":
         return False
-    wait = probed.wait
-    return wait is None or (not wait.is_waiting and wait.ms <= recovery.ms + answers.SIMILAR_MS)
+    # The prober agrees with the other results: there was no loss, and no wait much longer than the outage.
+    recovered_ms = next(other.ms for other in results if isinstance(other, t.Recovery))
+    if not recovered_ms or (t.NoLoss.FINAL not in results and t.NoLoss.SO_FAR not in results):
+        return False
+    return result.wait is None or (not result.wait.is_waiting and result.wait.ms <= recovered_ms + answers.SIMILAR_MS)
 
 
 def timeline_of(command: Reports, incident: IncidentReport | None = None) -> Timeline:
@@ -95,25 +87,19 @@ def timeline_of(command: Reports, incident: IncidentReport | None = None) -> Tim
     deleted" is the chart's row DETECTED, which also says why.
     """
     timeline = verbose_timeline_of(command, incident)
-    if timeline.table:  # these are about the failover of one fault, and not about the incident
-        return timeline._replace(results=[result for result in timeline.results if not _is_detail(result)])
+    if timeline.table:  # the prober's check and the method are about one fault, and not about the incident
+        results = [one for one in timeline.results if role_of(one) == "bad" or not isinstance(one, t.Probed | t.Method)]
+        return timeline._replace(results=results)
     if incident is None or not timeline.stages or len(incident["changes"]) <= ROWS_BESIDE_CHART_MAX:
         return timeline
-    rows = [row for row in incident["changes"] if not row.get("is_in_chart")]
     results = [result for result in timeline.results if result not in _METHODS_IN_CHART]
-    return timeline._replace(lines=_listed(rows, incident, timeline.t0_ns), results=results)
-
-
-def _is_detail(result: t.Statement) -> bool:
-    return isinstance(result, t.Method) or (isinstance(result, t.Probed) and role_of(result) != "bad")
+    return _with_list(timeline._replace(results=results), incident, lambda row: not row.get("is_in_chart"))
 
 
 def verbose_timeline_of(command: Reports, incident: IncidentReport | None) -> Timeline:
     """Return what `timeline --verbose` prints: every change in `incident`, also those that the chart shows."""
     reports = _members(incident) or command
-    timeline = _without_list(command, reports, incident)
-    if incident:
-        timeline = timeline._replace(lines=_listed(incident["changes"], incident, timeline.t0_ns))
+    timeline = _with_list(_without_list(command, reports, incident), incident, lambda row: True)
     circumstances = measurements.circumstances(timeline.fault) if timeline.fault else ()
     return timeline._replace(results=[*_results(timeline, reports, incident), *circumstances])
 
@@ -160,10 +146,12 @@ def _headline_of_stop(report: StopReport) -> str:
     return f"restart -> {brokers}" if report["action"] == "restart" else f"SIGSTOP -> {brokers} (by another program)"
 
 
-def _listed(rows: Sequence[Row], incident: IncidentReport, t0_ns: int) -> list[Line]:
-    """Return the lines for some rows of an incident, after a note if its first changes are no longer in memory."""
+def _with_list(timeline: Timeline, incident: IncidentReport | None, is_listed: Callable[[Row], bool]) -> Timeline:
+    """Add some rows of an incident, after a note if its first changes are no longer in memory."""
+    if incident is None:
+        return timeline
     earlier = [] if incident["is_complete"] else [Line("", "", "(earlier changes are only in events.ndjson)")]
-    return earlier + lines_of(rows, t0_ns)
+    return timeline._replace(lines=earlier + lines_of([*filter(is_listed, incident["changes"])], timeline.t0_ns))
 
 
 def _results(timeline: Timeline, reports: Reports, incident: IncidentReport | None) -> list[t.Statement]:

@@ -39,17 +39,16 @@ class RunOutage(NamedTuple):
 def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[RunOutage]:
     """Return the outages between two times. `events` must begin with the start of the cluster."""
     outages = ClusterModel(event for event in events if event["t_ns"] <= ended_ns).outages
-    intervals = [(key, one, one.ended_ns, True) for key, one in outages.ended if one.ended_ns > began_ns]
-    intervals += [(key, one, ended_ns, False) for key, one in outages.ongoing()]
     return [
         RunOutage(
             max(0, one.began_ns - began_ns) / NS_PER_MS,
-            (to_ns - began_ns) / NS_PER_MS,
-            str(key),
-            is_over,
+            ((ended_ns if one.is_ongoing else one.ended_ns) - began_ns) / NS_PER_MS,
+            str(one.key),
+            is_over=not one.is_ongoing,
             is_slow=one.cause is Cause.STALLED,
         )
-        for key, one, to_ns, is_over in intervals
+        for one in [*outages.ended, *outages.ongoing()]
+        if one.is_ongoing or one.ended_ns > began_ns
     ]
 
 

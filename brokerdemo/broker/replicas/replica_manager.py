@@ -24,6 +24,7 @@ from brokerdemo.broker.replicas.replica_fetcher import ReplicaFetcher
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.observe.event_types import LeaderStarted
 from brokerdemo.replication.fetch_session import FetchSession
 from brokerdemo.replication.partition import UNKNOWN, Acknowledge, IsrChange, Partition, ReplicationSettings, Role
 from brokerdemo.settings.definitions import (
@@ -229,18 +230,19 @@ class ReplicaManager:
         log.leader_epochs.truncate_to(log.log_end_offset)
         if partition.role is Role.LEADER:
             log.leader_epochs.assign(partition.leader_epoch, log.log_end_offset)
-            self.channel.emit(
-                {
-                    "event": "leader_started",
-                    "broker": self.channel.broker_id,
-                    "topic": replica.topic,
-                    "partition": replica.number,
-                    "leader_epoch": partition.leader_epoch,
-                    "log_end_offset": log.log_end_offset,
-                    "high_watermark": partition.high_watermark,
-                    "isr": list(partition.isr),
-                }
-            )
+            started: LeaderStarted = {
+                "event": "leader_started",
+                "broker": self.channel.broker_id,
+                "topic": replica.topic,
+                "partition": replica.number,
+                "leader_epoch": partition.leader_epoch,
+                "log_end_offset": log.log_end_offset,
+                "high_watermark": partition.high_watermark,
+                "isr": list(partition.isr),
+            }
+            if writers := [one for one in log.producers.with_open_transaction().values() if one.batches]:
+                started["transactions"] = [(one.transaction_offset, one.batches[-1].last_offset) for one in writers]
+            self.channel.emit(started)
         elif partition.role is Role.FOLLOWER:
             if follows:
                 self.fetcher(partition.leader).add(replica)

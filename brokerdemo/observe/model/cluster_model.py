@@ -83,8 +83,6 @@ class ClusterModel:
         self.fault_count = 0
         self.stops: dict[str, Stop] = {}
         """The latest stops by id, oldest first."""
-        self.open_stops: list[Stop] = []
-        """The stops that no later fault or stop has followed since they were over."""
         self.incident = Incident()
         """The latest incident."""
         self.now_ns = 0
@@ -127,7 +125,9 @@ class ClusterModel:
         elif is_a(event, ev.StopBegan):
             update.stops = [*update.stops, self._add_stop(event)]
         elif is_a(event, ev.BrokersSampled):
-            self._note_producers(event)
+            for member in (*self.latest, *self.open_stops):
+                # Waits are measured once for a command such as `kill 1 2`, under the id of its first fault.
+                member.note_clients(event, self.latest[0].id if isinstance(member, Fault) else member.id)
         elif is_a(event, ev.PartitionsChecked):
             self._decide(event, update)
         return update
@@ -197,13 +197,6 @@ class ClusterModel:
             for fault in self.latest:
                 recovery.note_group(fault, event, self.state)
 
-    def _note_producers(self, sample: ev.BrokersSampled) -> None:
-        for fault in self.latest:
-            # Waits are measured once for a command such as `kill 1 2`, under the id of its first fault.
-            fault.clients.note(sample, self.latest[0].period)
-        for stop in self.open_stops:
-            stop.clients.note(sample, stop.period)
-
     def _end_command(self, injected: ev.FaultInjected, update: Update) -> None:
         """Decide the moments that have come before a new command's fault, although no check has followed them yet.
 
@@ -225,7 +218,6 @@ class ClusterModel:
         self.incident.add(member)
         for stop in self.open_stops:
             stop.next_ns = inf if stop.over_ns == inf else member.t0_ns
-        self.open_stops = [stop for stop in self.open_stops if stop.next_ns == inf]
 
     def _add_stop(self, began: ev.StopBegan) -> Stop:
         """Begin to follow a stop, or the next turn of a rolling restart."""
@@ -238,8 +230,6 @@ class ClusterModel:
             for member in self.incident:
                 stop.incident.add(member)
             self.incident, stop.incident.next_ns = stop.incident, inf
-        if stop not in self.open_stops:
-            self.open_stops.append(stop)
         if len(self.stops) > STOPS_MAX:
             del self.stops[next(iter(self.stops))]
         return stop
@@ -366,12 +356,13 @@ class ClusterModel:
         return fault
 
     @property
-    def last_stop(self) -> Stop | None:
-        return next(reversed(self.stops.values()), None)
+    def open_stops(self) -> list[Stop]:
+        """The stops that no later fault or stop has followed since they were over."""
+        return [stop for stop in self.stops.values() if stop.next_ns == inf]
 
     def stop(self, name: str) -> Stop:
         """Return the stop with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
-        stop = self.last_stop if name == "last" else self.stops.get(name)
+        stop = next(reversed(self.stops.values()), None) if name == "last" else self.stops.get(name)
         if stop is None:
             known = f"stops of this cluster: {', '.join(list(self.stops)[-8:]) or 'none so far'}"
             raise ClusterError(Code.NOT_FOUND, f"no stop {name!r}", known, "brokerdemo restart all --rolling")
@@ -394,13 +385,13 @@ class ClusterModel:
         """Return a fault's report. Ongoing waits are measured up to `now_ns`, by default the latest event's time."""
         now_ns = self.now_ns if now_ns is None else now_ns
         report = report_of(fault, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns)
-        if (stop := self.last_stop) is not None and stop.t0_ns > fault.t0_ns:
+        if self.stops and (stop := self.stop("last")).t0_ns > fault.t0_ns:
             report["last_stop"] = stop.id
         return report
 
-    def history_since(self, t_ns: int) -> list[Entry]:
-        """Return what happened at or after `t_ns`, in the order in which the evidence arrived."""
-        return [entry for entry in self.history if time_of(entry) >= t_ns]
+    def history_between(self, begin_ns: int, end_ns: float) -> list[Entry]:
+        """Return what happened from `begin_ns` until `end_ns`, in the order in which the evidence arrived."""
+        return [entry for entry in self.history if begin_ns <= time_of(entry) < end_ns]
 
     def changes_since(self, t_ns: int) -> list[Change]:
         """Return the recent changes of the state that happened at or after `t_ns`, in the order of their arrival."""

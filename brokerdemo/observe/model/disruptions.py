@@ -21,9 +21,9 @@ class Disruptions:
     """The outages, the cuts of single clients and the very slow links of one incident, as of `now_ns`."""
 
     def __init__(self, member: Member, state: State, outages: Outages, now_ns: int) -> None:
-        self.period = member.period
+        self.member = member
+        self.over_ns = member.shared_over_ns
         self.now_ns = now_ns
-        self.is_fault = isinstance(member, Fault)
         self._faults = [one for one in member.incident if isinstance(one, Fault)]
         self._state = state
         self._outages = outages
@@ -51,7 +51,7 @@ class Disruptions:
         is_cut = bool(running) and all(any(state.faults.are_cut(broker, end) for end in ends) for broker in running)
         # The cut of a client also applies to the brokers that were started after it.
         is_cut |= any("part_of" in one and one["kind"] == "cut" for one in state.faults.of(f"client:{client_id}"))
-        return is_cut and self.now_ns < self.period.over_ns
+        return is_cut and self.now_ns < self.over_ns
 
     def _between(self, client_id: str, partition: str, from_ns: int, to_ns: int) -> list[range]:
         of_links = (
@@ -65,7 +65,7 @@ class Disruptions:
     @cached_property
     def _by_partition(self) -> defaultdict[str, list[range]]:
         outages = defaultdict[str, list[range]](list)
-        for one in self._outages.shown_since(self.period.incident_ns, self.now_ns):
-            if one.began_ns <= self.period.over_ns:
+        for one in self._outages.shown_since(self.member.incident_ns, self.now_ns):
+            if one.began_ns <= self.over_ns:
                 outages[str(one.key)].append(range(one.began_ns, one.ended_ns))
         return outages

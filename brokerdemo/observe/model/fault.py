@@ -91,7 +91,7 @@ class Fault(Member):
             return has_moved
         phase_before, stages_before = failover.phase, failover.stages
         failover.apply(event, changes)
-        self.t0_ns = failover.t0_ns
+        self.t0_ns, self.incident_ns = failover.t0_ns, min(self.incident_ns, failover.t0_ns)  # a deletion is dated back
         # A fault settles twice if its partitions go offline and get leaders later. The second time counts.
         if failover.phase is not phase_before and self.settled:
             self._settled_seq = event.get("seq")
@@ -107,8 +107,8 @@ class Fault(Member):
         return inf if self.is_lasting else max(writable_ns, self.failover.seen.healed or 0)
 
     @property
-    def replicated_ns(self) -> float:
-        return (self.moments.replicated_ns or inf) if self.has_moments else self.t0_ns
+    def recovered_ns(self) -> float:
+        return max(self.over_ns, (self.moments.replicated_ns or inf) if self.has_moments else 0)
 
     @property
     def recovered(self) -> bool:

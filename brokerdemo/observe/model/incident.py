@@ -6,50 +6,12 @@ replicas. That outage is due to both.
 """
 
 from abc import ABC, abstractmethod
-from dataclasses import dataclass, field
 from math import inf
-from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import BrokersSampled
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.samples import Gap, Silence, delays_of
-
-
-class Period(NamedTuple):
-    """The times between which the waits and the outages of a member count."""
-
-    id: str
-    t0_ns: int
-    incident_ns: int
-    over_ns: float
-    """When it and the members that it overlaps were over. An outage or a wait that begins later has another cause."""
-
-
-@dataclass(slots=True)
-class Clients:
-    """What the samples have shown about users' clients during a fault or a stop. Producers go by their client ids."""
-
-    groups: frozenset[str]
-    """The consumer groups that existed before it was over."""
-    gaps: dict[str, Gap] = field(default_factory=dict)
-    silences: dict[str, Silence] = field(default_factory=dict)
-    written: set[str] = field(default_factory=set)
-    """The partitions of the producers that some sample has shown writing or waiting."""
-
-    def note(self, sample: BrokersSampled, period: Period) -> None:
-        """Apply a later sample. It forgets a producer after some minutes, whose results then remain."""
-        self.groups = self.groups.union(sample["groups"] if sample["t_ns"] < period.over_ns else ())
-        for name, producer in sample["producers"].items():
-            self.gaps.pop(name, None)
-            self.silences.pop(name, None)
-            delays = delays_of(producer, period.id)
-            if delays["wait"]:
-                self.gaps[name] = delays["wait"]
-            if delays["silence"]:
-                self.silences[name] = delays["silence"]
-            if producer["records_per_s"] or name in self.gaps or name in self.silences:
-                self.written.update(producer.get("partitions", ()))
 
 
 class Member(ABC):
@@ -68,7 +30,13 @@ class Member(ABC):
         """True if a broker has stopped before the supervisor could ask it how long producers have waited."""
         self.absent = tuple(sorted(broker for broker, known in state.brokers.items() if not known.is_registered))
         """The brokers that were not registered when it began."""
-        self.clients = Clients(state.groups)
+        self.group_ids = state.groups
+        """The consumer groups that existed before `shared_over_ns`."""
+        self.gaps: dict[str, Gap] = {}
+        """The longest wait of each producer, by client id."""
+        self.silences: dict[str, Silence] = {}
+        self.written: set[str] = set()
+        """The partitions of the producers that some sample has shown writing or waiting."""
 
     @property
     @abstractmethod
@@ -76,15 +44,28 @@ class Member(ABC):
         """When it was no longer in effect, and clients could write again."""
 
     @property
-    def replicated_ns(self) -> float:
-        """When the replicas that it has left behind were in sync again."""
+    def recovered_ns(self) -> float:
+        """When, in addition, the replicas that it has left behind were in sync again."""
         return self.over_ns
 
     @property
-    def period(self) -> Period:
-        over_ns = max(one.over_ns for one in self.incident if one.incident_ns == self.incident_ns)
-        # The deletion of a znode is dated back after it has joined its incident.
-        return Period(self.id, self.t0_ns, min(self.incident_ns, self.t0_ns), over_ns)
+    def shared_over_ns(self) -> float:
+        """When it and the members that overlap with it were over. A later outage or wait has another cause."""
+        return max(one.over_ns for one in self.incident if one.incident_ns <= self.t0_ns)
+
+    def note_clients(self, sample: BrokersSampled, measured_as: str) -> None:
+        """Apply the delays that a sample has for an id. It forgets a producer after some minutes, and those remain."""
+        self.group_ids = self.group_ids.union(sample["groups"] if sample["t_ns"] < self.shared_over_ns else ())
+        for name, producer in sample["producers"].items():
+            self.gaps.pop(name, None)
+            self.silences.pop(name, None)
+            delays = delays_of(producer, measured_as)
+            if delays["wait"]:
+                self.gaps[name] = delays["wait"]
+            if delays["silence"]:
+                self.silences[name] = delays["silence"]
+            if producer["records_per_s"] or name in self.gaps or name in self.silences:
+                self.written.update(producer.get("partitions", ()))
 
     def ms(self, t_ns: float) -> float:
         """Convert a monotonic time to milliseconds since this member began."""
@@ -109,5 +90,4 @@ class Incident(list[Member]):
 
     @property
     def recovered_ns(self) -> float:
-        """When all members were over, and all replicas were in sync again."""
-        return max([self.over_ns, *(member.replicated_ns for member in self)])
+        return max((member.recovered_ns for member in self), default=-inf)

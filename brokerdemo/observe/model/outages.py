@@ -10,7 +10,7 @@ Only the prober can show the effect of a slow link or a slow disk.
 
 from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from itertools import takewhile
 from typing import Final, NamedTuple
@@ -142,28 +142,20 @@ def _case_of(key: TopicPartition, partition: Partition) -> Hashable:
 class Interval:
     """The outage of one partition. `ended_ns` is the time of its latest evidence until the outage is over."""
 
+    key: TopicPartition
     began_ns: int
     ended_ns: int
     cause: Cause
     """Its latest cause."""
     ns_by_cause: dict[Cause, int] = field(default_factory=dict)
     """For how long it has had each cause, up to `ended_ns`."""
+    is_ongoing: bool = True
 
     def extend(self, t_ns: int) -> None:
         """Continue the outage up to `t_ns`. Events come from several processes, so that may be in the past."""
         added_ns = max(0, t_ns - self.ended_ns)
         self.ns_by_cause[self.cause] = self.ns_by_cause.get(self.cause, 0) + added_ns
         self.ended_ns += added_ns
-
-
-class ShownOutage(NamedTuple):
-    """An outage that the state has shown. One that is ongoing is measured up to the time of the query."""
-
-    key: TopicPartition
-    began_ns: int
-    ended_ns: int
-    ns_by_cause: dict[Cause, int]
-    is_ongoing: bool
 
     @property
     def ms(self) -> float:
@@ -221,7 +213,7 @@ class Outages:
         self._behind: set[TopicPartition] = set()
         self.spans: deque[Span] = deque(maxlen=SPANS_MAX)
         """The latest periods of outage, oldest first. The last one is ongoing unless `is_writable`."""
-        self.ended: deque[tuple[TopicPartition, Interval]] = deque(maxlen=INTERVALS_MAX)
+        self.ended: deque[Interval] = deque(maxlen=INTERVALS_MAX)
         """The latest outages of single partitions that are over."""
         self.caught_up_ns = 0
         """When a partition last had all its replicas in sync again."""
@@ -255,23 +247,18 @@ class Outages:
         """The partitions in which a write of the prober has been waiting for more than a second."""
         return sorted(self._stalled)
 
-    def ongoing(self) -> list[tuple[TopicPartition, Interval]]:
+    def ongoing(self) -> list[Interval]:
         """Return the outages that are not over. A partition is listed twice if both witnesses report one."""
-        return [*self._shown.items(), *self._stalled.items()]
+        return [*self._shown.values(), *self._stalled.values()]
 
-    def shown_since(self, t_ns: float, now_ns: int) -> list[ShownOutage]:
+    def shown_since(self, t_ns: float, now_ns: int) -> list[Interval]:
         """Return the outages that had not ended by `t_ns`, without the prober's stalls: writes may succeed then."""
         # `ended` is in the order in which events arrived, so the search goes on for `LATE_NS` beyond that time.
-        recent = takewhile(lambda item: item[1].ended_ns > t_ns - LATE_NS, reversed(self.ended))
-        shown = [
-            ShownOutage(key, one.began_ns, one.ended_ns, one.ns_by_cause, is_ongoing=False)
-            for key, one in recent
-            if one.ended_ns > t_ns and one.cause is not Cause.STALLED
-        ]
-        for key, ongoing in self._shown.items():
-            one = Interval(ongoing.began_ns, ongoing.ended_ns, ongoing.cause, dict(ongoing.ns_by_cause))
-            one.extend(now_ns)
-            shown.append(ShownOutage(key, one.began_ns, one.ended_ns, one.ns_by_cause, is_ongoing=True))
+        recent = takewhile(lambda one: one.ended_ns > t_ns - LATE_NS, reversed(self.ended))
+        shown = [one for one in recent if one.ended_ns > t_ns and one.cause is not Cause.STALLED]
+        for ongoing in self._shown.values():
+            shown.append(replace(ongoing, ns_by_cause=dict(ongoing.ns_by_cause)))
+            shown[-1].extend(now_ns)
         return shown
 
     def causes(self) -> dict[TopicPartition, Cause]:
@@ -395,7 +382,7 @@ class Outages:
             if self.is_writable:
                 # Events can arrive late, but no span may end before the previous one: `since` relies on that order.
                 self.spans.append(Span(t_ns, self.spans[-1].ended_ns if self.spans else t_ns))
-            interval = ongoing[key] = Interval(t_ns, t_ns, cause)
+            interval = ongoing[key] = Interval(key, t_ns, t_ns, cause)
         interval.extend(t_ns)
         interval.cause = cause
         span = self.spans[-1]
@@ -413,4 +400,5 @@ class Outages:
             # `was_only_slow` is about the outage that ends last. `_end_stall` sets it again after this call.
             span.ended_ns, span.was_only_slow = max(span.ended_ns, interval.ended_ns), False
             span.longest_ns = max(span.longest_ns, longest_ns or interval.ended_ns - interval.began_ns)
-            self.ended.append((key, interval))
+            interval.is_ongoing = False
+            self.ended.append(interval)

@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.model.disruptions import Disruptions
-from brokerdemo.observe.model.incident import Period
+from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.observe.samples import (
     Acked,
@@ -68,10 +69,10 @@ class _Producer:
     longest: dict[str, _Longest] = field(default_factory=dict)
     """By the id of each fault and stop in which the producer has taken part."""
 
-    def join(self, period: Period) -> _Longest:
+    def join(self, member: Member) -> _Longest:
         # Example: a replay of events that are 5 s old has sent no fresh record, although nothing has held it up.
-        is_stale = min(max(self.acked_ns.values(), default=0), period.incident_ns) - self.fresh_ns > 2 * STALL_NS
-        return self.longest.setdefault(period.id, _Longest(sets_timestamps=is_stale))
+        is_stale = min(max(self.acked_ns.values(), default=0), member.incident_ns) - self.fresh_ns > 2 * STALL_NS
+        return self.longest.setdefault(member.id, _Longest(sets_timestamps=is_stale))
 
     def rate_per_s(self, now_ns: int) -> float | None:
         """Record a sample, and return the rate since the latest one within `RATE_WINDOW_NS`, or None without one."""
@@ -94,12 +95,12 @@ class Producers:
     def __init__(self) -> None:
         self._producers: dict[str, _Producer] = {}
 
-    def begin(self, period: Period, connected: Collection[str]) -> None:
+    def begin(self, member: Member, connected: Collection[str]) -> None:
         """Note which producers were running when a fault or a stop began. Others take part once they write."""
         for name, producer in self._producers.items():
             # An overlapping fault may be why a producer has no connection.
-            if name in connected or (period.incident_ns < period.t0_ns and producer.longest):
-                producer.join(period)
+            if name in connected or (member.incident_ns < member.t0_ns and producer.longest):
+                producer.join(member)
 
     def add(self, reports: Iterable[Writes], measured: Sequence[Disruptions]) -> None:
         """Add the brokers' latest reports."""
@@ -110,13 +111,13 @@ class Producers:
             producer.records += writes["records"]
             producer.errors.update(writes["errors"])
             acked = writes["acked"]
-            for during in (one for one in measured if writes["answered_ns"] > one.period.t0_ns):
+            for during in (one for one in measured if writes["answered_ns"] > one.member.t0_ns):
                 if acked is not None:
                     _measure(producer, partition, acked, during)
-                if writes["errors"] and writes["answered_ns"] < during.period.over_ns:
-                    producer.join(during.period).has_tried = True
+                if writes["errors"] and writes["answered_ns"] < during.over_ns:
+                    producer.join(during.member).has_tried = True
                     if rejected := writes["rejected"]:
-                        _note_waits(producer, partition, rejected, rejected, during.period)
+                        _note_waits(producer, partition, rejected, rejected, during.member)
             if acked is not None:
                 producer.acked_ns[partition] = max(acked["last_ns"], producer.acked_ns.get(partition, 0))
                 is_fresh = acked["least_age_ns"] < SENT_WITHIN_NS
@@ -129,7 +130,7 @@ class Producers:
         for batch in unanswered:
             self._producers.setdefault(batch["client_id"], _Producer(batch["client_id"], now_ns))
         latest = sorted(self._producers.items(), key=lambda item: item[1].answered_ns)[-PRODUCERS_MAX:]
-        is_lasting = any(during.period.over_ns > now_ns for during in measured)
+        is_lasting = any(during.over_ns > now_ns for during in measured)
         self._producers = {
             name: one for name, one in latest if is_lasting or now_ns - one.answered_ns < FORGET_AFTER_NS
         }
@@ -148,83 +149,83 @@ class Producers:
 
 def _measure(producer: _Producer, partition: str, acked: Acked, during: Disruptions) -> None:
     """Note the longest waits among some acknowledgements, and the silence that the first of them has ended."""
-    period, previous_ns = during.period, producer.acked_ns.get(partition, 0)
+    member, previous_ns = during.member, producer.acked_ns.get(partition, 0)
     by_stamp, by_arrival = acked["from_stamp"], acked["from_arrival"]
-    is_own_stamp = _is_own_stamp(by_stamp, previous_ns, period) or acked["least_age_ns"] < -SENT_WITHIN_NS
-    has_joined = period.id in producer.longest
+    is_own_stamp = _is_own_stamp(by_stamp, previous_ns, member) or acked["least_age_ns"] < -SENT_WITHIN_NS
+    has_joined = member.id in producer.longest
     silence_ns = during.silence_ns(producer.name, partition, previous_ns, acked["first_ns"]) if has_joined else 0
     # The first write after an outage counts however late it comes, because the producer may look for the old leader.
     began_ns = by_arrival["arrived_ns"] if is_own_stamp else min(by_stamp["stamped_ns"], by_arrival["arrived_ns"])
-    if began_ns > period.over_ns and not silence_ns:
+    if began_ns > during.over_ns and not silence_ns:
         return
-    longest = producer.join(period)
-    longest.sets_timestamps |= is_own_stamp and by_stamp["until_ns"] > period.t0_ns
-    _note_waits(producer, partition, by_stamp, by_arrival, period)
+    longest = producer.join(member)
+    longest.sets_timestamps |= is_own_stamp and by_stamp["until_ns"] > member.t0_ns
+    _note_waits(producer, partition, by_stamp, by_arrival, member)
     if silence_ns and during.was_long(producer.name, partition, previous_ns, acked["first_ns"]):
         longest.silences[partition] = max(longest.silences[partition], silence_ns)
 
 
-def _note_waits(producer: _Producer, partition: str, by_stamp: Wait, by_arrival: Wait, period: Period) -> None:
+def _note_waits(producer: _Producer, partition: str, by_stamp: Wait, by_arrival: Wait, member: Member) -> None:
     """Note the batches that have waited longest for a response, from their timestamp and from their arrival."""
-    longest = producer.join(period)
-    if by_stamp["until_ns"] > period.t0_ns:
-        longest.sets_timestamps |= _is_own_stamp(by_stamp, producer.acked_ns.get(partition, 0), period)
-        longest.from_stamp[partition] = max(longest.from_stamp[partition], _waited_ns(by_stamp, period))
-    waited_ns = _waited_ns(by_arrival, period, from_arrival=True)
+    longest = producer.join(member)
+    if by_stamp["until_ns"] > member.t0_ns:
+        longest.sets_timestamps |= _is_own_stamp(by_stamp, producer.acked_ns.get(partition, 0), member)
+        longest.from_stamp[partition] = max(longest.from_stamp[partition], _waited_ns(by_stamp, member))
+    waited_ns = _waited_ns(by_arrival, member, from_arrival=True)
     longest.from_arrival[partition] = max(longest.from_arrival[partition], waited_ns)
 
 
-def _is_own_stamp(wait: Wait, previous_ack_ns: int, period: Period) -> bool:
+def _is_own_stamp(wait: Wait, previous_ack_ns: int, member: Member) -> bool:
     """Return True if a record is stamped so early that it would have been sent, and acknowledged, before the fault."""
-    return wait["stamped_ns"] < min(previous_ack_ns or period.incident_ns, period.incident_ns) - SENT_WITHIN_NS
+    return wait["stamped_ns"] < min(previous_ack_ns or member.incident_ns, member.incident_ns) - SENT_WITHIN_NS
 
 
-def _waited_ns(wait: Wait, period: Period, from_arrival: bool = False) -> int:
+def _waited_ns(wait: Wait, member: Member, from_arrival: bool = False) -> int:
     """Return the length of a wait, without the part before the incident."""
     began_ns = wait["arrived_ns"] if from_arrival else min(wait["stamped_ns"], wait["arrived_ns"])
-    return wait["until_ns"] - max(began_ns, period.incident_ns)
+    return wait["until_ns"] - max(began_ns, member.incident_ns)
 
 
 def _add_delays(
     sample: ProducerSample, producer: _Producer, during: Disruptions, waits: dict[str, Wait], *, has_left: bool
 ) -> None:
     """Add a producer's longest wait and its silence to its sample. `waits` has its unanswered batches."""
-    period = during.period
-    waits = {partition: wait for partition, wait in waits.items() if wait["arrived_ns"] < period.over_ns}
-    if period.id not in producer.longest and not waits:
+    member = during.member
+    waits = {partition: wait for partition, wait in waits.items() if wait["arrived_ns"] < during.over_ns}
+    if member.id not in producer.longest and not waits:
         return
-    longest = producer.join(period)
+    longest = producer.join(member)
     longest.has_tried |= bool(waits)
-    longest.sets_timestamps |= any(_is_own_stamp(waits[one], producer.acked_ns.get(one, 0), period) for one in waits)
+    longest.sets_timestamps |= any(_is_own_stamp(waits[one], producer.acked_ns.get(one, 0), member) for one in waits)
     silent = during.ongoing_silences(producer.name, producer.acked_ns)
-    delays = Delays(wait=_longest_wait(longest, waits, period), silence=_silence(longest.silences, "ended", longest))
-    quiet_ns = during.now_ns - max([period.incident_ns, *producer.acked_ns.values()])
+    delays = Delays(wait=_longest_wait(longest, waits, member), silence=_silence(longest.silences, "ended", longest))
+    quiet_ns = during.now_ns - max([member.incident_ns, *producer.acked_ns.values()])
     total = Silence(ms=_ms(quiet_ns), partitions=[], state="ongoing", has_tried=longest.has_tried)
     if quiet_ns > STALL_NS and during.is_cut_off(producer.name):
         delays["silence"] = {**total, "state": "cut_off"}
     elif has_left and during.now_ns - producer.answered_ns > STALL_NS:
-        if silent or (producer.answered_ns < period.over_ns and not delays["silence"]):
+        if silent or (producer.answered_ns < during.over_ns and not delays["silence"]):
             delays["silence"] = {**total, "state": "disconnected"}
         silent.clear()
     elif ongoing := _silence(silent, "ongoing", longest):
         delays["silence"] = total if max(silent.values()) - quiet_ns < SENT_WITHIN_NS else ongoing
-    if during.now_ns > period.over_ns + RETURNS_WITHIN_NS:
+    if during.now_ns > during.over_ns + RETURNS_WITHIN_NS:
         silent.clear()
     if delays["wait"] and (silent or waits) and not delays["wait"].get("is_ongoing"):
         delays["wait"]["may_grow"] = True
-    sample.setdefault("delays", {})[period.id] = delays
-    if during.is_fault:
+    sample.setdefault("delays", {})[member.id] = delays
+    if isinstance(member, Fault):
         sample["longest_gap"] = delays["wait"]
     if stalled := _first(partition for partition, ns in silent.items() if ns > STALL_NS):
         sample["ongoing_gaps"] = {partition: _ms(silent[partition]) for partition in stalled}
 
 
-def _longest_wait(longest: _Longest, unanswered: dict[str, Wait], period: Period) -> Gap | None:
+def _longest_wait(longest: _Longest, unanswered: dict[str, Wait], member: Member) -> Gap | None:
     is_own = longest.sets_timestamps
     ended = longest.from_arrival if is_own else longest.from_stamp | longest.from_arrival
-    gaps = [Gap(fault=period.id, partition=name, ms=_ms(ns)) for name, ns in ended.items() if ns > 0]
+    gaps = [Gap(fault=member.id, partition=name, ms=_ms(ns)) for name, ns in ended.items() if ns > 0]
     for name, wait in unanswered.items():
-        gaps.append(Gap(fault=period.id, partition=name, ms=_ms(_waited_ns(wait, period, is_own)), is_ongoing=True))
+        gaps.append(Gap(fault=member.id, partition=name, ms=_ms(_waited_ns(wait, member, is_own)), is_ongoing=True))
     return {**longest_with_others(gaps), "counts_from": "arrival" if is_own else "creation"} if gaps else None
 
 

@@ -1,7 +1,6 @@
 """The rules for what a fault has cost: when clients could write again, and what the prober and groups experienced."""
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.internal_topics import OFFSETS_TOPIC, partition_of
 from brokerdemo.observe.event_types import GroupResumed, GroupStoodStill, RecordsChecked
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model.failover import Phase
@@ -10,7 +9,6 @@ from brokerdemo.observe.model.injections import is_signal, may_end_sessions, may
 from brokerdemo.observe.model.outages import Outages, Span
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.moments import STALL_NS
-from brokerdemo.topic_partition import TopicPartition
 
 
 def needs_load(fault: Fault) -> bool:
@@ -96,14 +94,12 @@ def _has_moved_coordinator(fault: Fault, resumed: GroupResumed, state: State) ->
 
     Example: broker 2 takes the group over from the killed broker 1, and later hands it back. Only the first counts.
     """
-    partitions = sum(key.topic == OFFSETS_TOPIC for key in state.partitions)
-    # `or 1` only avoids a division by zero while no partition of `__consumer_offsets` is known.
-    key = TopicPartition(OFFSETS_TOPIC, partition_of(resumed["group"], partitions or 1))
-    if (takeover := fault.failover.partitions.takeovers.get(key)) is not None:
-        return takeover.leader == resumed["broker"]
-    # No takeover is known, as when the target is a coordination server or did not coordinate this group. A later stop
+    takeovers, keys = fault.failover.partitions.takeovers, state.groups_by_partition([resumed["group"]])
+    if successors := [takeovers[key].leader for key in keys if key in takeovers]:
+        return resumed["broker"] in successors
+    # No takeover is known, as when the target is a coordination server or did not coordinate this group. A stop
     # is then the likelier cause. Example: a partition stays offline, and 10 s later the coordinator is restarted.
-    return fault.moments.writable_ns is None and isinstance(fault.incident[-1], Fault)
+    return fault.moments.writable_ns is None and all(isinstance(one, Fault) for one in fault.incident)
 
 
 def _impact_on_group(fault: Fault, event: GroupResumed | GroupStoodStill) -> GroupImpact:

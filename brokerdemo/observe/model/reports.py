@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.durations import NS_PER_MS, ms_since
 from brokerdemo.observe.event_types import Controller, CoordinationLeader, Outage, RecordsChecked
 from brokerdemo.observe.fault_kinds import details_of
 from brokerdemo.observe.fault_report import (
@@ -86,13 +86,13 @@ def report_of(
         "pid": injected.get("pid"),
         "t_ns": fault.t0_ns,
         "detected_by": fault.detected_by,
-        "stages_ms": {stage: _ms(fault, t_ns) for stage, t_ns in failover.stages._asdict().items()},
+        "stages_ms": {stage: ms_since(fault.t0_ns, t_ns) for stage, t_ns in failover.stages._asdict().items()},
         "recovered": fault.recovered,
         "settled": fault.settled,
         # Otherwise the exit may be another fault's. Example: broker 1 is paused, and then killed.
-        "exited_ms": _ms(fault, seen.exited) if is_own else None,
-        "certificate_ms": _ms(fault, seen.certificate) if is_own else None,
-        "healed_ms": _ms(fault, seen.healed),
+        "exited_ms": ms_since(fault.t0_ns, seen.exited) if is_own else None,
+        "certificate_ms": ms_since(fault.t0_ns, seen.certificate) if is_own else None,
+        "healed_ms": ms_since(fault.t0_ns, seen.healed),
         "led": sorted(map(str, partitions.led)),
         "follows": sorted(injected.get("follows") or ()),
         "moved": _moved_leaders(fault) if has_failover else [],
@@ -218,10 +218,6 @@ def _prober_check(fault: Fault, check: RecordsChecked) -> ProberCheck:
     }
 
 
-def _ms(fault: Fault, t_ns: int | None) -> float | None:
-    return None if t_ns is None else fault.ms(t_ns)
-
-
 def _clients(fault: Fault, now_ns: int) -> ClientReport:
     """Return the figures about clients. Each is None until it is certain, and without a prober.
 
@@ -264,8 +260,8 @@ def _moments(fault: Fault, outages: Outages, ongoing: Callable[[], list[Outage]]
     # An outage that begins after this fault's recovery belongs to another fault, unless it is among the `later` ones.
     is_ongoing = moments.writable_ns is None or any(span is outages.ongoing_span for span in later)
     report: MomentsReport = {
-        "writable_ms": _ms(fault, moments.writable_ns) if moments.is_measured else None,
-        "replicated_ms": _ms(fault, moments.replicated_ns),
+        "writable_ms": ms_since(fault.t0_ns, moments.writable_ns) if moments.is_measured else None,
+        "replicated_ms": ms_since(fault.t0_ns, moments.replicated_ns),
         "outages": ongoing() if is_ongoing else [],
         "longest_outage_ms": None if moments.writable_ns is None else round(moments.longest_outage_ns / NS_PER_MS, 3),
         "later_outages": periods,
@@ -305,10 +301,10 @@ def _replica_moves(fault: Fault, state: State, now_ns: int) -> ReplicaMovesRepor
     timer = remedies.timers(state, now_ns).get(int(fault.target)) if is_ahead else None
     return {
         "moves": moves.count,
-        "due_ms": _ms(fault, moves.due_ns),
-        "returned_ms": _ms(fault, moves.returned_ns),
-        "started_ms": _ms(fault, moves.started_ns),
-        "finished_ms": _ms(fault, moves.finished_ns),
+        "due_ms": ms_since(fault.t0_ns, moves.due_ns),
+        "returned_ms": ms_since(fault.t0_ns, moves.returned_ns),
+        "started_ms": ms_since(fault.t0_ns, moves.started_ns),
+        "finished_ms": ms_since(fault.t0_ns, moves.finished_ns),
         "is_scheduled": timer is not None,
         "in_ms": None if timer is None else (timer.due_ns - now_ns) // NS_PER_MS,
     }

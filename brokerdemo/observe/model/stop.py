@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.durations import ms_since
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.broker_stops import BrokerStop, StopAction, TopicOutage
 from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.model.incident import Member
-from brokerdemo.observe.model.outages import ShownOutage
+from brokerdemo.observe.model.outages import Interval
 from brokerdemo.observe.model.state import State
 from brokerdemo.topic_partition import TopicPartition
 
@@ -50,43 +50,32 @@ class Absence:
         elif is_a(event, ev.BrokerInSync):
             self.ended_ns = self.in_sync_ns = t_ns
 
-    def row(self, outages: Sequence[ShownOutage], first_turn_ns: float = inf) -> BrokerStop:
+    def row(self, outages: Sequence[Interval], first_turn_ns: float = inf) -> BrokerStop:
         """Return the broker's row in a report, with those of the `outages` that its partitions had in its absence.
 
         `first_turn_ns` is when the same command asked its first broker to stop.
         """
-        by_topic: dict[str, list[ShownOutage]] = {}
+        by_topic: dict[str, TopicOutage] = {}
         own = (one for one in outages if self._overlaps(one, first_turn_ns))
-        for outage in sorted(own, key=lambda one: (-one.ms, one.effect)):
-            by_topic.setdefault(outage.key.topic, []).append(outage)
+        for one in sorted(own, key=lambda one: (-one.ms, one.effect)):
+            longest = TopicOutage(topic=one.key.topic, partitions=[], ms=one.ms, effect=one.effect, is_ongoing=False)
+            of_topic = by_topic.setdefault(one.key.topic, longest)
+            of_topic["partitions"].append(one.key.partition)
+            of_topic["is_ongoing"] |= one.is_ongoing
         return {
             "broker": self.broker,
             "action": self.action,
-            "down_ms": self._ms(self.down_ns),
-            "back_ms": self._ms(self.back_ns),
-            "in_sync_ms": self._ms(self.in_sync_ns),
-            "outages": [_topic_outage(of_topic) for of_topic in by_topic.values()],
+            "down_ms": ms_since(self.asked_ns, self.down_ns),
+            "back_ms": ms_since(self.asked_ns, self.back_ns),
+            "in_sync_ms": ms_since(self.asked_ns, self.in_sync_ns),
+            "outages": [{**one, "partitions": sorted(set(one["partitions"]))} for one in by_topic.values()],
         }
 
-    def _overlaps(self, outage: ShownOutage, first_turn_ns: float) -> bool:
+    def _overlaps(self, outage: Interval, first_turn_ns: float) -> bool:
         # In a rolling restart, the previous broker's outage may end a moment after this broker was asked to stop.
         is_of_earlier_turn = first_turn_ns <= outage.began_ns < self.asked_ns
         is_leftover = outage.ended_ns < (self.down_ns if is_of_earlier_turn and self.down_ns else self.asked_ns)
         return outage.key in self.partitions and outage.began_ns < self.ended_ns and not is_leftover
-
-    def _ms(self, t_ns: int | None) -> float | None:
-        return None if t_ns is None else round((t_ns - self.asked_ns) / NS_PER_MS, 3)
-
-
-def _topic_outage(longest_first: Sequence[ShownOutage]) -> TopicOutage:
-    longest = longest_first[0]
-    return {
-        "topic": longest.key.topic,
-        "partitions": sorted({one.key.partition for one in longest_first}),
-        "ms": longest.ms,
-        "effect": longest.effect,
-        "is_ongoing": any(one.is_ongoing for one in longest_first),
-    }
 
 
 class Stop(Member):

@@ -11,31 +11,34 @@ from brokerdemo.observe.events import in_display_order, is_internal
 from brokerdemo.observe.fault_report import GroupOutage, MovedCoordinator, PartitionOutage, UsersReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Member
-from brokerdemo.observe.model.outages import BRIEF_NS, LATE_NS, Cause, ShownOutage
+from brokerdemo.observe.model.outages import BRIEF_NS, LATE_NS, Cause, Interval
 from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.samples import Gap, Silence, is_final
+from brokerdemo.observe.samples import Gap, as_ended, is_final
 
 _WITH_LEADER: Final = (Cause.TOO_FEW_IN_SYNC, Cause.FOLLOWER_CUT, Cause.FOLLOWER_SILENT)
 """The causes of an outage in which the leader serves its clients. As a coordinator, it only cannot store anything."""
 
 
-def users_report(member: Member, state: State, shown: Sequence[ShownOutage]) -> UsersReport:
+def users_report(member: Member, state: State, shown: Sequence[Interval]) -> UsersReport:
     """Return the field `users` of a report, given the outages since the fault or the stop began."""
-    clients, incident, over_ns = member.clients, member.incident, member.period.over_ns
+    incident, over_ns = member.incident, member.shared_over_ns
     until_ns = max(member.next_ns, member.over_ns)  # then the report of a later member takes over
     # What happens within `LATE_NS` of the end still belongs to this member, unless another has begun by then.
     next_ns = min([incident.next_ns, *(one.t0_ns for one in incident if one.t0_ns > over_ns)])
-    during, after = _split(member, [one for one in shown if one.began_ns < until_ns], min(over_ns + LATE_NS, next_ns))
+    outages = [one for one in shown if one.began_ns < until_ns and not _is_later_handover(one, member)]
+    outages.sort(key=lambda one: (one.is_ongoing, one.ms))  # the last one of each partition is reported
+    end_ns = min(over_ns + LATE_NS, next_ns)
+    during = [one for one in outages if one.began_ns <= end_ns]
     losses = [(t_ns, one) for t_ns, one in state.losses.latest if member.t0_ns <= t_ns < until_ns]
     # A loss can come to light for as long as a replica has yet to return, and to truncate its log.
     harmless_ns = min(incident.recovered_ns + LATE_NS, next_ns)
-    lost, gaps, silences = [one for t_ns, one in losses if t_ns < harmless_ns], clients.gaps, clients.silences
+    lost, gaps, silences = [one for t_ns, one in losses if t_ns < harmless_ns], member.gaps, member.silences
     if isinstance(member, Fault):
         lost += [] if member.counts_acks else _given_up(member, lost)
         gaps = {producer: _whole_gap(member, producer) for producer in gaps}
     if until_ns < inf:  # the samples are about its successor now
-        silences = {name: _as_ended(one) for name, one in silences.items()}
+        silences = {name: as_ended(one) for name, one in silences.items()}
     return {
         "partitions": sum(key.topic not in OWN_TOPICS for key in state.partitions),
         "counts_acks": member.counts_acks,
@@ -43,17 +46,13 @@ def users_report(member: Member, state: State, shown: Sequence[ShownOutage]) -> 
         "lost": lost,
         "lost_after": [one for t_ns, one in losses if t_ns >= harmless_ns],
         "outages": _of_users(during, member),
-        "outages_after": _of_users(after, member),
+        "outages_after": _of_users([one for one in outages if one.began_ns > end_ns], member),
         "gaps": dict(sorted(gaps.items())),
         "may_hide_waits": any(one.hides_waits for one in incident),
         "silences": dict(sorted(silences.items())),
         "groups": _of_groups(during, state, member),
-        "written": in_display_order(clients.written),
+        "written": in_display_order(member.written),
     }
-
-
-def _as_ended(silence: Silence) -> Silence:
-    return silence if silence["state"] == "disconnected" else {**silence, "state": "ended"}
 
 
 def moved_coordinators(fault: Fault) -> list[MovedCoordinator]:
@@ -81,20 +80,13 @@ def _given_up(fault: Fault, counted: list[Lost]) -> list[Lost]:
     ]
 
 
-def _split(member: Member, shown: Sequence[ShownOutage], end_ns: float) -> tuple[list[ShownOutage], list[ShownOutage]]:
-    """Return the outages that began up to `end_ns`, and the later ones. The longest and the ongoing ones come last."""
-    during: list[ShownOutage] = []
-    after: list[ShownOutage] = []
+def _is_later_handover(outage: Interval, member: Member) -> bool:
+    """Return True for a brief outage such as that of a preferred election, a minute after the recovery."""
     writable_ns = (member.moments.writable_ns or inf) if isinstance(member, Fault) else member.over_ns
-    for outage in sorted(shown, key=lambda one: (one.is_ongoing, one.ms)):
-        # Example: a preferred election, a minute after the recovery. The list of changes omits it too.
-        is_later_handover = outage.began_ns > writable_ns and outage.ended_ns - outage.began_ns < BRIEF_NS
-        if not is_later_handover:
-            (after if outage.began_ns > end_ns else during).append(outage)
-    return during, after
+    return outage.began_ns > writable_ns and outage.ended_ns - outage.began_ns < BRIEF_NS
 
 
-def _of_users(outages: Sequence[ShownOutage], member: Member) -> dict[str, PartitionOutage]:
+def _of_users(outages: Sequence[Interval], member: Member) -> dict[str, PartitionOutage]:
     """Return the last of these outages for each partition of a user."""
     return {
         str(one.key): {"began_ms": member.ms(one.began_ns), "ms": one.ms, "is_ongoing": one.is_ongoing}
@@ -103,18 +95,21 @@ def _of_users(outages: Sequence[ShownOutage], member: Member) -> dict[str, Parti
     }
 
 
-def _of_groups(outages: Sequence[ShownOutage], state: State, member: Member) -> dict[str, GroupOutage]:
+def _of_groups(outages: Sequence[Interval], state: State, member: Member) -> dict[str, GroupOutage]:
     """Return the last of these outages for each group, with its longest time without a coordinator in any."""
     worst: dict[str, GroupOutage] = {}
-    groups = state.groups_by_partition(member.clients.groups)
+    groups = state.groups_by_partition(member.group_ids)
+    impacts = member.impact.groups if isinstance(member, Fault) else {}
     for one in outages:
         for group in groups.get(one.key, ()):
             causes = one.ns_by_cause.keys() - _WITH_LEADER
             # A takeover alone is that of the same leader, whose epoch has risen because a follower has left the ISR.
             leaderless_ns = 0 if causes == {Cause.TAKING_OVER} else sum(one.ns_by_cause[cause] for cause in causes)
             ms = max(round(leaderless_ns / NS_PER_MS, 3), worst[group]["no_coordinator_ms"] if group in worst else 0)
-            began_ms = member.ms(one.began_ns)
-            worst[group] = {"began_ms": began_ms, "ms": one.ms, "no_coordinator_ms": ms, "is_ongoing": one.is_ongoing}
+            worst[group] = {"ms": one.ms, "no_coordinator_ms": ms, "is_ongoing": one.is_ongoing}
+            resumed_ms = impacts[group]["resumed_ms"] if group in impacts else None
+            if resumed_ms is not None and resumed_ms > member.ms(one.began_ns):
+                worst[group]["resumed_ms"] = round(resumed_ms - member.ms(one.began_ns), 3)
     return worst
 
 
@@ -123,9 +118,9 @@ def _whole_gap(fault: Fault, producer: str) -> Gap:
 
     Example: the coordination service is paused, and a broker is killed 10 s later. Both have the same gap of 15 s.
     """
-    gap = fault.clients.gaps[producer]
+    gap = fault.gaps[producer]
     while not is_final(gap) and fault.next_faults and fault.next_faults[0].incident is fault.incident:
         fault = fault.next_faults[0]
         # The next fault has no gap for this producer until a sample has shown one.
-        gap = longest_with_others([gap, fault.clients.gaps.get(producer, gap)])
+        gap = longest_with_others([gap, fault.gaps.get(producer, gap)])
     return gap

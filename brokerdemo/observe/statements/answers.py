@@ -11,9 +11,9 @@ from typing import Final
 
 from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.events import in_display_order
-from brokerdemo.observe.fault_report import GroupOutage, MemberReport, PartitionOutage, UsersReport
+from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, UsersReport
 from brokerdemo.observe.model.producers import longest_with_others
-from brokerdemo.observe.samples import Gap, Silence, is_final
+from brokerdemo.observe.samples import Gap, Silence, as_ended, is_final
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
@@ -34,7 +34,7 @@ def answers(reports: Reports) -> list[t.Measurement]:
     """Return both answers."""
     users, lost = _users(reports), loss(reports)
     losses: list[t.Measurement] = [*([lost] if lost else []), *later_losses(users)]
-    return [*losses, *partitions_out(reports), *_groups_out(reports), *_of_producers(users)]
+    return [*losses, *partitions_out(reports), *_groups_out(users), *_of_producers(reports)]
 
 
 def _users(reports: Reports) -> list[UsersReport]:
@@ -55,7 +55,7 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
         worst.append((number if longest.subjects else None, longest))  # without subjects, no run had an outage
     if waits := [(number, one) for number in runs for one in gaps(runs[number])]:
         worst.append(max(waits, key=lambda pair: pair[1].ms))
-    if silent := [(number, one) for number in runs for one in _silences(_users(runs[number]))]:
+    if silent := [(number, one) for number in runs for one in _silences(runs[number])]:
         worst.append(max(silent, key=lambda pair: (pair[1].state != "disconnected", pair[1].ms)))
     return worst
 
@@ -96,6 +96,7 @@ def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
         sum(one["last"] - one["first"] + 1 for one in ranges),
         all(one["is_exact"] for one in ranges),
         tuple(sorted({acks for one in ranges for acks in one["acks"]})) if all(one["acks"] for one in ranges) else (),
+        has_aborted=any(one.get("is_aborted") for one in ranges),
     )
 
 
@@ -105,18 +106,20 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
     The outages that began after the recovery come last. A statement without partitions says that none was out.
     """
     users, led = _users(reports), frozenset(name for one in faults_among(reports) for name in one.get("led", ()))
-    during = _statements_of(_worst_of_each(one["outages"] for one in users), users, led)
+    during = _statements_of([one["outages"] for one in users], users, led)
     during = [one._replace(omits_slow_writes=_has_slow_fault(reports)) for one in during]
     if not during and _has_spared_users(reports):
         during = [t.PartitionsOut((), 0.0, is_ongoing=False)]
-    after = _statements_of(_worst_of_each(one["outages_after"] for one in users), users, led)
+    after = _statements_of([one["outages_after"] for one in users], users, led)
     return [*during, *(one._replace(is_after_fault=True) for one in after)]
 
 
 def _statements_of(
-    outages: Mapping[str, PartitionOutage], users: Sequence[UsersReport], led: frozenset[str]
+    of_reports: Iterable[Mapping[str, PartitionOutage]], users: Sequence[UsersReport], led: frozenset[str]
 ) -> list[t.PartitionsOut]:
-    """Return one statement for each group of partitions whose outages have a similar length."""
+    """Return one statement for each group of partitions whose worst outages have a similar length."""
+    mildest_first = sorted((item for one in of_reports for item in one.items()), key=lambda item: _severity(item[1]))
+    outages = dict(mildest_first)
     total = max((one["partitions"] for one in users), default=0)
     written = {name for one in users for name in one.get("written", ())}
     return [
@@ -125,15 +128,6 @@ def _statements_of(
         )
         for one, names in _similar_outages(outages)
     ]
-
-
-def _worst_of_each(of_faults: Iterable[Mapping[str, PartitionOutage]]) -> dict[str, PartitionOutage]:
-    """Return the worst outage of each partition in any of several faults."""
-    worst: dict[str, PartitionOutage] = {}
-    for outages in of_faults:
-        for name, outage in outages.items():
-            worst[name] = max(worst.get(name, outage), outage, key=_severity)
-    return worst
 
 
 def _similar_outages(outages: Mapping[str, PartitionOutage]) -> list[tuple[PartitionOutage, list[str]]]:
@@ -153,7 +147,7 @@ def _similar_outages(outages: Mapping[str, PartitionOutage]) -> list[tuple[Parti
 
 def written_partitions(reports: Reports) -> set[str]:
     """Return the partitions that users' producers wrote to during these faults."""
-    return {name for report in reports if "users" in report for name in report["users"].get("written", ())}
+    return {name for users in _users(reports) for name in users.get("written", ())}
 
 
 def _important_first(
@@ -205,12 +199,10 @@ def _has_slow_fault(reports: Reports) -> bool:
 
 def gaps(reports: Reports) -> list[t.ProducerGap]:
     """Return the longest wait of each of the users' producers, the longest first. There is none if none was writing."""
-    return _gaps(_users(reports))
-
-
-def _gaps(users: Sequence[UsersReport]) -> list[t.ProducerGap]:
+    users = _users(reports)
     # While a partition is out, no wait is final: the producer may have a record for it that no broker has seen.
     may_grow = any(outage["is_ongoing"] for one in users for outage in one["outages"].values())
+    may_grow |= any("stop" in report and measurements.is_lasting(report) for report in reports)
     is_over, may_hide = _is_over(users), any(one.get("may_hide_waits") for one in users)
     latest_first = [one["gaps"] for one in reversed(users)]
     longest = []
@@ -241,26 +233,23 @@ def silence_of(producer: str, silence: Silence) -> t.ProducerSilent:
     )
 
 
-def _silences(users: Sequence[UsersReport]) -> Iterator[t.ProducerSilent]:
+def _silences(reports: Reports) -> Iterator[t.ProducerSilent]:
     """Yield the present or else the longest silence of each producer, unless its longest wait says the same."""
-    waits_ms = {gap.producer: gap.ms for gap in _gaps(users)}
+    users, waits_ms = _users(reports), {gap.producer: gap.ms for gap in gaps(reports)}
     of_faults = [one.get("silences", {}) for one in users]
     for name in sorted(set[str]().union(*of_faults)):
         silences = (of_fault[name] for of_fault in of_faults if name in of_fault)
         longest = max(silences, key=lambda one: (one["state"] != "disconnected", one["ms"]))
         # Samples update only the latest fault, so only its report knows the present.
         latest = of_faults[-1].get(name)
-        if latest is not None and latest["state"] != "ended":
-            longest = latest
-        elif longest["state"] != "disconnected":
-            longest = {**longest, "state": "ended"}
+        longest = latest if latest is not None and latest["state"] != "ended" else as_ended(longest)
         if longest["state"] in ("cut_off", "disconnected") or longest["ms"] > waits_ms.get(name, 0) + NOTABLE_MS:
             yield silence_of(name, longest)._replace(is_after_incident=_is_over(users))
 
 
-def _of_producers(users: Sequence[UsersReport]) -> list[t.Measurement]:
+def _of_producers(reports: Reports) -> list[t.Measurement]:
     """Return the longest waits, the most important silences, and the numbers of the others."""
-    waits, silences = _gaps(users), sorted(_silences(users), key=_rank_of_silence)
+    waits, silences = gaps(reports), sorted(_silences(reports), key=_rank_of_silence)
     more = t.MoreProducers(len(waits[STATEMENTS_MAX:]), len(silences[STATEMENTS_MAX:]))
     return [*waits[:STATEMENTS_MAX], *silences[:STATEMENTS_MAX], *([more] if any(more) else [])]
 
@@ -271,18 +260,13 @@ def _rank_of_silence(silent: t.ProducerSilent) -> tuple[bool, bool, float, str]:
     return silent.state == "disconnected", may_be_idle, -silent.ms, silent.producer
 
 
-def _groups_out(reports: Reports) -> list[t.GroupsOut]:
+def _groups_out(users: Sequence[UsersReport]) -> list[t.GroupsOut]:
     """Return the longest outage of each consumer group, the longest first. Similar ones share a statement."""
-    outages = [
-        (group, outage, _resumed_ms(report, group, outage))
-        for report in reports
-        if "users" in report
-        for group, outage in sorted(report["users"].get("groups", {}).items())
-    ]
+    outages = [item for one in users for item in sorted(one.get("groups", {}).items())]
     statements: dict[object, t.GroupsOut] = {}
     named: set[str] = set()
-    for group, outage, resumed in sorted(outages, key=lambda item: _severity(item[1]), reverse=True):
-        ms, without_ms = outage["ms"], outage["no_coordinator_ms"]
+    for group, outage in sorted(outages, key=lambda item: _severity(item[1]), reverse=True):
+        ms, without_ms, resumed = outage["ms"], outage["no_coordinator_ms"], outage.get("resumed_ms", 0)
         # The failover of a follower holds a commit up for a moment, which is no news.
         no_commits_ms = ms if ms > without_ms + NOTABLE_MS else None
         if group in named or not (without_ms or no_commits_ms):
@@ -293,13 +277,6 @@ def _groups_out(reports: Reports) -> list[t.GroupsOut]:
         similar = statements.get(key, t.GroupsOut((), without_ms or None, no_commits_ms, outage["is_ongoing"], late_ms))
         statements[key] = similar._replace(subjects=(*similar.subjects, group))
     return list(statements.values())[:STATEMENTS_MAX]
-
-
-def _resumed_ms(report: MemberReport, group: str, outage: GroupOutage) -> float:
-    """Return the time from the start of a group's outage to its first heartbeat at a new coordinator, or else 0."""
-    impacts = () if "stop" in report else report.get("groups", ())
-    times_ms = (one["resumed_ms"] for one in impacts if one["group"] == group)
-    return next((ms - outage.get("began_ms", 0) for ms in times_ms if ms is not None), 0)
 
 
 def new_coordinators(reports: Reports) -> list[t.CoordinatorChanged]:

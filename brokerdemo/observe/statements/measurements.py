@@ -71,6 +71,9 @@ def verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
 
 def is_lasting(report: MemberReport) -> bool:
     """Return True for a stop, a pause, or a fault of a link or a disk, that has not ended."""
+    # A pause that a kill or a restart has ended is never healed, so only the end of its incident shows that.
+    if "users" in report and report["users"].get("is_over"):
+        return False
     if "stop" in report:
         return not report["is_over"]
     # A kill acts only once, so it does not count, even while the process is still down.

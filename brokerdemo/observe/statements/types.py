@@ -194,7 +194,8 @@ class RecordsLost(NamedTuple):
     is_exact: bool
     acks: Names
     is_after_fault: bool = False
-    """True if they were lost after the fault was over, so that the loss has another cause."""
+    """True if they were lost after the recovery, so that the loss has another cause."""
+    has_aborted: bool = False
 
 
 class NoLoss(Enum):
@@ -374,7 +375,7 @@ NO_PROGRESS_S = 10
 PartitionState = Enum(
     "PartitionState",
     "UNDER_REPLICATED PROBER_WAITS WATERMARK_WAITS TRANSACTION_OPEN MOVING MOVE_LACKS_LEADER MOVE_LACKS_BROKER"
-    " MOVE_COPIES_NOTHING MOVE_AWAITS_ISR",
+    " MOVE_COPIES_NOTHING MOVE_AWAITS_ISR ON_REMOVED_BROKER",
 )
 
 

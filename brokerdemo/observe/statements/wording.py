@@ -88,6 +88,7 @@ _WORDS: Final[Mapping[object, str]] = {
     t.PartitionState.MOVE_COPIES_NOTHING: _NO_PROGRESS
     + f"{{brokers}} has copied nothing for more than {t.NO_PROGRESS_S} s",
     t.PartitionState.MOVE_AWAITS_ISR: _NO_PROGRESS + "{brokers} is not in sync",
+    t.PartitionState.ON_REMOVED_BROKER: "{partitions} still [has a replica|have replicas] on the removed {brokers}",
     Cause.NO_LEADER: "there is no leader",
     Cause.LEADER_GONE: "the leader does not serve",
     Cause.LEADER_PAUSED: "the leader does not respond",
@@ -360,7 +361,8 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
         case t.RecordsLost(names, count, is_exact, settings):
             lost = f"{_records_of(plural(count, 'acknowledged record'), names, most)} {noun_for(count, 'is', 'are')}"
             written = f" (acks={' and '.join(settings)})" if settings else ""
-            return f"{'' if is_exact else 'up to '}{lost} lost{written}"
+            aborted = ": a committed transaction is aborted" if measurement.has_aborted else ""
+            return f"{'' if is_exact else 'up to '}{lost} lost{written}{aborted}"
         case t.PartitionsOut():
             return _partitions_out(measurement, most)
         case t.ProducerGap():

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from brokerdemo.broker import ack_table
-from brokerdemo.broker.ack_table import AckTables, AckTableWriter
+from brokerdemo.broker.ack_table import AckTables, AckTableWriter, commits_of
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.lost_acks import LostAcks
 from tests.brokerdemo.observe.recorded import Log
@@ -28,10 +28,12 @@ class Cluster:
     def ack(self, broker, epoch, first, end, acks=1):
         self.writers[broker].note(("t", 0), epoch, range(first, end), acks)
 
-    def lead(self, broker, epoch, end):
-        self.log.emit(
-            {"event": "leader_started", "broker": broker, "leader_epoch": epoch, "log_end_offset": end, **WHERE}
-        )
+    def commit(self, broker, epoch, first):
+        self.writers[broker].note(commits_of(("t", 0)), epoch, range(first, first + 1), ALL)
+
+    def lead(self, broker, epoch, end, **fields):
+        started = {"event": "leader_started", "broker": broker, "leader_epoch": epoch, "log_end_offset": end}
+        self.log.emit(started | WHERE | fields)
 
     def truncate(self, broker, epoch, first, end):
         self.log.emit({"event": "follower_started", "broker": broker, "leader_epoch": epoch, **WHERE})
@@ -59,6 +61,25 @@ def test_records_that_a_new_leader_lacks_are_lost_at_once_and_reported_once(star
     cluster.truncate(1, 1, 90, 100)
     cluster.lead(3, 2, 95)
     assert cluster.lost() == [(90, 99, True, "1")]
+
+
+def test_a_committed_transaction_that_is_open_again_is_lost_and_reported_once(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 30, ALL)
+    cluster.commit(1, 0, 0)
+    cluster.commit(1, 0, 20)
+    still_open, committed = (10, 19), (20, 29)
+    cluster.lead(2, 1, 30, transactions=[still_open, committed])
+    cluster.lead(3, 2, 30, transactions=[still_open, committed])
+    assert cluster.lost() == [(20, 29, False, "all")]
+
+
+def test_a_commit_is_not_that_of_a_later_transaction_at_the_same_offset(start):
+    cluster = start()
+    cluster.commit(1, 0, 20)
+    cluster.lead(2, 1, 20)
+    cluster.lead(3, 2, 25, transactions=[(20, 24)])
+    assert cluster.lost() == []
 
 
 def test_the_truncation_of_unacknowledged_records_is_no_loss(start):

@@ -16,6 +16,7 @@ MS = 1_000_000
 START_MS = 100_000
 """The monotonic time at which the time of a `Log` is 0."""
 TIMEOUT_MS = 1_500
+COUNTED = {"counts_acks": True}
 EVERYBODY = [1, 2, 3, 4, "coordination", "clients"]
 
 
@@ -166,3 +167,22 @@ class Log:
 
 def t_ns(ms: float) -> int:
     return round((START_MS + ms) * MS)
+
+
+def results(log, fault="last", **options):
+    return " ".join(log.text(fault, **options).rpartition("\n\n")[2].split())
+
+
+def sample(log, ms, groups=(), **gaps):
+    producers = {name: {"records_per_s": 1, "errors": {}, "longest_gap": gap} for name, gap in gaps.items()}
+    group = {"coordinator": 1, "protocol": "classic", "state": "Stable", "topics": [], "members": [], "offsets": {}}
+    log.add(ms, "brokers_sampled", logs=[], groups=dict.fromkeys(groups, group), producers=producers)
+
+
+def killed_leader(log=None):
+    log = log or Log()
+    log.inject(0, "kill", 1, **COUNTED)
+    log.lose(10, 1)
+    log.elect(20, 2, [2, 3])
+    log.check(80)
+    return log

@@ -8,33 +8,12 @@ from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, summary_of
 from tests.brokerdemo.observe.example_events import CHECK, load
-from tests.brokerdemo.observe.recorded import Log, text_of
-
-COUNTED = {"counts_acks": True}
-
-
-def results(log, fault="last", **options):
-    return " ".join(log.text(fault, **options).rpartition("\n\n")[2].split())
+from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample, text_of
 
 
 def lose_records(log, ms, first, last, *, is_exact=True, acks=("1",)):
     lost = {"partition": "t/0", "first": first, "last": last, "is_exact": is_exact, "acks": list(acks)}
     log.add(ms, "records_lost", records=[lost])
-
-
-def sample(log, ms, groups=(), **gaps):
-    producers = {name: {"records_per_s": 1, "errors": {}, "longest_gap": gap} for name, gap in gaps.items()}
-    group = {"coordinator": 1, "protocol": "classic", "state": "Stable", "topics": [], "members": [], "offsets": {}}
-    log.add(ms, "brokers_sampled", logs=[], groups=dict.fromkeys(groups, group), producers=producers)
-
-
-def killed_leader(log=None):
-    log = log or Log()
-    log.inject(0, "kill", 1, **COUNTED)
-    log.lose(10, 1)
-    log.elect(20, 2, [2, 3])
-    log.check(80)
-    return log
 
 
 def test_a_kill_ends_with_four_lines_and_timeline_with_all():

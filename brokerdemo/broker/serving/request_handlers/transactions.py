@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+from brokerdemo.broker.ack_table import commits_of
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
@@ -58,6 +59,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.kafka.transaction_versions import V1, V2, transaction_version
+from brokerdemo.replication.leader_epochs import NO_OFFSET
 from brokerdemo.replication.partition import Acknowledge
 from brokerdemo.settings.definitions import TRANSACTION_MAX_TIMEOUT_MS
 
@@ -266,13 +268,23 @@ def _append_marker(
     if replica is None:
         acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         return
+    known, leader_epoch = replica.log.producers.producers.get(producer.id), replica.partition.leader_epoch
+    first_offset = NO_OFFSET if known is None else known.transaction_offset
+
+    def note_and_acknowledge(error: ErrorCode) -> None:
+        if marker.committed and first_offset != NO_OFFSET and not error:
+            apis.channel.ack_table.note(
+                commits_of(where), leader_epoch, range(first_offset, first_offset + 1), ACKS_ALL
+            )
+        acknowledge(error)
+
     try:
         apis.replica_manager.check_append(replica, ACKS_ALL)
-        written = replica.log.append_marker(*producer, marker, wall_ms(), replica.partition.leader_epoch)
+        written = replica.log.append_marker(*producer, marker, wall_ms(), leader_epoch)
     except KafkaError as failure:
         acknowledge(failure.code)
     else:
-        apis.replica_manager.appended(replica, written, acknowledge)
+        apis.replica_manager.appended(replica, written, note_and_acknowledge)
 
 
 # --- requests from admin clients and other brokers

@@ -45,13 +45,13 @@ class Shop:
     def inject(self, ms, kind, *targets, connected=("shop",), **fields):
         self.sample(ms)
         self.log.inject(ms, kind, *targets, **fields)
-        self.producers.begin(self.log.model.latest[0].period, connected)
+        self.producers.begin(self.log.model.latest[0], connected)
 
     def stop(self, ms, action, broker):
         self.sample(ms)
         name = f"s{len(self.log.model.stops) + 1}"
         self.log.add(ms, "stop_began", stop=name, action=action, brokers=[broker], counts_acks=True)
-        self.producers.begin(self.log.model.stop(name).period, ["shop"])
+        self.producers.begin(self.log.model.stop(name), ["shop"])
 
     def outage(self, ms, **options):
         """Kill the leader of t/0 at 0 ms, and have the next one serve after `ms`."""
@@ -128,6 +128,24 @@ def test_a_producer_that_gave_up_on_its_records_has_a_silence_beyond_its_wait(sh
     assert shop.said(9_200) == ["longest wait of shop: 1.00 s, on t/0", silence]
 
 
+def test_a_rejected_record_has_waited_until_its_last_rejection(shop):
+    shop.write(*STEADY)
+    shop.outage(9_000)
+    shop.write(*range(500, 9_000, 1_000), stamp=100, error=ErrorCode.NOT_ENOUGH_REPLICAS)
+    assert shop.said(9_100) == ["longest wait of shop: 8.40 s so far, on t/0"]
+
+
+def test_after_the_incident_a_silent_producer_has_no_figure_so_far(shop):
+    shop.write(*STEADY)
+    shop.outage(30)
+    shop.write(25, 2_900, partition=1)
+    shop.log.start(1_000, 1)
+    shop.log.set_isr(1_100, [1, 2, 3])
+    shop.log.check(1_200)
+    silence = "no write from shop to t/0 for the last 3.00 s"
+    assert shop.said(3_000) == ["longest wait of shop: at least 2.0 ms, on t/1", silence]
+
+
 def test_an_unanswered_batch_waits_for_as_long_as_its_producer_listens(shop):
     shop.inject(0, "cut", 1, peers=[2])
     exchange = shop.send(100)
@@ -195,7 +213,7 @@ def test_a_restart_reports_the_whole_wait_and_outage_that_it_ends(earlier, shop)
         2_400, "process_exited", process="broker 1", broker=1, pid=log.model.state.broker(1).pid, certainty="proven"
     )
     log.add(2_500, "brokers_sampled", logs=[], groups={}, producers=shop.sample(2_500))
-    report = log.model.stop_report(log.model.last_stop)
+    report = log.model.stop_report(log.model.stop("last"))
     assert report["users"]["gaps"]["shop"]["ms"] == 2_200
     assert [one["ms"] for one in report["stops"][0]["outages"]] == [2_100]
 
@@ -212,7 +230,7 @@ def test_a_stop_does_not_count_from_a_fault_or_a_stop_that_was_over(shop):
     shop.stop(1_000, "restart", 4)
     shop.log.add(2_000, "broker_in_sync", broker=4)
     shop.stop(3_000, "restart", 4)
-    assert shop.log.model.last_stop.period.incident_ns == t_ns(3_000)
+    assert shop.log.model.stop("last").incident_ns == t_ns(3_000)
 
 
 def test_a_rate_needs_two_samples_and_counts_only_acknowledged_records(shop):

@@ -1,0 +1,168 @@
+"""Incidents in which faults and restarts meet, for invented clusters."""
+
+import pytest
+
+from brokerdemo.observe.model.outages import cause_of
+from brokerdemo.topic_partition import TopicPartition
+from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample
+
+OFFSETS = {"topic": "__consumer_offsets", "partition": 0}
+
+
+def begin_restart(log, ms, broker, stop="s1"):
+    log.add(ms, "stop_began", stop=stop, action="restart", brokers=[broker], counts_acks=True)
+    log.add(ms, "broker_stopping", broker)
+
+
+def exit_(log, ms, broker):
+    pid = log.model.state.broker(broker).pid
+    log.add(ms, "registration_ended", broker=broker, by="goodbye")
+    log.add(ms, "process_exited", process=f"broker {broker}", broker=broker, pid=pid, certainty="proven")
+
+
+def restart(log, ms, broker, leader, others, stop="s1"):
+    """Restart a replica of t/0. It hands over after 20 ms, exits after 300 ms, and is in sync after 2 s."""
+    begin_restart(log, ms, broker, stop)
+    log.elect(ms + 20, leader, others)
+    exit_(log, ms + 300, broker)
+    log.start(ms + 1_900, broker)
+    log.set_isr(ms + 2_000, [*others, broker])
+    log.add(ms + 2_000, "broker_in_sync", broker=broker)
+    log.check(ms + 2_001)
+
+
+def test_a_restart_beside_a_dead_broker_shares_the_summary_of_the_kill():
+    log = killed_leader()
+    restart(log, 5_000, 3, 2, [2])
+    assert log.text("f1") == log.text("s1")
+    assert "fault f1, then s1\n" in log.text()
+    assert "3       restart    300 ms    1.90 s      2.00 s  t rejecting writes for 1.98 s" in log.text()
+    assert results(log) == (
+        "recovered: the last outage ended at +7.00 s your topics lost no acknowledged record "
+        "t/0 took no writes with acks=all for 1.98 s all replicas are in sync again: not yet"
+    )
+    assert log.moments() == (30, None), "a stop changes no moment of a fault"
+
+
+def test_a_harmless_fault_does_not_deny_the_outage_of_a_restart():
+    log = Log()
+    log.inject(0, "cut", 4, peers=["client:shop"], **COUNTED)
+    log.check(50)
+    restart(log, 1_000, 1, 2, [2, 3])
+    log.heal(4_000, "f1")
+    log.check(4_050)
+    for said in results(log), results(log, brief=True):
+        assert said.startswith("recovered: the last outage ended at +1.03 s ")
+        assert said.endswith("for 30.0 ms all replicas are in sync again: after 3.00 s")
+
+
+def test_a_restart_after_the_recovery_is_an_incident_of_its_own():
+    log = killed_leader()
+    log.start(1_000, 1)
+    log.set_isr(1_100, [2, 3])
+    log.set_isr(1_200, [1, 2, 3])
+    log.check(1_300)
+    alone = log.text("f1")
+    restart(log, 5_000, 2, 3, [3])
+    assert log.text("f1") == alone
+    assert log.report()["users"]["outages_after"]["t/0"]["ms"] == 2_000
+    assert results(log, "s1").endswith("t/0 took no writes with acks=all for 2.00 s")
+
+
+@pytest.mark.parametrize("is_between_turns", [False, True])
+def test_a_kill_during_a_rolling_restart_lists_only_its_own_steps(is_between_turns):
+    log = Log()
+    if is_between_turns:
+        restart(log, 0, 3, 1, [1, 2])
+    else:
+        begin_restart(log, 0, 4)
+    log.inject(2_300, "kill", 1, **COUNTED)
+    log.add(2_310, "registration_ended", broker=1, by="certificate")
+    log.elect(2_320, 2, [2, 3])
+    restart(log, 3_000, 2, 3, [3])
+    heading, table, rows, _ = log.text("f1").split("\n\n")
+    assert heading.endswith("stop s1, then f1")
+    assert len(table.splitlines()) == 3
+    assert [row[16:] for row in rows.splitlines() if "takes" not in row and "take " not in row] == [
+        *([] if is_between_turns else ["broker 4 is restarted"]),
+        "broker 1 is killed",
+        "/workers/1 is deleted",
+        "t/0: leader 1 -> 2, epoch " + ("2" if is_between_turns else "1"),
+        "broker 1 leaves the ISR of t/0",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("is_like_kafka", "isr", "is_out"), [(False, [1, 2, 3], True), (False, [1], False), (True, [1, 2, 3], False)]
+)
+def test_a_stopping_leader_is_out_only_if_it_holds_writes_back(is_like_kafka, isr, is_out):
+    log = Log()
+    state, key = log.model.state, TopicPartition("t", 0)
+    state.is_like_kafka = is_like_kafka
+    log.add(-900, "config_applied", 1, znode="/config/cluster", version=1, changed={"min.insync.replicas": 1})
+    log.set_isr(-800, isr)
+    begin_restart(log, 0, 1)
+    assert log.model.outages.is_writable is not is_out
+    exit_(log, 2_000, 1)
+    assert cause_of(state, key, state.partitions[key]) is not None
+
+
+def test_like_kafka_the_outage_of_a_handover_lasts_from_the_election_until_the_takeover():
+    log = Log()
+    log.model.state.is_like_kafka = True
+    begin_restart(log, 0, 1)
+    log.elect(1_500, 2, [2, 3])
+    assert "t/0 took no writes with acks=all for 10.0 ms" in results(log, "s1")
+
+
+def with_group(coordinator):
+    log, replicas = Log(), [["__consumer_offsets", 0, [coordinator, 3]]]
+    log.add(-900, "assignment_written", 4, controller_epoch=1, partitions=[], replicas=replicas)
+    log.add(-900, "leader_started", coordinator, leader_epoch=0, isr=[coordinator, 3], **OFFSETS)
+    sample(log, -5, groups=["billing"])
+    return log
+
+
+def test_a_group_that_a_restart_has_moved_does_not_count_from_an_earlier_fault():
+    log = with_group(coordinator=2)
+    log.inject(0, "cut", 1, peers=["clients"], **COUNTED)
+    begin_restart(log, 10_000, 2)
+    log.add(10_020, "leader_started", 3, leader_epoch=1, isr=[3], **OFFSETS)
+    log.add(10_400, "group_resumed", 3, group="billing", protocol="classic", members=1)
+    assert log.report()["groups"] == []
+    assert "group billing had no coordinator" in results(log)
+    assert "heartbeat" not in results(log)
+
+
+def test_the_first_heartbeat_of_a_group_counts_from_its_outage():
+    log = with_group(coordinator=2)
+    log.inject(0, "disk", 2, disk={"kind": "full", "delay_ms": 0}, **COUNTED)
+    log.add(20_000, "broker_stopping", 2)
+    log.add(20_020, "leader_started", 3, leader_epoch=1, isr=[3, 1], **OFFSETS)
+    log.add(27_000, "group_resumed", 3, group="billing", protocol="classic", members=1)
+    assert "its first heartbeat reached the new one after 7.00 s" in results(log)
+
+
+def test_so_far_disappears_although_a_kill_has_interrupted_the_restart():
+    log = Log()
+    begin_restart(log, 0, 3)
+    log.elect(20, 1, [1, 2])
+    exit_(log, 300, 3)
+    log.start(400, 3)
+    log.inject(450, "kill", 3, **COUNTED)
+    exit_(log, 460, 3)
+    log.add(460, "broker_lost", 4, broker=3, by="certificate")
+    log.check(2_000)
+    assert "no acknowledged record so far" in results(log, "s1")
+    log.start(3_000, 3)
+    log.set_isr(3_100, [1, 2, 3])
+    log.check(3_200)
+    assert "so far" not in log.text("s1")
+    assert log.model.stop_report(log.model.stop("s1"))["is_over"]
+
+
+def test_so_far_disappears_although_a_restart_has_ended_the_pause():
+    log = Log()
+    log.inject(0, "pause", 3, **COUNTED)
+    restart(log, 500, 3, 1, [1, 2])
+    assert "so far" not in log.text("f1") + log.text("f1", brief=True)
