@@ -1,13 +1,17 @@
 """A cluster that gets random commands while a witness observes it."""
 
 import json
+import math
 import os
 import random
 import resource
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Self
 
@@ -17,12 +21,14 @@ from brokerdemo.cluster import health, state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import KINDS
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.timeline import summary_of, timeline_of
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cli.witness import Witness
 from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_fields
+from tests.brokerdemo.cli.witness_incidents import violated_invariants
 from tests.brokerdemo.cli.witness_statements import false_statements, unchecked_lines
 
 SESSION_TIMEOUT_S = 2.0
@@ -49,8 +55,12 @@ FAULTS = {
     "request": ["on Produce#2:after:drop --topic demo", "on Produce#2:after:kill_broker --topic demo"],
 }  # fmt: skip
 """The commands for each kind of fault. One that begins with `!` is done to the process from outside."""
-OPERATIONS = ["add", "remove {a}", "remove {a} --drain", "restart {a}", "!reassign {a}"]
-OPERATIONS += ["restart all --rolling", "restart {a} --down-for 2s --new-port", "!signal {a} STOP"]
+OPERATIONS = ["add", "remove {a}", "remove {a} --drain", "!reassign {a}"]
+STOPS = [
+    "restart {a}", "restart all --rolling", "restart {a} --down-for 2s --new-port", "!signal {a} STOP",
+    "restart all --rolling --down-for 1s &", "restart {a},{b} --rolling --down-for 3s &", "restart {a} --down-for 4s &",
+]  # fmt: skip
+"""A command that ends with `&` runs on during the next steps."""
 REPAIRS = ["heal", "resume all", "restart dead", "restart dead", "elect --unclean demo"]
 WAITING = ("kill", "pause", "resume", "restart", "add", "remove", "reassign", "elect")
 
@@ -75,6 +85,8 @@ class Lecture:
         self.steps: list[Step] = []
         self.snapshots: list[Snapshot] = []
         self._log: list[str] = []
+        self._background: dict[int, subprocess.Popen[bytes]] = {}
+        """The commands that run in the background, by the index of their step."""
         self._until(
             lambda: self.witness.reads and bool(self._client.call("status")["prober"]) != ("--load 0" in options)
         )
@@ -86,6 +98,9 @@ class Lecture:
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         if error is not None:
             error.add_note("\n".join([*self._log, f"events: {self._place.events}"]))
+        for process in self._background.values():
+            process.kill()
+            process.wait()
         self._cli("heal")  # so that the witness's consumer can leave its group
         self._cli("resume all")
         self.witness.close()
@@ -104,7 +119,9 @@ class Lecture:
     def step(self, command: str, pause_s: float) -> None:
         """Run a command, let `pause_s` pass, and take a snapshot."""
         began, (verb, *arguments) = time.monotonic(), command.split()
-        if verb.startswith("!"):
+        if command.endswith("&"):
+            self._start([verb, *arguments[:-1]])
+        elif verb.startswith("!"):
             with suppress(ProcessLookupError):  # the previous step has killed the broker, just before its snapshot
                 self._from_outside(verb, *arguments)
             self._log.append(f"$ {command}")
@@ -116,9 +133,23 @@ class Lecture:
             ran = self._cli(command + (" --within 6s" if verb in WAITING else "") + no_wait)
             assert ran.code in (0, 3, 4, 5, 6, 7) or verb == "zk", f"{command}: {ran.err}"
             self._log.append(f"$ brokerdemo {command}   (exit {ran.code})\n{ran.out}{ran.err}")
-        self.steps.append(Step(command.lstrip("!"), began, time.monotonic()))
+        self.steps.append(Step(command.lstrip("!"), began, math.inf if command.endswith("&") else time.monotonic()))
         time.sleep(pause_s)  # part of the sequence
         self._snapshot()
+
+    def _start(self, words: list[str]) -> None:
+        """Start a restart in the background, and wait until it has begun to stop a broker."""
+        command, since = [sys.executable, "-m", "brokerdemo", *words, "--within", "6s"], self.status["last_seq"]
+        self._background[len(self.steps)] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        self._log.append(f"$ brokerdemo {' '.join(words)} &")
+        with suppress(ClusterError):  # it may have to start a dead broker first, or wait for another command
+            self._client.call("await", event={"event": "stop_began"}, since=since, within_ms=5_000)
+
+    def _end_background_steps(self, *, wait: bool = False) -> None:
+        for index, process in list(self._background.items()):
+            if (process.wait(HEALTHY_WITHIN_S) if wait else process.poll()) is not None:
+                self.steps[index] = replace(self.steps[index], ended=time.monotonic())
+                del self._background[index]
 
     def _from_outside(self, verb: str, broker: str, name: str = "") -> None:
         pid = next(one["pid"] for one in self.status["brokers"] if one["id"] == int(broker))
@@ -131,9 +162,12 @@ class Lecture:
         else:
             others = [one["id"] for one in self.status["brokers"] if one["id"] != int(broker)]
             plan = {"version": 1, "partitions": [{"topic": "demo", "partition": 0, "replicas": others[-3:]}]}
-            self._cli("reassign apply - --within 2s", stdin=json.dumps(plan).encode())
+            (path := self._place.events.with_name("plan.json")).write_text(json.dumps(plan))
+            ran = self._cli(f"reassign apply {path} --within 2s")
+            assert ran.code != Code.BUG, ran.err
 
     def _snapshot(self) -> None:
+        self._end_background_steps()
         began, self.status = time.monotonic(), self._client.call("status")
         count = int((self.status["last_fault"] or "f0")[1:])
         reports = {f"f{n}": self._client.call("timeline", fault=f"f{n}") for n in range(1, count + 1)}
@@ -141,7 +175,7 @@ class Lecture:
         status, page = self.status, self._recording.values
         state = health.as_model(status)
         shown = [*health.unhealthy(status, state), *health.planned(status, state), *health.stalled(status)]
-        shown += conditions.under_replicated(state)
+        shown += [*conditions.under_replicated(state), *health.on_removed_brokers(state, state.removed)]
         incidents = {name: self._client.call("incident", fault=name) for name in reports}
         timelines = [
             select([reports[one] for one in report.get("injected_with", [name])], incidents[name])
@@ -150,24 +184,25 @@ class Lecture:
         ]
         stops = [self._client.call("stop_report", stop=name) for name in self._recording.model.stops]
         timelines += [summary_of([stop]) for stop in stops]
-        timelines += [timeline_of([stop], self._client.call("incident", fault=stop["stop"])) for stop in stops]
-        shot = Snapshot(began, time.monotonic(), status, shown, timelines, reports, headline(page, status), page, stops)
+        incidents |= {stop["stop"]: self._client.call("incident", fault=stop["stop"]) for stop in stops}
+        timelines += [timeline_of([stop], incidents[stop["stop"]]) for stop in stops]
+        displays = status, shown, timelines, reports, headline(page, status), page, stops, [*incidents.values()]
+        shot = Snapshot(began, time.monotonic(), *displays)
         self._log.append(f"--- snapshot {len(self.snapshots)} at {began:.2f}: {health.lines_of(shown)}")
         self.snapshots.append(shot)
 
     def random_commands(self, rng: random.Random) -> Iterator[str]:
-        """Yield three to five commands that make sense in the state in which each is run. The first is a fault."""
+        """Yield three to five commands that make sense in the state in which each is run. The first is no repair."""
         for number in range(rng.randint(3, 5)):
             ids = [broker["id"] for broker in self.status["brokers"]]
             live = [broker["id"] for broker in self.status["brokers"] if broker["state"] == "live"]
             servers = list(self.status["coordination"]["members"]) or ["coordination"]
-            choice = rng.random() if number else 1
+            choice = rng.uniform(0 if number else 0.3, 1)
             if len(live) < 2 or self.status["coordination"]["state"] != "connected" or choice < 0.2:
                 yield rng.choice(REPAIRS)
                 continue
-            commands = (
-                OPERATIONS if choice < 0.35 else FAULTS[rng.choice([*KINDS, "kill", "kill", "pause", "cut", "cut"])]
-            )
+            faults = FAULTS[rng.choice([*KINDS, "kill", "kill", "pause", "cut", "cut"])]
+            commands = OPERATIONS if choice < 0.3 else STOPS if choice < 0.55 else faults
             (a, b), others = rng.sample(live, 2), ",".join(map(str, ids[2:])) or "clients"
             command = rng.choice(commands).format(
                 a=a, b=b, others=others, server=rng.choice(servers), servers=",".join(servers)
@@ -177,6 +212,7 @@ class Lecture:
 
     def repair(self) -> None:
         """Run the commands that `timeline` suggests, which must let clients write again. Then repair the rest."""
+        self._end_background_steps(wait=True)
         self.step("heal" if any(one["kind"] == "request" for one in self.status["faults"]) else "status", PAUSES_S[2])
         for _ in range(3):  # a broker that returns may reveal another cause
             reports = [
@@ -210,7 +246,8 @@ class Lecture:
             for name, offset in sorted(lost)
             if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in counted)
         ]
-        printed = {name: self._cli(f"timeline {name}").out for name in self.snapshots[-1].reports}
+        names = [*self.snapshots[-1].reports, *(stop["stop"] for stop in self.snapshots[-1].stops)]
+        printed = {name: self._cli(f"timeline {name}").out for name in names}
         self._log += printed.values()
         witnessed = [event for event in events if event["t_ns"] / 1e9 < ended]
         timeout_s = self.status["session_timeout_ms"] / 1000
@@ -218,6 +255,7 @@ class Lecture:
             self.witness, self.steps, self.snapshots, witnessed, lost, self.status["certificates"], timeout_s
         )
         false = [*wrong[:3], *false_fields(sequence), *false_statements(sequence), *unchecked_lines(events, printed)]
+        false += violated_invariants(sequence)
         assert not false, "\n".join(dict.fromkeys(false))
         return witnessed
 
@@ -226,3 +264,18 @@ class Lecture:
 def no_cluster_is_left(home: Path) -> Iterator[None]:
     yield
     stop_all_clusters()
+
+
+@pytest.fixture
+def run(cli):
+    def run(line):
+        ran = cli(line, COLUMNS="200")
+        assert ran.code == 0, (line, ran.err)
+        return ran
+
+    return run
+
+
+def up(run, options):
+    run(f"up -d --base-port auto --wait 90s --session-timeout 8s {options}")
+    return run("status --json").json

@@ -14,25 +14,12 @@ from confluent_kafka import Producer
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes.security_files import read_client_settings
-from tests.brokerdemo.cli.lecture import Lecture, no_cluster_is_left  # noqa: F401 (fixture)
+from tests.brokerdemo.cli.lecture import Lecture, up
+from tests.brokerdemo.cli.lecture import no_cluster_is_left as no_cluster_is_left
+from tests.brokerdemo.cli.lecture import run as run
 from tests.brokerdemo.cli.witness_producers import Writer
 
 pytestmark = pytest.mark.processes
-
-
-@pytest.fixture
-def run(cli):
-    def run(line):
-        ran = cli(line, COLUMNS="200")
-        assert ran.code == 0, (line, ran.err)
-        return ran
-
-    return run
-
-
-def up(run, options):
-    run(f"up -d --base-port auto --wait 90s --session-timeout 8s {options}")
-    return run("status --json").json
 
 
 def await_event(name, **fields):
@@ -101,6 +88,16 @@ def test_a_rolling_restart_of_five_brokers_fits_on_a_screen(cli):
         for ran in (cli("restart all --rolling", COLUMNS="80"), cli("timeline", COLUMNS="80")):
             assert (ran.code, "group witness" in ran.out, "wait of witness" in ran.out) == (0, True, True), ran.out
             assert len((ran.out + ran.err).splitlines()) <= 25, ran.out
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("target", ["controller", "1", "5"])
+def test_a_kill_during_a_rolling_restart_of_five_brokers_fits_on_a_screen(cli, target):
+    with Lecture(cli, "-n 5") as lecture:
+        lecture.step("restart all --rolling --down-for 1s &", 2)
+        lecture.step(f"kill {target}", 12)
+        for text in (cli("timeline", COLUMNS="80").out, cli("timeline s1", COLUMNS="80").out):
+            assert (text.count("your topics"), len(text.splitlines()) <= 35) == (1, True), text
 
 
 @pytest.mark.long

@@ -1,8 +1,9 @@
-"""Runs seeded sequences of faults and repairs, and compares all that brokerdemo says with an independent witness.
+"""Runs seeded sequences of faults and restarts, and compares all that brokerdemo says with an independent witness.
 
 A step may begin before the recovery from the previous one has ended. After each step the test takes a snapshot of
 `status`, of every fault's report and of the page. At the end it repairs the cluster with the commands that `timeline`
-suggests, and compares with the witness's record: `witness_statements` each statement, and `witness_claims` the fields.
+suggests, and compares with the witness's record: `witness_statements` each statement, `witness_claims` the fields, and
+`witness_incidents` the invariants of an incident.
 
 `SEQUENCES=40:60` selects the seeds of the long test. A sequence mostly waits, so several can run on each core.
 """
@@ -47,6 +48,7 @@ def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
     "commands",
     [
         ["cut 1 clients", "kill 1", "kill 2"],
+        ["restart 1,2 --rolling --down-for 2s &", "kill 3"],
         pytest.param(["kill 3", "restart 1,2 --rolling --new-port", "!signal 1 STOP"], marks=pytest.mark.long),
         pytest.param(["zk delete /master", "pause all"], marks=pytest.mark.long),
         pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
@@ -61,6 +63,16 @@ def test_a_lecture_agrees_with_the_witness(commands: list[str], cli: Cli) -> Non
     with Lecture(cli, "-n 3") as lecture:
         for command in commands:
             lecture.step(command, PAUSES_S[1])
+        lecture.repair()
+        lecture.check()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", ["", "--like-kafka --session-timeout 3s"])
+def test_a_restart_of_single_replicas_agrees_with_the_witness(options: str, cli: Cli) -> None:
+    with Lecture(cli, f"-n 3 --topic demo:3:1 {options}") as lecture:
+        lecture.step("restart 1 --down-for 1s", PAUSES_S[1])
+        lecture.step("kill 2 -s TERM", PAUSES_S[2])
         lecture.repair()
         lecture.check()
 

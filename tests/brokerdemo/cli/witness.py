@@ -1,7 +1,8 @@
 """An independent witness of a cluster, which records continuously. It imports nothing from brokerdemo.
 
 * It writes to every partition of one topic, ten times a second, with `acks=all`. A stock producer stays on a dead
-  connection for seconds, so each write is a Produce request of its own to the leader that the znodes name.
+  connection for seconds, so each write is a Produce request of its own to the leader that the znodes name. A write
+  that fails is retried with its first timestamp.
 * A stock consumer reads that topic in a group.
 * `witness_znodes` records every version of the znodes.
 
@@ -37,14 +38,21 @@ class Write(NamedTuple):
     leader: int
 
 
+class Attempt(NamedTuple):
+    """One request for a record that was `created` earlier, if this is a retry. It was answered or given up."""
+
+    created: float
+    ended: float
+    is_answered: bool
+
+
 class Witness:
     def __init__(self, servers: dict[str, Path], topic: str, partitions: int) -> None:
         self.topic = topic
         self.partitions = [f"{topic}/{number}" for number in range(partitions)]
         self.writes: dict[str, dict[bytes, Write]] = {name: {} for name in self.partitions}
         """The acknowledged writes to each partition, by their values."""
-        self.attempts: dict[str, list[tuple[float, float]]] = defaultdict(list)
-        """When each write to a partition was sent, and when it was answered or given up."""
+        self.attempts: dict[str, list[Attempt]] = defaultdict(list)
         self.reads: dict[str, list[float]] = defaultdict(list)
         self.servers = list(servers)
         self.znodes = Znodes(servers)
@@ -76,16 +84,22 @@ class Witness:
         numbers = count()
 
         async def write_to(name: str) -> None:
+            is_retry = False
             while not self._stopped.is_set():
                 leader, sent, value = self.leader(name), time.monotonic(), b"%d" % next(numbers)
-                attempt = asyncio.ensure_future(_produce(self._address(leader), name, value))
+                if not is_retry:
+                    created, stamp_ms = sent, time.time_ns() // 1_000_000
+                address, is_answered = self._address(leader), False
+                attempt = asyncio.ensure_future(_produce(address, name, value, stamp_ms))
                 while not attempt.done() and time.monotonic() - sent < WRITE_WITHIN_S and self.leader(name) == leader:
                     await asyncio.wait([attempt], timeout=WRITE_EVERY_S)
                 attempt.cancel()
                 with suppress(asyncio.CancelledError, OSError, EOFError):
                     if (offset := await attempt) is not None:
                         self.writes[name][value] = Write(sent, time.monotonic(), offset, leader)
-                self.attempts[name].append((sent, time.monotonic()))
+                    is_answered = address is not None
+                self.attempts[name].append(Attempt(created, time.monotonic(), is_answered))
+                is_retry = value not in self.writes[name]
                 await asyncio.sleep(WRITE_EVERY_S)
 
         async def record_stalls() -> None:
@@ -155,14 +169,13 @@ def state_path(name: str) -> str:
     return f"/topics/{topic}/partitions/{number}/state"
 
 
-async def _produce(address: tuple[str, int] | None, name: str, value: bytes) -> int | None:
+async def _produce(address: tuple[str, int] | None, name: str, value: bytes, stamp_ms: int) -> int | None:
     """Write one record with version 3 of Produce. Return its offset, or None if it is rejected."""
     if address is None:
         return None
     topic, _, number = name.encode().rpartition(b"/")
     record = bytes([0, 0, 0, 1, 2 * len(value)]) + value + b"\0"  # the lengths are one-byte zigzag varints
-    now_ms = time.time_ns() // 1_000_000
-    checked = struct.pack(">hiqqqhii", 0, 0, now_ms, now_ms, -1, -1, -1, 1) + bytes([2 * len(record)]) + record
+    checked = struct.pack(">hiqqqhii", 0, 0, stamp_ms, stamp_ms, -1, -1, -1, 1) + bytes([2 * len(record)]) + record
     batch = struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c.crc32c(checked)) + checked
     request = struct.pack(">hhih7shhiih", 0, 3, 1, 7, b"witness", -1, -1, 5_000, 1, len(topic)) + topic
     request += struct.pack(">iii", 1, int(number), len(batch)) + batch

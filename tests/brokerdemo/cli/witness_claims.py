@@ -38,6 +38,7 @@ class Snapshot:
     headline: dict
     page: dict
     stops: list[dict]
+    incidents: list[dict]
 
 
 @dataclass(frozen=True)
@@ -53,6 +54,15 @@ class Sequence:
     @property
     def reports(self) -> list[dict]:
         return list(self.snapshots[-1].reports.values())
+
+    @property
+    def stops_began(self) -> list[float]:
+        return [event["t_ns"] / 1e9 for event in self.events if event["event"] == "stop_began"]
+
+    @property
+    def disturbances(self) -> list[float]:
+        """When each step began, and each turn of a rolling restart."""
+        return [*(step.began for step in self.steps), *self.stops_began]
 
     def fails_throughout(self, name: str, begin: float, end: float) -> bool:
         """Return True if writes to a partition were tried without a pause, and none was acknowledged."""

@@ -25,6 +25,7 @@ from brokerdemo.observe.timeline import timeline_of
 from brokerdemo.scenario import hidden_outages
 from tests.brokerdemo.cli.witness import state_path
 from tests.brokerdemo.cli.witness_claims import LATE_S, OUTAGE_S, Sequence
+from tests.brokerdemo.observe.recorded import command_of
 
 COMMANDS = {"exit": "signal|break-disk", "delete": "zk delete", "request": "on ", "kill": "kill|on "}
 """The commands that cause each kind of fault, unless the command is named like the kind."""
@@ -144,20 +145,21 @@ def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str
     """Yield each line below the chart of a printed timeline that is not the wording of a statement."""
     model = ClusterModel(events)
     for name, text in printed.items():
-        fault = model.fault(name)
-        first, last = fault.incident[0], fault.incident[-1]
-        command = [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [name])]
-        timeline = timeline_of(command, incident_of(model, fault))
-        changes = summarised_changes(model, first.t0_ns, min((one.t0_ns for one in last.next_faults), default=None))
+        member = model.member(name)
+        first, end_ns = member.incident[0], member.incident.next_ns
+        timeline = timeline_of(command_of(model, name), incident_of(model, member))
+        changes = summarised_changes(model, first.t0_ns, end_ns)
         absent = t.ProcessesAre(first.absent, "unregistered")
         statements = [absent, *timeline.results, *(one.statement for one in changes)]
         for stop in model.stops.values():  # a rolling restart is one row
             brokers = tuple(one.broker for one in stop.absences)
             statements.append(t.StopBegan(brokers, stop.id, stop.began["action"]))
         sentences = tuple(say(statement, most) for statement in statements for most in (3, 5))
-        *_, rows, results = text.split("\n\n")
-        lines = [*re.sub(r"\n {18,}", " ", rows).splitlines(), *results.replace("\n  ", " ").splitlines()]  # unwrapped
-        assert text.count("\n\n") == (3 if timeline.stages else 2), text
+        _heading, *parts, results = text.split("\n\n")
+        assert len(parts) == sum(map(bool, (timeline.stages, timeline.table, timeline.lines))), text
+        rows = parts[-1] if timeline.lines else ""
+        indent = 16 + max((len(line.fault) for line in timeline.lines), default=0)
+        lines = [*re.sub(rf"\n {{{indent},}}", " ", rows).splitlines(), *results.replace("\n  ", " ").splitlines()]
         yield from (
             f"{name} prints: {line}" for line in lines if not line.endswith((*sentences, "`brokerdemo events`)"))
         )
@@ -342,7 +344,7 @@ def _(change, seen):
         writes = (write for name in seen.own(change.subjects) for write in seen.sequence.witness.writes[name].values())
         return not any(seen.ended + 0.02 < write.sent < write.acked < seen.ended + 0.03 for write in writes)
     names = seen.sequence.witness.partitions if change.step is WritesStep.ALL_RESUMED else change.subjects
-    is_disturbed_again = any(seen.began < step.began < seen.ended + LATE_S for step in seen.sequence.steps)
+    is_disturbed_again = any(seen.began < at < seen.ended + LATE_S for at in seen.sequence.disturbances)
     # The witness gives up on a write that is slower than `WRITE_WITHIN_S`.
     return not seen.fails(names) or is_disturbed_again or seen.was_typed(r"slow.*(\ds|\d{3}ms)")
 
@@ -379,7 +381,7 @@ def _(recovery, seen):
         case RecoveryVerdict.RECOVERED | RecoveryVerdict.RECOVERED_AT_LAST | RecoveryVerdict.WAS_SLOW:
             return not seen.at(recovery.ms).fails(names)
         case RecoveryVerdict.NO_OUTAGE | RecoveryVerdict.NO_OUTAGE_SO_FAR:
-            until = min([seen.began, *(step.began for step in seen.sequence.steps if step.began > seen.t0)])
+            until = min([seen.began, *(at for at in seen.sequence.disturbances if at > seen.t0)])
             gaps = (gap for name in names for gap in seen.sequence.witness.gaps(name, OUTAGE_S))
             return not any(seen.t0 - LATE_S < began < until - OUTAGE_S for began, _ in gaps)
         case RecoveryVerdict.NOT_RECOVERED | RecoveryVerdict.IS_SLOW:
@@ -543,6 +545,13 @@ def _(condition, seen):
     )
 
 
+@checks(t.PartitionState.ON_REMOVED_BROKER)
+def _(condition, seen):
+    return seen.was_typed("remove") and all(
+        any(set(condition.brokers) & set(replicas) for replicas in seen.replicas(name)) for name in condition.subjects
+    )
+
+
 @checks(t.PartitionState.MOVING)
 def _(condition, seen):
     return all(
@@ -683,7 +692,7 @@ def _(change, seen):
 def _(gap, seen):
     # `test_waits.py` checks stock producers, and also that no wait is too short.
     attempts = seen.sequence.witness.attempts[gap.partition]
-    longest_s = max(ended - sent for sent, ended in attempts if ended > seen.t0 - LATE_S and sent < seen.ended)
+    longest_s = max(ended - sent for sent, ended, _ in attempts if ended > seen.t0 - LATE_S and sent < seen.ended)
     return gap.producer == "witness" and gap.ms / 1000 <= longest_s + 0.1
 
 
