@@ -1,4 +1,4 @@
-"""The dashboard: a web page that shows a running cluster and replays its faults in slow motion.
+"""The dashboard: a web page that shows a running cluster and replays its faults and restarts in slow motion.
 
 `page_state`, `sample_values`, `headline`, `fault_record` and `replay` compute what the page shows, `recording` stores
 that and writes HTML reports, `feed` follows a running cluster, and `server` serves it live. The live page and the

@@ -1,4 +1,4 @@
-"""Runs the four lessons of docs/dashboard.md on a default cluster, with its prober and its automatic replay.
+"""Runs the lessons of docs/dashboard.md on a default cluster, with its prober and its automatic replay.
 
 With the demo clients, the tests read the headlines. With stock clients, they compare the page with Kafka's admin API.
 Screenshots of each lesson are left in the test's temporary directory.
@@ -233,6 +233,19 @@ def test_the_projector_tells_of_a_consumer_that_dies(lesson, page):
     assert (
         f"the session of consumer {dead} of demo-group has expired after 10 s" in page.locator("#recent").inner_text()
     )
+
+
+@pytest.mark.long
+def test_the_projector_replays_a_rolling_restart(lesson, page):
+    page.keyboard.press("f")
+    lesson.start_traffic("all")
+    assert lesson.start("A rolling restart").wait() == 0
+    lesson.until(lambda: page.locator("#clock").is_visible())
+    lesson.says("Restart of brokers 1-5: in sync again")
+    for broker in (1, 2):
+        for step in ("handing over leaders", "away", "back, and catching up"):
+            lesson.says(f"Restart of broker {broker}: {step}")
+    assert not re.search("silent|suspect|dead|Replicas of broker", lesson.headlines())
 
 
 @pytest.mark.long
