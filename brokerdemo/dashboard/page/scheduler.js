@@ -2,7 +2,7 @@
 //
 //   LIVE        No replay is open or due. `interrupt` leads here from every state.
 //   ANNOUNCED   A failover is over, and the headline shows its verdict. After VERDICT_MS, `watch` follows.
-//   POSTPONED   It would follow, but some partition takes no writes. Unless that ends soon, LIVE follows instead.
+//   POSTPONED   It would follow, but there is an outage or a restart. Unless that ends soon, LIVE follows instead.
 //   ASKING      "Predict first" shows its questions. When they are closed, `watch` follows.
 //   INCOMPLETE  The fault is still under way. When its replay is complete, `watch` follows.
 //   LOADING     The replay has been requested from the server. SHOWN follows.
@@ -22,8 +22,8 @@ const POSTPONED_MAX_MS = 15_000; // long enough for the replica moves after the 
 const [LIVE, ANNOUNCED, POSTPONED, ASKING] = ["live", "announced", "postponed", "asking"];
 const [INCOMPLETE, LOADING, SHOWN] = ["incomplete", "loading", "shown"];
 
-/** Return true if some partition takes no writes at present, or a broker is restarting. No replay may hide that. */
-const hasOutage = () =>
+/** Return true if some partition takes no writes at present, or a broker is restarting. */
+const needsLiveView = () =>
   Object.entries(present.values).some(
     ([key, one]) => (key.startsWith("problems ") && one.outage) || (key.startsWith("restart ") && one.step !== "done"),
   );
@@ -100,7 +100,7 @@ class ReplayScheduler {
     const state = (this.state = { name: ANNOUNCED, id, ...automatic });
     if (verdict) this.announce({ ...verdict, fault: id }, VERDICT_MS); // a restart has its last step as the headline
     const play = () => this.watch(id, (faultOf(id).failover_ms ?? Infinity) + OUTCOME_MS, automatic);
-    setTimeout(() => this.state === state && (hasOutage() ? this.postpone(play) : play()), VERDICT_MS);
+    setTimeout(() => this.state === state && (needsLiveView() ? this.postpone(play) : play()), VERDICT_MS);
   }
 
   /** Show the live view, and call `play` if its outage ends soon. */
@@ -112,8 +112,8 @@ class ReplayScheduler {
 
   /** End an automatic replay that hides an outage, unless the user has stopped it. Start one that has waited. */
   yieldToOutage() {
-    if (this.state.name === POSTPONED && !hasOutage()) this.state.play();
-    const isHiding = this.state.isAutomatic && this.player.playing && hasOutage();
+    if (this.state.name === POSTPONED && !needsLiveView()) this.state.play();
+    const isHiding = this.state.isAutomatic && this.player.playing && needsLiveView();
     this.hidesSinceMs = isHiding ? (this.hidesSinceMs ?? performance.now()) : null;
     if (isHiding && performance.now() - this.hidesSinceMs >= OUTAGE_MS) this.interrupt();
   }
