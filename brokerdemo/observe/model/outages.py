@@ -67,9 +67,11 @@ def _serves(state: State, partition: Partition) -> bool:
     if not leader.is_registered or (leader.is_fenced and not state.is_like_kafka):
         return False
     if leader.process is Process.STOPPING:
-        # In a controlled shutdown, a broker holds back only the writes to a partition that it can hand over, and with
-        # `--like-kafka` none. An external cluster does not show for how long a stopping broker serves.
-        return not state.is_external and (state.is_like_kafka or len(partition.isr) == 1)
+        # It holds writes back only briefly, for the election of a successor, and with `--like-kafka` not at all. An
+        # external cluster does not show for how long a stopping broker serves.
+        controller = state.controller and state.broker(state.controller.broker)
+        is_controller_stalled = controller is not None and (controller.is_fenced or not controller.is_running)
+        return not state.is_external and (state.is_like_kafka or len(partition.isr) == 1 or is_controller_stalled)
     return leader.process in (Process.RUNNING, Process.REMOTE)
 
 

@@ -114,10 +114,9 @@ class Producers:
             for during in (one for one in measured if writes["answered_ns"] > one.member.t0_ns):
                 if acked is not None:
                     _measure(producer, partition, acked, during)
-                if writes["errors"] and writes["answered_ns"] < during.over_ns:
+                if (rejected := writes["rejected"]) and rejected["arrived_ns"] < during.over_ns:
                     producer.join(during.member).has_tried = True
-                    if rejected := writes["rejected"]:
-                        _note_waits(producer, partition, rejected, rejected, during.member)
+                    _note_waits(producer, partition, rejected, rejected, during.member)
             if acked is not None:
                 producer.acked_ns[partition] = max(acked["last_ns"], producer.acked_ns.get(partition, 0))
                 is_fresh = acked["least_age_ns"] < SENT_WITHIN_NS

@@ -1,5 +1,6 @@
 """The invariants that hold for any mix of faults and restarts. Each function yields a sentence for each violation."""
 
+import math
 from collections.abc import Iterator
 
 from brokerdemo.internal_topics import partition_of
@@ -56,6 +57,8 @@ def _times_count_from_their_cause(sequence: Sequence) -> Iterator[str]:
 
 def _waits_include_retries(sequence: Sequence) -> Iterator[str]:
     """Check that an incident's longest wait covers each record that was answered during one of its outages."""
+    # `remove` is neither a fault nor a stop, so no report measures the waits that it causes.
+    removed = min((step.began for step in sequence.steps if step.command.startswith("remove")), default=math.inf)
     for number, shot in enumerate(sequence.snapshots):
         for members in map(_members, shot.incidents):
             gaps = [one["users"]["gaps"]["witness"] for one in members if "witness" in one["users"]["gaps"]]
@@ -65,6 +68,7 @@ def _waits_include_retries(sequence: Sequence) -> Iterator[str]:
                 for name, began, ended in _outages(report)
                 for attempt in sequence.witness.attempts[name]
                 if attempt.is_answered
+                and began < removed
                 and max(began, report["t_ns"] / 1e9) < attempt.created < attempt.ended < min(ended, shot.began)
             ]
             reported_s, waited_s = max((gap["ms"] / 1000 for gap in gaps), default=0), max(waits_s, default=0)

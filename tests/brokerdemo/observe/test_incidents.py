@@ -107,6 +107,13 @@ def test_a_stopping_leader_is_out_only_if_it_holds_writes_back(is_like_kafka, is
     assert cause_of(state, key, state.partitions[key]) is not None
 
 
+def test_a_stopping_leader_serves_while_no_controller_can_replace_it():
+    log = Log()
+    log.inject(-100, "pause", 4)
+    begin_restart(log, 0, 1)
+    assert log.model.outages.is_writable
+
+
 def test_like_kafka_the_outage_of_a_handover_lasts_from_the_election_until_the_takeover():
     log = Log()
     log.model.state.is_like_kafka = True

@@ -133,6 +133,8 @@ def test_a_rejected_record_has_waited_until_its_last_rejection(shop):
     shop.outage(9_000)
     shop.write(*range(500, 9_000, 1_000), stamp=100, error=ErrorCode.NOT_ENOUGH_REPLICAS)
     assert shop.said(9_100) == ["longest wait of shop: 8.40 s so far, on t/0"]
+    shop.write(12_100, stamp=100, error=ErrorCode.NOT_ENOUGH_REPLICAS)  # its wait began before the recovery
+    assert shop.said(12_200) == ["longest wait of shop: 12.0 s so far, on t/0"]
 
 
 def test_after_the_incident_a_silent_producer_has_no_figure_so_far(shop):
