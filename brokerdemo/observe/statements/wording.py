@@ -145,7 +145,7 @@ _TERMS: Final[Mapping[object, str]] = {
     t.PartitionState.WATERMARK_WAITS: "Consumers read up to the high watermark, which all in-sync replicas have.",
     t.PartitionState.TRANSACTION_OPEN: "With read_committed, consumers read only up to the last stable offset (LSO).",
     t.MemberSilent: "A member keeps its partitions until its session ends.",
-    t.MemberExpired: "The coordinator removes a member that sends no heartbeat for session.timeout.ms.",
+    t.MemberExpired: "No heartbeat has come for session.timeout.ms.",
     t.OwnerChanged: "Rebalance: a new owner starts at the committed offset.",
     t.ProducerGap: "A record waits until its acknowledgement leaves the broker.",
     t.ProducerSilent: "Brokers cannot tell whether a silent producer has anything to write.",
