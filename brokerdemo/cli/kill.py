@@ -154,9 +154,9 @@ def show_summary(faults: Sequence["FaultReport"], incident: "IncidentReport | No
 
 def show_stop(report: "StopReport") -> None:
     """Print the summary of a restart."""
-    from brokerdemo.observe.timeline import summary_of  # slow to import
+    from brokerdemo.observe.timeline import timeline_of_stop  # slow to import
 
-    show(summary_of([report]))
+    show(timeline_of_stop(report))
 
 
 def show(timeline: "Timeline", *more: str) -> None:

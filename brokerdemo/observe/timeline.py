@@ -46,7 +46,7 @@ class Timeline(NamedTuple):
 
 
 def summary_of(command: Reports, incident: IncidentReport | None = None) -> Timeline:
-    """Return what a fault command or `restart` prints. It begins with the command, and has either a chart or a list.
+    """Return what a command prints. It begins with the command, and has either a chart or a list.
 
     A supervisor of an earlier release reports no incident.
     """
@@ -64,6 +64,11 @@ def summary_of(command: Reports, incident: IncidentReport | None = None) -> Time
         timeline = _with_list(timeline, incident, lambda row: (row["t_ns"] or 0) >= timeline.t0_ns)
     results = _results(timeline, reports, incident)
     return timeline._replace(results=[result for result in results if not _is_implied(result, results)])
+
+
+def timeline_of_stop(report: StopReport) -> Timeline:
+    """Return what `restart` prints."""
+    return summary_of([report])
 
 
 def _is_implied(result: t.Statement, results: Sequence[t.Statement]) -> bool:

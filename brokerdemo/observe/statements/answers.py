@@ -203,7 +203,7 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
     # While a partition is out, no wait is final: the producer may have a record for it that no broker has seen.
     may_grow = any(outage["is_ongoing"] for one in users for outage in one["outages"].values())
     may_grow |= any("stop" in report and measurements.is_lasting(report) for report in reports)
-    is_over, may_hide = _is_over(users), any(one.get("may_hide_waits") for one in users)
+    is_over, may_hide = all(one.get("is_over") for one in users), any(one.get("may_hide_waits") for one in users)
     latest_first = [one["gaps"] for one in reversed(users)]
     longest = []
     for producer in set[str]().union(*latest_first):
@@ -214,10 +214,6 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
         statement = gap_of(producer, gap)
         longest.append(statement._replace(is_ongoing=is_ongoing, is_after_incident=is_over, may_be_hidden=may_hide))
     return sorted(longest, key=lambda gap: (-gap.ms, gap.producer))
-
-
-def _is_over(users: Sequence[UsersReport]) -> bool:
-    return all(one.get("is_over") for one in users)
 
 
 def gap_of(producer: str, gap: Gap) -> t.ProducerGap:
@@ -244,7 +240,7 @@ def _silences(reports: Reports) -> Iterator[t.ProducerSilent]:
         latest = of_faults[-1].get(name)
         longest = latest if latest is not None and latest["state"] != "ended" else as_ended(longest)
         if longest["state"] in ("cut_off", "disconnected") or longest["ms"] > waits_ms.get(name, 0) + NOTABLE_MS:
-            yield silence_of(name, longest)._replace(is_after_incident=_is_over(users))
+            yield silence_of(name, longest)._replace(is_after_incident=all(one.get("is_over") for one in users))
 
 
 def _of_producers(reports: Reports) -> list[t.Measurement]:

@@ -24,7 +24,7 @@ from brokerdemo.dashboard.recording import Recording
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import KINDS
 from brokerdemo.observe.statements import conditions
-from brokerdemo.observe.timeline import summary_of, timeline_of
+from brokerdemo.observe.timeline import summary_of, timeline_of, timeline_of_stop
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cli.witness import Witness
 from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_fields
@@ -183,7 +183,7 @@ class Lecture:
             for select in (timeline_of, summary_of)
         ]
         stops = [self._client.call("stop_report", stop=name) for name in self._recording.model.stops]
-        timelines += [summary_of([stop]) for stop in stops]
+        timelines += map(timeline_of_stop, stops)
         incidents |= {stop["stop"]: self._client.call("incident", fault=stop["stop"]) for stop in stops}
         timelines += [timeline_of([stop], incidents[stop["stop"]]) for stop in stops]
         displays = status, shown, timelines, reports, headline(page, status), page, stops, [*incidents.values()]

@@ -188,7 +188,7 @@ def _(began, seen):
 
 @checks(t.FaultHealed)
 def _(healed, seen):
-    return seen.was_typed("heal", LATE_S) or seen.was_typed("--for")
+    return seen.was_typed("heal|remove", LATE_S) or seen.was_typed("--for")
 
 
 @checks(t.ProcessChanged)
