@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from brokerdemo.cluster.replies import BrokerStatus, Status, TopicStatus
     from brokerdemo.observe.event_types import FaultInjected, PartitionStatus
 
+REASSIGN = "brokerdemo reassign plan | brokerdemo reassign apply -"
 NAMED_MAX = 6
 """The maximum number of partitions listed in a suggested command. Above it, their topics are listed instead."""
 
@@ -134,7 +135,7 @@ def orphan_lines(status: "Status", ignored: Collection[int] = ()) -> list[str]:
         return []
     needed = max(len(state.partitions[TopicPartition.parse(name)].target) for name in orphans[0].subjects)
     add = f"brokerdemo add {needed - len(state.brokers)}, then " if needed > len(state.brokers) else ""
-    return [*lines_of(orphans), f"  to move the replicas: {add}brokerdemo reassign plan | brokerdemo reassign apply -"]
+    return [*lines_of(orphans), f"  to move the replicas now: {add}{REASSIGN}"]
 
 
 def problems(status: "Status") -> list[str]:

@@ -51,7 +51,7 @@ def test_remove_and_status_say_how_to_move_the_replicas_of_a_removed_broker(run,
         assert orphans in text
         assert f"brokerdemo add 1, then {plan}" in text
     run("add")
-    assert f"to move the replicas: {plan}" in run("status").out
+    assert f"to move the replicas now: {plan}" in run("status").out
     (tmp_path / "plan.json").write_text(run("reassign plan").out)
     run(f"reassign apply {tmp_path / 'plan.json'}")
     assert "removed" not in run("status --check").out

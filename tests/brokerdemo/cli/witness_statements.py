@@ -718,7 +718,8 @@ def _(more, seen):
 def _(out, seen):
     count = len(seen.partitions("__consumer_offsets"))
     names = [f"__consumer_offsets/{partition_of(group, count)}" for group in out.subjects]
-    since = Seen(seen.sequence, seen.t0, seen.ended, seen.t0)
+    # An outage counts whole, even if an earlier fault or stop began it.
+    since = Seen(seen.sequence, seen.t0 - (out.no_commits_ms or 0) / 1000, seen.ended, seen.t0)
     leaders = {state["leader"] for name in names for state in since.states(name)}
     has_lost_leader = -1 in leaders or any(map(since.may_be_down, leaders))
     is_possible = out.longest_ms / 1000 <= seen.ended - seen.sequence.steps[0].began
