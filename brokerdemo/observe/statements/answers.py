@@ -188,7 +188,8 @@ def _has_spared_users(reports: Reports) -> bool:
     """
     with_outage = RecoveryVerdict.RECOVERED, RecoveryVerdict.RECOVERED_AT_LAST, RecoveryVerdict.NOT_RECOVERED
     is_visible = all("users" in report for report in reports) and not _has_slow_fault(reports)
-    return is_visible and (not faults_among(reports) or measurements.verdict(reports)[0] in with_outage)
+    are_past_stops = all("stop" in report and report["is_over"] for report in reports)
+    return is_visible and (are_past_stops or measurements.verdict(reports)[0] in with_outage)
 
 
 def _has_slow_fault(reports: Reports) -> bool:

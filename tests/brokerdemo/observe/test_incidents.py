@@ -114,6 +114,14 @@ def test_a_stopping_leader_serves_while_no_controller_can_replace_it():
     assert log.model.outages.is_writable
 
 
+def test_a_restart_has_spared_the_users_only_once_it_is_over():
+    log = Log()
+    begin_restart(log, 0, 4)
+    assert results(log, "s1") == "your topics have lost no acknowledged record so far"
+    log.add(2_000, "broker_in_sync", broker=4)
+    assert results(log, "s1").endswith("record none of your partitions was out")
+
+
 def test_like_kafka_the_outage_of_a_handover_lasts_from_the_election_until_the_takeover():
     log = Log()
     log.model.state.is_like_kafka = True
