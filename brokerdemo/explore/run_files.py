@@ -18,9 +18,8 @@ from typing import NamedTuple
 
 from brokerdemo.explore.project_files import absolute_path, with_absolute_paths, with_paths
 from brokerdemo.explore.working_directory import FileVersion, file_versions
+from brokerdemo.harness.programs.tree_size import is_cycle, smallest_within_limits
 
-NEIGHBOUR_FILES_MAX, NEIGHBOUR_BYTES_MAX = 1_000, 32 << 20
-"""The limits for all the files that are copied only because they lie beside a named one. Every run copies them."""
 _SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 _BEGINS_WITH_CD = re.compile(r"[\s({]*cd\s")
 _ENDS_WITH_CD = re.compile(r"(^|[\s;&|(])cd\s+$")
@@ -46,16 +45,6 @@ class _Mention(NamedTuple):
     """True if the file is only executed, as in `python tools/seed.py`."""
     is_output: bool
     """True if the command writes there without reading, as in `> shop.db`."""
-
-
-class _Size(NamedTuple):
-    files: int
-    bytes: int
-
-    @property
-    def share_of_limits(self) -> float:
-        """How much of the tighter limit for neighbours this size takes. Above 1, it exceeds that limit."""
-        return max(self.files / NEIGHBOUR_FILES_MAX, self.bytes / NEIGHBOUR_BYTES_MAX)
 
 
 class RunFiles:
@@ -235,15 +224,10 @@ class RunFiles:
         """
         for original in sorted(self.originals):  # `data` before `data/a`, since `_copy` skips an existing directory
             self._copy(original)
-        sizes = {neighbour: _size(neighbour) for neighbour in self._neighbours()}
-        total = _Size(0, 0)
-        for neighbour in sorted(sizes, key=lambda path: (sizes[path].share_of_limits, path)):
-            total = _Size(total.files + sizes[neighbour].files, total.bytes + sizes[neighbour].bytes)
-            if total.share_of_limits > 1:
-                self.left_out.append(neighbour)
-            else:
-                with suppress(FileNotFoundError):  # it has just been deleted, and the command may not need it
-                    self._copy(neighbour, is_named=False)
+        fitting, self.left_out = smallest_within_limits(self._neighbours())
+        for neighbour in fitting:
+            with suppress(FileNotFoundError):  # it has just been deleted, and the command may not need it
+                self._copy(neighbour, is_named=False)
         self._versions = self._current_versions()
 
     def _neighbours(self) -> Iterator[Path]:
@@ -270,7 +254,7 @@ class RunFiles:
         """Copy a file or a tree. Symbolic links are followed, because a write to a link would reach its target."""
         copy, target = self._copy_of(original), Path(os.path.realpath(original))
         # It has been copied with its directory, or the copy would never end: it links to a parent, or holds the copies.
-        if os.path.lexists(copy) or _is_cycle(original) or target == self._root.resolve():
+        if os.path.lexists(copy) or is_cycle(original) or target == self._root.resolve():
             return
         if not os.access(target, os.R_OK):
             return
@@ -387,23 +371,3 @@ def _is_within(path: Path, places: Iterable[Path]) -> bool:
 def _overlap(one: Path, other: Path) -> bool:
     """Return whether two paths are equal, or one contains the other."""
     return one.is_relative_to(other) or other.is_relative_to(one)
-
-
-def _is_cycle(path: Path) -> bool:
-    """Return whether a path is a symbolic link to a directory that contains it."""
-    return path.is_symlink() and any(Path(os.path.realpath(path)) == parent.resolve() for parent in path.parents)
-
-
-def _size(tree: Path) -> _Size:
-    """Return the size of a file or a directory. The count stops as soon as it exceeds the limits."""
-    files, size, remaining = 0, 0, [tree]
-    # Each path that is yet to be visited counts as one file, so a huge directory ends the count once it is listed.
-    while remaining and _Size(files + len(remaining), size).share_of_limits <= 1:
-        path = remaining.pop()
-        files += 1
-        with suppress(OSError):
-            if path.is_file():
-                size += path.stat().st_size
-            elif not _is_cycle(path):
-                remaining += path.glob("*")
-    return _Size(files + len(remaining), size)

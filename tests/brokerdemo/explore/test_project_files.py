@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.explore import run_files
 from brokerdemo.explore.project_files import missed_file, with_absolute_paths
 from brokerdemo.explore.run_files import RunFiles
+from brokerdemo.harness.programs import tree_size
 
 FILES = {
     "app.cfg": "config",
@@ -154,7 +154,7 @@ def test_a_shared_file_stays_in_the_working_directory_as_evidence(run):
 
 @pytest.mark.processes
 def test_sqlite_reads_the_rows_in_the_write_ahead_log_of_a_copy(origin, run, monkeypatch):
-    monkeypatch.setattr(run_files, "NEIGHBOUR_BYTES_MAX", 1)
+    monkeypatch.setattr(tree_size, "BYTES_MAX", 1)
     count = "import sys, sqlite3; print(*sqlite3.connect(sys.argv[1]).execute('select * from t'))"
     with closing(sqlite3.connect(origin / "open.db")) as database:
         database.executescript("pragma journal_mode=wal; create table t(n); insert into t values (7)")
@@ -162,7 +162,7 @@ def test_sqlite_reads_the_rows_in_the_write_ahead_log_of_a_copy(origin, run, mon
 
 
 def test_large_neighbours_and_hidden_directories_are_not_copied(origin, tmp_path, monkeypatch):
-    monkeypatch.setattr(run_files, "NEIGHBOUR_BYTES_MAX", 1000)
+    monkeypatch.setattr(tree_size, "BYTES_MAX", 1000)
     (origin / "data/old/dump").write_bytes(bytes(2000))
     (origin / ".git").mkdir()
     files = RunFiles(origin, tmp_path / "work", tmp_path / "files", helpers=["cat app.cfg"], programs=[])
