@@ -46,6 +46,7 @@ SANS_IO = (
     "brokerdemo.client.partitions",
     "brokerdemo.client.producer",
     "brokerdemo.judge",
+    "brokerdemo.certify.identifiers",
     "brokerdemo.certify.ledger",
     "brokerdemo.observe.model",
     "brokerdemo.external.guards",

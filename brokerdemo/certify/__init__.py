@@ -1,10 +1,16 @@
 """`certify`, the command and the fixture: runs a user's program through a series of faults, with a verdict for each.
 
-options.py        what to run, and the defaults of the short form
-certification.py  starts or supervises the cluster
-run.py            takes the program through the faults, and judges it by its requests
-counted_run.py    does the same, but judges it by the outputs of our input, which `ledger.py` counts
-feeder.py         delivers that input
-faults.py         the faults; `targets.py` aims them, and `placement.py` makes them meet traffic
-outcome.py        the result of one fault; `report.py` has that of all
+options.py          what to run, and the defaults of the short form; `hints.py` suggests changes to them
+certification.py    starts or supervises the cluster, and reports each outcome when it is final
+deployment.py       the program on its cluster, with its input (`feeder.py`) and its topics (`traffic.py`)
+run.py              takes the program through the faults, and asks one of two judges (`judge.py`):
+request_judge.py    reads the program's requests
+counting_judge.py   counts the outputs of our input in `ledger.py`, which matches them through `identifiers.py`
+decision.py         decides whether missing outputs are lost, by the runs without faults of `control.py`
+comparison.py       compares outputs that name no input with the controls, at the end of each stage (`stages.py`)
+initial_state.py    the files with which a control begins
+faults.py           the faults; `targets.py` aims them, and `placement.py` makes them meet traffic
+second_instance.py  the fault that starts a second copy of the program
+check.py            the user's check; `user_commands.py` calls the feed, the encoder and the decoder
+outcome.py          the result of one fault; `report.py` has that of all
 """

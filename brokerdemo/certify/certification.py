@@ -4,15 +4,26 @@ import json
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
-from brokerdemo.certify.counted_run import CountedRun
+from brokerdemo.certify.check import gets_outputs, save
+from brokerdemo.certify.control import Controls, new_cluster
+from brokerdemo.certify.counting_judge import CountingJudge
+from brokerdemo.certify.decision import decide, leave_undecided
+from brokerdemo.certify.deployment import OUTPUT as OUTPUT
+from brokerdemo.certify.deployment import Deployment, deployed
 from brokerdemo.certify.faults import TITLES as TITLES
+from brokerdemo.certify.judge import Judge
 from brokerdemo.certify.options import CertifyOptions as CertifyOptions
+from brokerdemo.certify.outcome import CHECK
 from brokerdemo.certify.outcome import Outcome as Outcome
-from brokerdemo.certify.run import DRILL_FILE, Run
-from brokerdemo.certify.run import OUTPUT as OUTPUT
+from brokerdemo.certify.report import DRILL_FILE, LOST_FILE
+from brokerdemo.certify.request_judge import RequestJudge
+from brokerdemo.certify.run import Run
+from brokerdemo.certify.stages import Observed
+from brokerdemo.client.connection import ON_THROTTLE
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.errors import ClusterError, Code, cause
@@ -20,20 +31,20 @@ from brokerdemo.external import drill_report, notices
 from brokerdemo.external.commands import PATIENCE_MS
 from brokerdemo.external.supervisor import Needs, supervised
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.programs.program import Program as Program
 from brokerdemo.harness.programs.run_variables import RunVariables
 from brokerdemo.judge.matching import UnknownFieldError
-from brokerdemo.settings.like_kafka import patience_ms
 from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
 Notify = Callable[[Outcome], None]
 
 
-def certify(options: CertifyOptions, directory: Path, notify: Notify) -> list[Outcome]:
-    """Run the program through the faults, and call `notify` with the outcome of each.
+def certify(
+    options: CertifyOptions, directory: Path, notify: Notify, on_progress: Callable[[str], None] = lambda text: None
+) -> list[Outcome]:
+    """Run the program through the faults. Call `notify` with each outcome, and `on_progress` while one is held back.
 
     On an external cluster, the record of what was done to it is saved as `DRILL_FILE`, however the run ends.
 
@@ -49,33 +60,95 @@ def certify(options: CertifyOptions, directory: Path, notify: Notify) -> list[Ou
             notices.say("\n".join(drill_report.lines([drill])))
 
     name = f"certify-{os.getpid()}"
-    client = AsyncControlClient(state_dir.layout(name).socket_path)
     if options.external:
+        client = AsyncControlClient(state_dir.layout(name).socket_path)
         cluster = Cluster(client, patience_ms=PATIENCE_MS, client_settings=options.external.client_settings)
         with supervised(options.external, Needs(brokers=max(one.rf for one in options.topics)), name, 0, report):
-            return certify_on(cluster, options, directory, notify, RunVariables())
-    up = replace(
-        options.listeners, name=name, brokers=options.brokers, topics=options.topics, base_port=0, certifies=True
-    )
-    with fresh_cluster(up):
-        cluster = Cluster(client, patience_ms=patience_ms(up.session_timeout_ms))
-        return certify_on(cluster, options, directory, notify, RunVariables())
+            return certify_on(cluster, options, directory, notify, RunVariables(), on_progress)
+    with new_cluster(options, name) as cluster:
+        return certify_on(cluster, options, directory, notify, RunVariables(), on_progress)
 
 
 def certify_on(
-    cluster: Cluster, options: CertifyOptions, directory: Path, notify: Notify, variables: RunVariables
+    cluster: Cluster,
+    options: CertifyOptions,
+    directory: Path,
+    notify: Notify,
+    variables: RunVariables,
+    on_progress: Callable[[str], None] = lambda text: None,
 ) -> list[Outcome]:
     """Do what `certify` does, on a running cluster. Unless that is external, it must have the topics already."""
     directory.mkdir(parents=True, exist_ok=True)
     if options.external:
         run_in_real_time(_create_topics, cluster, options)
-    run = (CountedRun if options.is_counted else Run)(cluster, options, directory, variables)
+    certification = _Certification(options, directory, notify, on_progress)
     try:
-        return run_in_real_time(run.run, notify)
-    except BaseExceptionGroup as group:
-        if isinstance(error := first_leaf(group), UnknownFieldError):
+        with TemporaryDirectory(prefix="certify-", ignore_cleanup_errors=True) as scratch:
+            controls = Controls(Path(scratch), on_progress) if options.is_counted else None
+            deployment, judge = run_in_real_time(certification.run_faults, cluster, variables)
+            if controls and isinstance(judge, CountingJudge):
+                certification.decide(deployment, judge, controls)
+    except (BaseExceptionGroup, UnknownFieldError) as raised:
+        if isinstance(error := first_leaf(raised), UnknownFieldError):
             raise ClusterError(Code.USAGE, str(error), "", "correct --id-field, or leave it out") from None
-        raise cause(group) or error from None
+        raise cause(raised) or error from None
+    finally:
+        certification.report_rest()
+    return certification.outcomes
+
+
+class _Certification:
+    """Collects the outcomes, and reports them in their order as soon as no control can change them."""
+
+    def __init__(
+        self, options: CertifyOptions, directory: Path, notify: Notify, on_progress: Callable[[str], None]
+    ) -> None:
+        self.outcomes: list[Outcome] = []
+        self._options = options
+        self._directory = directory
+        self._notify = notify
+        self._on_progress = on_progress
+        self._reported = 0
+        self._is_throttled = False
+
+    async def run_faults(self, cluster: Cluster, variables: RunVariables) -> tuple[Deployment, Judge]:
+        """Feed the program, take it through the faults and the check, and stop it."""
+        ON_THROTTLE.set(self._note_throttle)
+        async with deployed(cluster, self._options, self._directory, variables) as (deployment, nursery):
+            judge = CountingJudge(deployment) if self._options.is_counted else RequestJudge(deployment)
+            if self._options.feed_per_s:
+                nursery.start_soon(deployment.feed)
+            await Run(deployment, judge).run(self._add)
+        return deployment, judge
+
+    def _note_throttle(self, throttle_ms: int) -> None:
+        self._is_throttled = self._options.external is not None
+
+    def _add(self, outcome: Outcome) -> None:
+        outcome.is_throttled = self._is_throttled
+        self.outcomes.append(outcome)
+        if outcome.awaits_control:
+            self._on_progress(f"{outcome.fault} is over; its row follows when a control has run")
+        if not any(earlier.awaits_control for earlier in self.outcomes):
+            self.report_rest()
+
+    def decide(self, deployment: Deployment, judge: CountingJudge, controls: Controls) -> None:
+        """Decide the counts that have not come out even, and save the records that are lost."""
+        if not any(outcome.awaits_control for outcome in self.outcomes):
+            return
+        is_checked = gets_outputs(self._options.check) and self.outcomes[-1].fault == CHECK
+        run = Observed(self._options, deployment.identifiers, judge.ledger, judge.stages, deployment.traffic.all_inputs)
+        decide(run, partial(controls.run, deployment), is_checked=is_checked)
+        if lost := [record for outcome in self.outcomes if outcome.count for record in outcome.count.missing]:
+            save(lost, self._directory / LOST_FILE, deployment.identifiers)
+
+    def report_rest(self) -> None:
+        """Report the outcomes that have been held back. One that still awaits its control is not judged."""
+        for outcome in self.outcomes[self._reported :]:
+            if outcome.awaits_control:
+                leave_undecided(outcome, "the run has ended before its control")
+            self._reported += 1
+            self._notify(outcome)
 
 
 async def _create_topics(cluster: Cluster, options: CertifyOptions) -> None:

@@ -1,26 +1,19 @@
 """Gives a program its input at a steady rate, through our producer or the user's command or function."""
 
-import inspect
-import traceback
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from itertools import count
-from pathlib import Path
-from typing import TypeVar
 
 import trio
 
 from brokerdemo.certify.options import CertifyOptions
+from brokerdemo.certify.user_commands import encoded
 from brokerdemo.client import real_time as time
 from brokerdemo.client.connection import Address
 from brokerdemo.client.security_settings import Login
-from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observation.topic_reader import connected
-from brokerdemo.harness.programs.feed import offer
-from brokerdemo.harness.programs.program import Program
+from brokerdemo.harness.programs.feed import FIRST_NUMBER, TopicWriter, open_writer
 
 BURST_MAX = 10
-_T = TypeVar("_T")
 
 
 class Feeder:
@@ -30,15 +23,20 @@ class Feeder:
         self.per_s: float = options.feed_per_s
         self.accepted: list[int] = []
         """The indexes of the records that were delivered, or that our producer is going to deliver."""
+        self.rejected = 0
         self.refusal = ""
         """Why the latest record was rejected, if it was."""
-        self.on_offered: Callable[[int, int], None] = lambda index, began_ns: None
         self._options = options
         self._within_s = within_s
         self._resumed = trio.Event()
         self._resumed.set()
         self._offering = trio.Lock()
-        self._flush: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        self._writers: dict[str, TopicWriter] = {}
+
+    @property
+    def numbers(self) -> range:
+        """The values of `{n}` so far, including that of a record on its way."""
+        return range(FIRST_NUMBER, FIRST_NUMBER + len(self.accepted) + self.rejected + 1)
 
     def line(self, index: int) -> bytes:
         """Return a record as the user's functions get it."""
@@ -50,15 +48,16 @@ class Feeder:
             self._resumed = trio.Event()
         with trio.move_on_after(self._within_s):
             async with self._offering:
-                await self._flush()
+                for writer in self._writers.values():
+                    await writer.flush()
 
     def resume(self) -> None:
         self._resumed.set()
 
-    async def write_to(self, bootstrap: Sequence[Address], login: Login, topic: str) -> None:
-        """Write to a topic until cancelled."""
+    async def write_to(self, bootstrap: Sequence[Address], login: Login) -> None:
+        """Write to the input topics until cancelled. Raises ClusterError (usage) if the user's encoder fails."""
         async with connected(bootstrap, login) as (connections, nursery):
-            add, self._flush = await self._options.feed.open(connections, nursery, topic)
+            self._writers = {topic: await open_writer(connections, nursery, topic) for topic in self._options.feeds}
             due_s = trio.current_time()
             while True:
                 await trio.sleep_until(due_s)
@@ -66,21 +65,26 @@ class Feeder:
                     await self._resumed.wait()
                     due_s = trio.current_time()
                 # Records that are overdue go in one step, so that a busy event loop does not lower the rate.
-                for _ in range(min(BURST_MAX, 1 + int((trio.current_time() - due_s) * self.per_s))):
-                    add(len(self.accepted))
-                    self.accepted.append(len(self.accepted))
-                    due_s += 1 / self.per_s
+                async with self._offering:
+                    for _ in range(min(BURST_MAX, 1 + int((trio.current_time() - due_s) * self.per_s))):
+                        await self._write(len(self.accepted))
+                        due_s += 1 / self.per_s
 
-    async def run_command(self, command: Program, stdin: Path) -> None:
-        """Run a command for each record until cancelled."""
-        line = partial(self._options.feed.line, key_delimiter=self._options.key_delimiter)
-        await self._offer_each(lambda index: offer(command, line(index), stdin))
+    async def _write(self, index: int) -> None:
+        """Queue the record with an index for each input topic."""
+        records = {topic: feed.stamped(index) for topic, feed in self._options.feeds.items()}
+        for topic, record in records.items():
+            if encode := self._options.encode:
+                text = record.value or b""
+                value = await trio.to_thread.run_sync(encoded, encode, topic, text, abandon_on_cancel=True)
+                record = record._replace(value=value)
+            self._writers[topic].add(index, record)
+        self.accepted.append(index)
 
-    async def call(self, function: Callable[[bytes], object]) -> None:
-        """Call a function for each record until cancelled."""
-        await self._offer_each(lambda index: failure_of(function, self.line(index)))
-
-    async def _offer_each(self, deliver: Callable[[int], Awaitable[str]]) -> None:
+    async def offer_each(
+        self, deliver: Callable[[int], Awaitable[str]], on_accepted: Callable[[int, int], None]
+    ) -> None:
+        """Call the user's feed for each index until cancelled. `on_accepted` gets the index and the call's time."""
         due_s = trio.current_time()
         for index in count():
             await trio.sleep_until(due_s)
@@ -91,22 +95,8 @@ class Feeder:
                 with trio.move_on_after(self._within_s):
                     refusal = await deliver(index)
                 self.refusal = refusal
-                if not refusal:
+                if refusal:
+                    self.rejected += 1
+                else:
                     self.accepted.append(index)
-                self.on_offered(index, began_ns)
-
-
-async def failure_of(function: Callable[[_T], object], argument: _T) -> str:
-    """Call a user's function in a thread. Return its error if it raises one or returns False, and otherwise ""."""
-
-    def call() -> str:
-        try:
-            result = function(argument)
-        except Exception as error:
-            return "".join(traceback.format_exception_only(error)).strip()
-        if inspect.iscoroutine(result):
-            result.close()
-            raise ClusterError(Code.USAGE, "the feed and the check cannot be async", "", "call asyncio.run() in them")
-        return "it returned False" if result is False else ""
-
-    return await trio.to_thread.run_sync(call, abandon_on_cancel=True)
+                    on_accepted(index, began_ns)

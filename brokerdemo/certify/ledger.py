@@ -4,15 +4,16 @@ It knows nothing about requests or client libraries, so it works on any Kafka cl
 tests' ProduceConsumeValidateTest.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
+from copy import copy
 from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge.content import duplicates_in
-from brokerdemo.judge.findings import RECORDS_IN_JSON, RECORDS_SHOWN
-from brokerdemo.judge.matching import KEY_CHARACTERS_SHOWN, Matcher, Matching, TopicRecord
+from brokerdemo.judge.findings import RECORDS_IN_JSON
+from brokerdemo.judge.matching import Matcher, Matching, TopicRecord
 from brokerdemo.plurals import plural
 
 
@@ -22,12 +23,12 @@ class Count:
 
     inputs: int
     """The number of inputs that were stored in the input topic, or that the service has accepted."""
-    rejected: int
+    rejected: int = 0
     """The number of inputs that the feed could not deliver. They need no output."""
-    outputs: int
-    """The number of records that the inputs have in the output topics."""
+    outputs: int | None
+    """The number of records that the inputs have in the output topics, or None for a service without `writes`."""
     missing: list[TopicRecord]
-    """The inputs that lack an output."""
+    """The inputs that are lost, or the outputs of a control that the service has not written."""
     duplicates: list[TopicRecord]
     """The outputs that repeat an earlier one."""
     longest_wait_ms: float | None
@@ -36,6 +37,10 @@ class Count:
     """How the outputs were tied to their inputs."""
     may_hide_loss: bool
     """True if there are surplus outputs, and inputs that cannot be told apart."""
+    is_exact: bool = False
+    """True if each output names one input. Otherwise the outputs were counted, or compared with a control."""
+    without_output: int = 0
+    """The number of inputs that have no output of their own, and are not lost, such as those that a filter drops."""
 
     def as_json(self) -> dict[str, Any]:
         """Return the fields of a fault in `certify --json` that the count decides."""
@@ -49,14 +54,9 @@ class Count:
             "duplicates": len(self.duplicates),
             "longest_wait_ms": self.longest_wait_ms,
             "matched": self.matched,
+            "exact": self.is_exact,
+            "without_output": self.without_output,
         }
-
-
-def name_records(records: Sequence[TopicRecord]) -> str:
-    """Name the first few records with the start of their values, such as `orders/0 offset 7 '100022', ...`."""
-    values = ((one, (one.value or b"").decode(errors="backslashreplace")) for one in records[:RECORDS_SHOWN])
-    names = ", ".join(f"{record} {value[:KEY_CHARACTERS_SHOWN]!r}" for record, value in values)
-    return names + (", ..." if len(records) > RECORDS_SHOWN else "")
 
 
 @dataclass(slots=True)
@@ -87,21 +87,29 @@ class Ledger:
     An input is *open* until `close` has counted it. The methods that match records raise `UnknownFieldError`.
     """
 
-    def __init__(self, writes: Sequence[str], id_field: str = "") -> None:
+    def __init__(self, writes: Sequence[str], new_matcher: Callable[[], Matcher] = Matcher) -> None:
         self.inputs_ns: dict[TopicRecord, int] = {}
         self.outputs_ns: dict[TopicRecord, int] = {}
-        self.rejected = 0
-        """The number of inputs that were rejected since the last count."""
-        self._requirements = [
-            _Requirement({topic: Matcher(id_field or None) for topic in choice.split(",")}) for choice in writes
-        ]
+        self._writes = writes
+        self._new_matcher = new_matcher
+        self._requirements = [_Requirement({topic: new_matcher() for topic in choice.split(",")}) for choice in writes]
         self._closed_ns = 0
         self._written_off: set[TopicRecord] = set()
         """The missing inputs and duplicate outputs of earlier counts. They would shift those of a shared identifier."""
+        self._forgiven: set[TopicRecord] = set()
         self._sizes_matched: tuple[int, int] | None = None
 
     def inputs_between(self, begin_ns: int, end_ns: float = inf) -> list[TopicRecord]:
         return [record for record, t_ns in self.inputs_ns.items() if begin_ns < t_ns <= end_ns]
+
+    def open_inputs(self, until_ns: float = inf) -> list[TopicRecord]:
+        return self.inputs_between(self._closed_ns, until_ns)
+
+    @property
+    def unused_topics(self) -> list[str]:
+        """The items of `writes` that have no output at all."""
+        written = {record.topic for record in self.outputs_ns}
+        return [choice for choice in self._writes if written.isdisjoint(choice.split(","))]
 
     def missing(self, until_ns: float = inf) -> list[TopicRecord]:
         """Return the open inputs from before `until_ns` that lack an output so far."""
@@ -111,12 +119,13 @@ class Ledger:
             for record, outputs in requirement.outputs_by_input().items()
             if len(outputs) < (requirement.per_input or 1)
         }
-        return [record for record in self.inputs_between(self._closed_ns, until_ns) if record in lacking]
+        return [record for record in self.open_inputs(until_ns) if record in lacking]
 
     def is_flowing(self, since_ns: int, at_least: int) -> bool:
         """Return whether that many inputs since `since_ns` have their outputs, including one of each partition."""
-        inputs = self.inputs_between(since_ns)
-        answered = set(inputs).difference(self.missing())
+        required = {record for match in self._matched()[0].matching.matches for record in match.inputs}
+        inputs = required.intersection(self.inputs_between(since_ns))
+        answered = inputs.difference(self.missing())
         return len(answered) >= at_least and {one.partition for one in answered} == {one.partition for one in inputs}
 
     @property
@@ -129,17 +138,15 @@ class Ledger:
 
         `kinds` is the number of templates in the feed. A sample that lacks some of them shows nothing.
         """
-        written = {record.topic for record in self.outputs_ns}
         for requirement in self._matched():
             assigned = requirement.outputs_by_input()
-            numbers = {len(assigned[record]) for record in sample}
+            numbers = {len(assigned[record]) for record in sample if record in assigned}
             has_copies = any(duplicates_in(match, None) for match in requirement.matching.matches)
             # With a second topic, one dead letter may replace all outputs of an input.
             may_require_several = len(requirement.matchers) == 1 and self.is_exact and not has_copies
             if len(sample) >= kinds and len(numbers) == 1 and (numbers == {1} or may_require_several):
                 (requirement.per_input,) = numbers
-            for topic in written & requirement.matchers.keys():
-                requirement.matchers[topic].settle()
+        self._settle()
 
     def reconsider(self) -> None:
         """Choose the identifiers again from all records. Call this before a missing output counts as lost."""
@@ -150,7 +157,19 @@ class Ledger:
 
     def close(self, until_ns: int) -> Count:
         """Count the open inputs from before `until_ns`. Later counts leave them out, but for new duplicates."""
-        inputs, missing = self.inputs_between(self._closed_ns, until_ns), self.missing(until_ns)
+        count = self.count(self.open_inputs(until_ns))
+        self._written_off.update(count.missing, count.duplicates)
+        self._closed_ns, self._sizes_matched = until_ns, None
+        return count
+
+    def forgive(self, until_ns: int, *, is_for_good: bool) -> None:
+        """Close the inputs from a start of the service. With `is_for_good`, `reopened` leaves them out too."""
+        self.close(until_ns)
+        if is_for_good:
+            self._forgiven = set(self._written_off)
+
+    def count(self, inputs: Sequence[TopicRecord]) -> Count:
+        """Return what has become of some open inputs."""
         outputs, waits_ns, duplicates, has_surplus = set(), [], [], False
         for requirement in self._matched():
             assigned = requirement.outputs_by_input()
@@ -160,15 +179,37 @@ class Ledger:
             for match in requirement.matching.matches:
                 duplicates += duplicates_in(match, requirement.per_input)
                 has_surplus |= 1 < len(match.inputs) < len(match.outputs)
-        count = Count(
-            inputs=len(inputs), rejected=self.rejected, outputs=len(outputs), missing=sorted(missing),
-            duplicates=list(dict.fromkeys(duplicates)), may_hide_loss=has_surplus,
+        return Count(
+            inputs=len(inputs), outputs=len(outputs), missing=sorted({*inputs}.intersection(self.missing())),
+            duplicates=list(dict.fromkeys(duplicates)), may_hide_loss=has_surplus, is_exact=self.is_exact,
             longest_wait_ms=round(max(0, *waits_ns) / NS_PER_MS, 1) if waits_ns else None,
             matched=[str(requirement) for requirement in self._requirements],
         )  # fmt: skip
-        self._written_off.update(missing, duplicates)
-        self._closed_ns, self.rejected, self._sizes_matched = until_ns, 0, None
-        return count
+
+    def reopened(self, without: Container[TopicRecord] = ()) -> "Ledger":
+        """Return a ledger in which all inputs are open again, and the identifiers are chosen from all records."""
+        whole = Ledger(self._writes, self._new_matcher)
+        whole.inputs_ns = {record: t_ns for record, t_ns in self.inputs_ns.items() if record not in without}
+        whole.outputs_ns, whole._written_off = self.outputs_ns, self._forgiven
+        for new, old in zip(whole._requirements, self._requirements, strict=True):
+            new.per_input = old.per_input
+        return whole
+
+    def missing_among(self, outputs: Iterable[TopicRecord]) -> set[TopicRecord]:
+        """Return the open inputs that lack an output in another run, whose records are matched in the same way."""
+        self._settle()
+        other = copy(self)
+        other.outputs_ns, other._sizes_matched = dict.fromkeys(outputs, 0), None
+        other._requirements = list(map(copy, self._requirements))
+        other._written_off = self._written_off & self.inputs_ns.keys()
+        return set(other.missing())
+
+    def _settle(self) -> None:
+        """Keep the identifier of each topic that has outputs."""
+        written = {record.topic for record in self.outputs_ns}
+        for requirement in self._matched():
+            for topic in written & requirement.matchers.keys():
+                requirement.matchers[topic].settle()
 
     def _matched(self) -> list[_Requirement]:
         """Return the requirements, after matching the records again if there are new ones."""

@@ -1,20 +1,24 @@
 """The options of a certification, and the defaults of its short form, which names the topics of a service."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.certify.faults import FAULTS
+from brokerdemo.certify.identifiers import Decode, IdOf, IdPlaces
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import STOP_WITHIN_S
 from brokerdemo.judge.expectations import Expectation
+from brokerdemo.plurals import plural
 
 SHORT_FAULTS: tuple[str, ...] = ("output_outage", "coordinator_outage", "pause_leader", "rolling_restart")
 QUICK_FAULTS = ("kill_leader", "kill_coordinator", "pause_leader", "rolling_restart")
 """The faults of the short form if the user has chosen our quick failovers."""
 FEED_PER_S = 20
+FEED_PER_S_WITH_COMMANDS = 5
+"""The default rate if a command must be started to encode or to decode each record."""
 INPUT_PARTITIONS = 3
 OUTPUT_PARTITIONS = 1
 """With one partition, every write meets the fault of its leader, whatever the producer's partitioner does."""
@@ -37,13 +41,16 @@ class CertifyOptions:
     expect: tuple[Expectation, ...]
     feed: Feed = field(default_factory=Feed)
     stop_within_ms: int = round(STOP_WITHIN_S * 1000)
-    check: str | Callable[[list[bytes]], object] = ""
-    """A command that verifies the program's effects after the last fault, or a function of the accepted inputs."""
+    check: str | Callable[..., object] = ""
+    """A command or a function that verifies the program's effects after the last fault."""
     is_script: bool = False
     """True if the program may exit with code 0 at any time."""
     listeners: UpOptions = field(default_factory=UpOptions)
     """The addresses, TLS, SASL and behaviour of the brokers, such as `like_kafka`."""
     reads: str = ""
+    """The input topic whose records are counted."""
+    other_feeds: Mapping[str, Feed] = field(default_factory=dict)
+    """The further input topics, which each get a record whenever `reads` does."""
     writes: tuple[str, ...] = ()
     """The topics that must each have an output for every input. An item such as `invoices,rejected` accepts either."""
     deliver: str | Callable[[bytes], object] = ""
@@ -53,7 +60,12 @@ class CertifyOptions:
     """True if `feed_per_s` is our default, which may be lowered for a slow service."""
     once: bool = False
     id_field: str = ""
+    id_of: IdOf | None = None
+    encode: str | Callable[[bytes], bytes] = ""
+    decode: str | Decode = ""
     group: str = ""
+    is_fixture: bool = False
+    """True if hints are to name the arguments of the fixture, and not the options of the command."""
     external: ExternalOptions | None = None
 
     def __post_init__(self) -> None:
@@ -71,14 +83,31 @@ class CertifyOptions:
         return bool(self.writes and self.feed_per_s)
 
     @property
+    def is_sink(self) -> bool:
+        """True if the short form has an input of ours, but no output topic."""
+        return bool(self.reads and not self.writes)
+
+    @property
+    def feeds(self) -> dict[str, Feed]:
+        """The records for each topic that our producer writes to."""
+        return {self.topics[0].name: self.feed, **self.other_feeds}
+
+    @property
+    def input_topics(self) -> list[str]:
+        return [self.reads, *self.other_feeds] if self.reads else []
+
+    @property
     def output_topics(self) -> list[str]:
         return list(dict.fromkeys(topic for choice in self.writes for topic in choice.split(",")))
 
 
-def short_form(given: CertifyOptions, reads: str, writes: Sequence[str]) -> CertifyOptions:
+def short_form(
+    given: CertifyOptions, reads: Sequence[str], writes: Sequence[str], feeds: Sequence[Feed] = ()
+) -> CertifyOptions:
     """Add the topics of a service to the options, and the defaults for an empty `faults` and `feed_per_s`.
 
-    Each topic may be given as `NAME:PARTITIONS:RF`. Raises ClusterError (usage).
+    Each topic may be given as `NAME:PARTITIONS:RF`. If there are several `feeds`, each input topic has its own.
+    Raises ClusterError (usage).
     """
     declared = {topic.name: topic for topic in given.topics}
 
@@ -89,17 +118,28 @@ def short_form(given: CertifyOptions, reads: str, writes: Sequence[str]) -> Cert
         rf = topic.rf if text.count(":") == 2 else min(topic.rf, given.brokers)
         return replace(topic, partitions=topic.partitions if ":" in text else partitions, rf=rf)
 
-    inputs = [parse(reads, INPUT_PARTITIONS)] if reads else []
+    inputs = [parse(text, INPUT_PARTITIONS) for texts in reads if texts for text in texts.split(",")]
+    if len({topic.name for topic in inputs}) < len(inputs):
+        raise _usage("an input topic is named twice", "name each once")
+    if len(feeds) <= 1:
+        feeds = [given.feed] * max(1, len(inputs))
+    elif len(feeds) != len(inputs):
+        what = f"there are {len(feeds)} sets of records for {plural(len(inputs), 'input topic')}"
+        raise _usage(what, "give one set for all input topics, or one for each, in the same order")
+    has_commands = any(isinstance(codec, str) and codec for codec in (given.encode, given.decode))
     choices = [[parse(text, OUTPUT_PARTITIONS) for text in choice.split(",")] for choice in writes]
     named = {topic.name: topic for topics in (inputs, *choices) for topic in topics}
     has_feed = bool(inputs or given.deliver)
+    default_per_s = FEED_PER_S_WITH_COMMANDS if has_commands else FEED_PER_S
     options = replace(
         given,
         topics=(*named.values(), *(topic for topic in given.topics if topic.name not in named)),
         reads=inputs[0].name if inputs else "",
+        feed=feeds[0],
+        other_feeds={topic.name: feed for topic, feed in zip(inputs[1:], feeds[1:], strict=True)},
         writes=tuple(",".join(topic.name for topic in choice) for choice in choices),
         faults=given.faults or _default_faults(given, has_outputs=bool(writes)),
-        feed_per_s=given.feed_per_s or (FEED_PER_S if has_feed else 0),
+        feed_per_s=given.feed_per_s or (default_per_s if has_feed else 0),
         adapts_rate=not given.feed_per_s,
     )
     _check_short_form(options)
@@ -119,8 +159,17 @@ def _check_short_form(options: CertifyOptions) -> None:
         raise _usage("on an external cluster, certify needs an input of its own and the topic of the outputs", both)
     if not options.is_short_form:
         raise _usage("certify needs the topic that the service reads or writes", both)
-    if options.reads in options.output_topics:
-        raise _usage(f"{options.reads} is both the input and an output", both)
+    if shared := [topic for topic in options.input_topics if topic in options.output_topics]:
+        raise _usage(f"{shared[0]} is both the input and an output", both)
+    if options.deliver and (options.encode or options.feed.headers):
+        raise _usage("headers and an encoder are for our producer, which a feed replaces", "set them in the feed")
+    if options.id_of and (options.id_field or not options.is_counted):
+        what = "the id of a record is defined twice" if options.id_field else "ids need an input of ours and an output"
+        raise _usage(what, "leave out --id-field" if options.id_field else both)
+    if isinstance(options.id_of, IdPlaces):
+        known = [*(options.input_topics or ["input"]), *options.output_topics]
+        if unknown := [topic for topic in options.id_of.by_topic if topic and topic not in known]:
+            raise _usage(f"the id of {unknown[0]} is given, but there is no such topic", f"name {' or '.join(known)}")
     if not options.reads and not options.deliver and (options.feed_per_s or options.feed != Feed()):
         raise _usage("the feed has neither a topic nor a command", "--reads orders, or --feed-command COMMAND")
     if options.is_counted and options.is_script:

@@ -1,12 +1,13 @@
 """The result of one fault of a certification."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
-from brokerdemo.certify.ledger import Count, name_records
+from brokerdemo.certify.identifiers import name_records
+from brokerdemo.certify.ledger import Count
 from brokerdemo.judge.advice import Advice
-from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.findings import RECORDS_SHOWN, Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.outages import OutageWarning, headline
 from brokerdemo.judge.verdict import Evidence, Verdict
@@ -18,10 +19,18 @@ CHECK = "check"
 _FAILURES = {
     "lost": "it lost records",
     "twice": "it wrote duplicates",
+    "changed": "it wrote wrong results",
     "stuck": "it did not resume its work",
     "crashed": "it did not run or end properly",
 }
 """The words for each symptom of `judge/verdict.py` that a fault of `certify` can show."""
+
+
+class Fed(NamedTuple):
+    """How many inputs a service has accepted, and how many it has rejected."""
+
+    inputs: int
+    rejected: int
 
 
 @dataclass(slots=True)
@@ -55,6 +64,27 @@ class Outcome:
     """The program's settings and requests so far that Apache Kafka would reject by default."""
     count: Count | None = None
     """The outputs of our input, if they were counted. The count then decides, and `findings` only explains it."""
+    awaits_control: bool = False
+    """True until a control has shown whether the missing outputs of `count` are lost."""
+    control: str = ""
+    """What the control has shown, or why there is none."""
+    is_loss_known: bool = True
+    """False if outputs are missing, and nothing shows how many of them are lost."""
+    shows_duplicates: bool = True
+    """False if only the last value of each key was compared."""
+    lacks_outputs_of_control: bool = False
+    """True if `count.missing` has outputs of the control, because they name no single input."""
+    wrong_results: list[str] = field(default_factory=list)
+    """A description of each record whose value differs from the control's."""
+    is_only_counted: bool = False
+    """True if only the number of outputs is known to be right."""
+    is_left_to_check: bool = False
+    """True if the user's check has judged outputs that no control could."""
+    exact_matching: str = ""
+    """How the user can make the matching exact, if it is not."""
+    fed: Fed | None = None
+    """The inputs of a service that has no output topic."""
+    name_records: Callable[[Sequence[TopicRecord]], str] = name_records
     backlog: list[TopicRecord] = field(default_factory=list)
     """The inputs that had no output when the program had exited or stalled."""
     fed_per_s: float | None = None
@@ -95,7 +125,7 @@ class Outcome:
         return Evidence(
             is_triggered=not self.skipped, is_finished=not self.missing or is_excused, is_compared=not self.not_judged,
             lost=self.lost, has_crashed=bool(self.ended) and not is_excused, check_failed=bool(self.check_failure),
-            twice=0 if self.allows_duplicates else self.duplicates,
+            twice=0 if self.allows_duplicates else self.duplicates, changed=len(self.wrong_results),
         )  # fmt: skip
 
     @property
@@ -137,15 +167,30 @@ class Outcome:
         count = self.count
         if self.backlog and (self.ended or self.missing):
             waiting = f"{plural(len(self.backlog), 'input')} had no output until certify restarted it"
-            yield f"{waiting}: {name_records(self.backlog)}"
+            yield f"{waiting}: {self.name_records(self.backlog)}"
         if count and count.missing:
-            yield f"{plural(len(count.missing), 'input')} never got an output: {name_records(count.missing)}"
+            lost = f"{plural(len(count.missing), 'input')} never got an output"
+            if self.lacks_outputs_of_control:
+                lost = f"it never wrote {plural(len(count.missing), 'output')} of the control"
+            yield f"{lost}: {self.name_records(count.missing)}"
+        if wrong := self.wrong_results:
+            listed = "; ".join(wrong[:RECORDS_SHOWN]) + ("; ..." if len(wrong) > RECORDS_SHOWN else "")
+            yield f"{plural(len(wrong), 'result differs', 'results differ')} from the control: {listed}"
         if count and count.rejected:
             yield f"it rejected {plural(count.rejected, 'more input')}"
         if repeated := count.duplicates if count else self.findings.duplicates:
-            yield f"it wrote {plural(len(repeated), 'duplicate output')}: {name_records(repeated)}"
+            yield f"it wrote {plural(len(repeated), 'duplicate output')}: {self.name_records(repeated)}"
         elif self.duplicates and not self.allows_duplicates:
             yield f"its retries stored {plural(self.duplicates, 'record')} twice"
+
+    def as_count(self) -> Count | None:
+        """Return the fault's entry in the result of the fixture. That of a sink has only what the requests show."""
+        if self.fed is None:
+            return self.count
+        return Count(
+            inputs=self.fed.inputs, rejected=self.fed.rejected, outputs=None, missing=self.findings.gone,
+            duplicates=[], longest_wait_ms=self.longest_wait_ms, matched=[], may_hide_loss=False,
+        )  # fmt: skip
 
     def as_junit(self) -> Case:
         """Return the fault as a test case. JUnit has no warning, so a warning is skipped, as is a lack of evidence."""
@@ -177,6 +222,10 @@ class Outcome:
             "notes": self.notes(),
             "advice": [advice._asdict() for advice in self.advice],
             **(self.count.as_json() if self.count else {}),
+            **(self.fed._asdict() if self.fed else {}),
+            **({"control": self.control} if self.control else {}),
+            **({} if self.is_loss_known else {"lost": None, "gone": None}),
+            **({} if self.shows_duplicates else {"duplicates": None}),
         }
 
 

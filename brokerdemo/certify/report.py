@@ -7,16 +7,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
+from brokerdemo.certify.deployment import OUTPUT
 from brokerdemo.certify.faults import OUTAGES
 from brokerdemo.certify.ledger import Count
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import Outcome, on_failures, on_outages, verdict_on
-from brokerdemo.certify.run import DRILL_FILE, OUTPUT
 from brokerdemo.external.drill_report import THROTTLED, DrillReport
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.plurals import plural
 
+DRILL_FILE = "drill.json"
+LOST_FILE = "lost.ndjson"
 _FROM_REQUESTS = ("written", "read", "at_risk", "stored_twice", "read_twice", "given_up", "skipped", "not_copied")
 """The JSON fields of a fault that an external cluster does not reveal."""
 
@@ -35,13 +37,13 @@ class Certified:
     outputs: int | None
     """The number of records that the inputs have in the output topics."""
     lost: int | None
-    """The number of inputs without an output. It is never above 0, because the test would have failed."""
+    """The number of lost inputs. It is never above 0, because the test would have failed."""
     duplicates: int | None
-    """The number of outputs that repeat an earlier one."""
+    """The number of outputs that repeat an earlier one, or None if only the last value of each key was compared."""
     longest_wait_ms: float | None
     """The longest time from an input to its output. Without counts, the longest wait for a write or a read."""
     faults: dict[str, Count]
-    """The counts and the wait of each fault, by its name."""
+    """The counts and the wait of each fault, by its name. A service without `writes` has them too."""
     skipped: dict[str, str]
     """The reason why each of the other faults was not tried."""
     warnings: list[str]
@@ -87,7 +89,9 @@ class Report:
         count, activity = outcome.count, outcome.findings.activity
         wait = "-" if outcome.longest_wait_ms is None else f"{outcome.longest_wait_ms / 1000:.2f} s"
         if count is not None:
-            return _row(outcome.fault, count.inputs, count.outputs, outcome.lost, outcome.duplicates, wait)
+            lost = outcome.lost if outcome.is_loss_known else "-"
+            twice = outcome.duplicates if outcome.shows_duplicates else "-"
+            return _row(outcome.fault, count.inputs, count.outputs, lost, twice, wait)
         if self.options.is_counted:
             return _row(outcome.fault, *"-----")
         if activity.longest_wait is not None and not activity.longest_wait.is_over:
@@ -109,6 +113,11 @@ class Report:
         # The last comparison has seen the most records, so its choice of identifier is the best.
         for method in next((outcome.matched for outcome in reversed(tried) if outcome.matched), ()):
             yield f"expect   {method}"
+        for control in dict.fromkeys(outcome.control for outcome in tried if outcome.control):
+            yield f"control  {control}"
+        if self._is_inexact or self.verdict is Verdict.NOT_JUDGED:
+            for hint in [outcome.exact_matching for outcome in tried if outcome.exact_matching][-1:]:
+                yield f"hint     {hint}"
         for warning in self._portability_warnings:
             yield f"{self.paint('warning', 'warn')}  {warning}"
         if rates := [one.fed_per_s for one in tried if one.fed_per_s and one.fed_per_s < options.feed_per_s]:
@@ -119,7 +128,14 @@ class Report:
             yield "skipped  advice and the check for early commits, which need the request logs of our brokers"
         elif options.listeners.certificates and not any(outcome.fault in OUTAGES for outcome in tried):
             yield "note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka"
+        if any(outcome.count and outcome.count.missing for outcome in tried):
+            yield f"lost     {self.directory / LOST_FILE}"
         yield f"output   {self.directory / OUTPUT}"
+
+    @property
+    def _is_inexact(self) -> bool:
+        """True if outputs were only counted, so that a duplicate could have hidden a loss."""
+        return any(outcome.is_only_counted for outcome in self.outcomes)
 
     @property
     def _is_throttled(self) -> bool:
@@ -140,7 +156,8 @@ class Report:
         text = self.paint("passed", "good")
         if warnings := "; ".join(self._warnings()):
             text += f", with a warning: {warnings}"
-        return "; ".join([text, *self._unseen()])
+        counted = ["its outputs were only counted"] if self._is_inexact else []
+        return "; ".join([text, *counted, *self._unseen()])
 
     def _warnings(self) -> Iterator[str]:
         if warning := on_outages(self.outcomes):
@@ -159,6 +176,11 @@ class Report:
         options = self.options
         if options.external and (skipped := [one.fault for one in self.outcomes if one.skipped]):
             yield f"{' and '.join(skipped)} could not be tried"
+        if any(outcome.is_left_to_check for outcome in self.outcomes):
+            yield "only the check has judged its outputs"
+        unnumbered = [topic for topic, feed in options.other_feeds.items() if not feed.is_numbered]
+        if options.is_counted and unnumbered:
+            yield f"the records of {' and '.join(unnumbered)} were not counted"
         if options.is_counted or options.expect or options.check:
             return
         if any(outcome.findings.activity.acked for outcome in self.outcomes):
@@ -185,20 +207,21 @@ class Report:
 
     def certified(self) -> Certified:
         """Return the result of the fixture."""
-        counts = [(outcome.fault, outcome.count) for outcome in self._tried if outcome.count]
+        counts = [outcome.count for outcome in self._tried if outcome.count]
+        shows_duplicates = all(outcome.shows_duplicates for outcome in self._tried)
         waits_ms = [one.longest_wait_ms for one in self._tried if one.longest_wait_ms is not None]
 
         def total(of: Callable[[Count], int]) -> int | None:
-            return sum(of(count) for _, count in counts) if counts else None
+            return sum(map(of, counts)) if counts else None
 
         return Certified(
             inputs=total(lambda count: count.inputs),
             rejected=total(lambda count: count.rejected),
-            outputs=total(lambda count: count.outputs),
+            outputs=total(lambda count: count.outputs or 0),
             lost=total(lambda count: len(count.missing)),
-            duplicates=total(lambda count: len(count.duplicates)),
+            duplicates=total(lambda count: len(count.duplicates)) if shows_duplicates else None,
             longest_wait_ms=max(waits_ms, default=None),
-            faults=dict(counts),
+            faults={outcome.fault: count for outcome in self._tried if (count := outcome.as_count())},
             skipped={one.fault: one.skipped for one in self.outcomes if one.skipped},
             warnings=[*self._warnings(), *self._unseen(), *map(str, self._portability_warnings)],
         )

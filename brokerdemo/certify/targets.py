@@ -44,10 +44,10 @@ def reason_to_skip(fault: str, used: Used, options: CertifyOptions, history: Pro
 
 def topics_that_must_flow(fault: str, used: Used, options: CertifyOptions) -> list[str]:
     """Return the topics that a fault must not stall, or the program would have nothing to write or to commit."""
-    fed = options.topics[0].name if options.feed_per_s and not options.deliver else options.reads
+    fed = list(options.feeds) if options.feed_per_s and not options.deliver else options.input_topics
     is_slow_pause = fault == "pause_leader" and (options.external or not options.listeners.certificates)
     if fed and fault == "coordinator_outage" and options.is_short_form:
         return [topic.name for topic in options.topics]
-    if fed and fed != used.partition.topic and used.is_output and (fault == "output_outage" or is_slow_pause):
-        return [fed]
+    if used.partition.topic not in fed and used.is_output and (fault == "output_outage" or is_slow_pause):
+        return fed
     return []

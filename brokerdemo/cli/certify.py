@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
 FEED_FROM_RATE = "100/s"
 _HELP_SECTIONS = {
-    "Topics and Input": "--reads --writes --topic --feed --feed-from --feed-command --key-delimiter",
-    "Verdict": "--once --expect --id-field --group --check --within --stop-within --script",
+    "Topics and Input": "--reads --writes --topic --feed --feed-from --feed-command --key-delimiter --header --encode",
+    "Verdict": "--once --expect --id --id-field --decode --group --check --within --stop-within --script",
     "Faults": "--fault --brokers",
     **help_sections.BEHAVIOUR,
     **help_sections.NETWORK,
@@ -61,7 +61,8 @@ def add(app: typer.Typer) -> None:
 def certify(
     command: program_options.Command,
     reads: Annotated[
-        list[str] | None, typer.Option("--reads", metavar="TOPIC", help="Create the service's input, and feed it.")
+        list[str] | None,
+        typer.Option("--reads", metavar="TOPIC", help="Create the service's input, and feed it. Repeatable."),
     ] = None,
     writes: Annotated[
         list[str] | None,
@@ -74,9 +75,15 @@ def certify(
     feed: Annotated[
         str, typer.Option("--feed", metavar="N/s", help="Feed N records a second (to the first --topic).")
     ] = "",
-    feed_from: program_options.FeedFrom = "",
+    feed_from: Annotated[list[str] | None, program_options.FEED_FROM] = None,
     feed_command: program_options.FeedCommand = "",
     key_delimiter: program_options.KeyDelimiter = "",
+    header: Annotated[
+        list[str] | None, typer.Option("--header", metavar="NAME=VALUE", help="Give each input a header. Repeatable.")
+    ] = None,
+    encode: Annotated[
+        str, typer.Option("--encode", metavar="COMMAND", help="Command that turns an input's text into bytes.")
+    ] = "",
     fault: Annotated[
         list[str] | None, typer.Option("--fault", metavar="NAME", help="Inject only this fault. Repeatable.")
     ] = None,
@@ -84,6 +91,13 @@ def certify(
         list[str] | None,
         typer.Option("--expect", metavar="OUTPUT=INPUT", help="Require an output for each input. Repeatable."),
     ] = None,
+    id_places: Annotated[
+        list[str] | None,
+        typer.Option("--id", metavar="[TOPIC=]PLACE", help="A record's id: key, value, header:NAME or field:PATH."),
+    ] = None,
+    decode: Annotated[
+        str, typer.Option("--decode", metavar="COMMAND", help="Command that turns a record's value into text.")
+    ] = "",
     id_field: program_options.IdField = "",
     group: Annotated[str, typer.Option("--group", metavar="NAME", help="Consumer group of the service.")] = "",
     check: Annotated[
@@ -123,11 +137,12 @@ def certify(
     Otherwise it tries all faults, with quick failovers.
     """
     from brokerdemo.certify import certification
+    from brokerdemo.certify.identifiers import IdPlaces
     from brokerdemo.certify.options import short_form
     from brokerdemo.certify.report import Report
     from brokerdemo.harness.clients.watch import expectations, parse_expect
 
-    program_options.check_commands(command, check, feed_command)
+    program_options.check_commands(command, check, feed_command, encode, decode)
     external = external_options.parse(
         bootstrap, shared, kill=kill, stop=stop, restart=restart, pause=pause, resume=resume,
         client_config=client_config,
@@ -141,16 +156,21 @@ def certify(
     behaviour = chosen_behaviour(**flags)
     if is_short_form := bool(reads or writes or feed_command or external):
         behaviour.setdefault("like-kafka", Setting("true", "--like-kafka"))
+    paths = feed_from or [""]
+    if len(",".join(reads or ()).split(",")) == 1:
+        paths = paths[-1:]  # as with any option that takes one value, the last one counts
+    headers = tuple(map(_header, header or ()))
+    feeds = [replace(program_options.feed(path, key_delimiter), headers=headers) for path in paths]
     stop_within_ms = opt.duration_ms(stop_within, "--stop-within")
     options = certification.CertifyOptions(
         command=command,
         brokers=opt.whole(brokers, "--brokers", 3),
         topics=tuple(TopicSpec.parse(text) for text in topic or ()),
-        feed_per_s=parse_load(feed or (FEED_FROM_RATE if feed_from and not is_short_form else "0")),
+        feed_per_s=parse_load(feed or (FEED_FROM_RATE if paths[0] and not is_short_form else "0")),
         faults=tuple(fault or ()),
         within_ms=opt.duration_ms(within, "--within"),
         expect=(),
-        feed=program_options.feed(feed_from, key_delimiter),
+        feed=feeds[0],
         stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,
         check=check,
         is_script=script,
@@ -159,14 +179,19 @@ def certify(
         key_delimiter=key_delimiter,
         once=once,
         id_field=id_field,
+        id_of=IdPlaces(id_places) if id_places else None,
+        encode=encode,
+        decode=decode,
         group=group,
         external=external,
     )
     if is_short_form:
-        if expect or len(reads or ()) > 1:
-            what = "--expect cannot be combined with counting" if expect else "only one topic can be fed"
+        if expect:
+            what = "--expect cannot be combined with counting"
             raise opt.usage(what, "--reads orders --writes invoices, and --topic for any other topic")
-        options = short_form(options, "".join(reads or ()), writes or ())
+        options = short_form(options, reads or (), writes or (), feeds)
+    elif id_places or decode:
+        raise opt.usage("--id and --decode describe the records that are counted", "--reads orders --writes invoices")
     elif options.feed_per_s and not options.topics:
         raise opt.usage(
             "--feed needs a topic to write to", shlex.join(["brokerdemo", *sys.argv[1:], "--topic", "orders"])
@@ -180,6 +205,13 @@ def certify(
     if as_json:
         screen.emit(report.as_json(), schema=certification.SCHEMA)
     raise typer.Exit(program_options.exit_code(report.verdict))
+
+
+def _header(text: str) -> tuple[str, bytes]:
+    name, has_value, value = text.partition("=")
+    if not name or not has_value:
+        raise opt.usage(f"--header {text!r} is not NAME=VALUE", "--header __TypeId__=com.example.Order")
+    return name, os.fsencode(value)
 
 
 def _refuse_for_external_cluster(**flags: object) -> None:
@@ -213,7 +245,7 @@ def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], Non
     left = "is gone" if report.options.external else "and its cluster are gone"
     with program_options.saving_junit(junit, xml), cleaning_up_first(f"\nStopped; the program {left}."):
         try:
-            certification.certify(report.options, report.directory, show)
+            certification.certify(report.options, report.directory, show, screen.say)
         except DrillInterrupted as interruption:
             gone = "The program is gone; a group or topic that it has created itself is kept."
             raise Interrupted(f"\n{gone}\nStopped; {interruption}") from None

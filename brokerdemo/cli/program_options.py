@@ -36,12 +36,10 @@ SessionTimeout = Annotated[
 ]
 Certificates = Annotated[bool | None, command_line_option("certificates")]
 Set = Annotated[list[str] | None, command_line_option("set")]
-FeedFrom = Annotated[
-    str,
-    typer.Option(
-        "--feed-from", metavar="PATH", help="Feed a file's lines, in which {n} is a counter, or a folder's files."
-    ),
-]
+FEED_FROM = typer.Option(
+    "--feed-from", metavar="PATH", help="Feed a file's lines, in which {n} is a counter, or a folder's files."
+)
+FeedFrom = Annotated[str, FEED_FROM]
 FeedCommand = Annotated[
     str, typer.Option("--feed-command", metavar="COMMAND", help="Command that delivers the record on its stdin.")
 ]

@@ -5,7 +5,7 @@ if it has no output, and was *at risk* if its output became safe only later: a c
 """
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from math import inf
@@ -42,6 +42,8 @@ class Expectation:
     group: str | None = None
     covers_unread: bool = False
     """True if an input that nobody has read is a failure of the service, and not a mistake in the expectation."""
+    new_matcher: Callable[[], Matcher] | None = field(default=None, compare=False)
+    """Returns a matcher that takes the place of the one for `id_field`."""
 
     @property
     def output_topics(self) -> list[str]:

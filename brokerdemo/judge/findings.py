@@ -308,7 +308,8 @@ class Judge:
 
         Example: the invoices' running number equals the order id until the service restarts, and was chosen by then.
         """
-        matchers = self._matchers.setdefault(expectation, defaultdict(partial(Matcher, expectation.id_field)))
+        new_matcher = expectation.new_matcher or partial(Matcher, expectation.id_field)
+        matchers = self._matchers.setdefault(expectation, defaultdict(new_matcher))
         comparison = compare(expectation, matchers, self.history, logs, until_ns)
         if not comparison.gone:
             return comparison

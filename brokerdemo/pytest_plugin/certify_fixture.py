@@ -14,9 +14,10 @@ import pytest
 import trio
 
 from brokerdemo.certify.certification import certify_on
+from brokerdemo.certify.deployment import FIRST
+from brokerdemo.certify.identifiers import IdPlaces, Message
 from brokerdemo.certify.options import CertifyOptions, short_form
 from brokerdemo.certify.report import Certified, Report
-from brokerdemo.certify.run import FIRST
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError
@@ -30,9 +31,11 @@ from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import external_options
 
+Records = str | Sequence[str] | os.PathLike[str]
+
 
 class Certify:
-    """Takes a service through faults, and fails the test unless every input has its output.
+    """Takes a service through faults, and fails the test if it loses an input.
 
     Each call starts a cluster of three brokers with Apache Kafka's timing. The test's `brokers` marker changes that
     cluster, and `--brokers-bootstrap` replaces it.
@@ -59,17 +62,21 @@ class Certify:
         self,
         command: str | Sequence[str | os.PathLike[str]],
         *,
-        reads: str = "",
+        reads: str | Sequence[str] = "",
         writes: str | Sequence[str] = (),
-        records: str | Sequence[str] | os.PathLike[str] = "{n}",
+        records: Records | Mapping[str, Records] = "{n}",
         key_delimiter: str = "",
+        headers: Mapping[str, str | bytes] | None = None,
+        encode: str | Callable[[bytes], bytes] = "",
         rate: str = "",
         feed: str | Callable[[bytes], object] = "",
-        check: str | Callable[[list[bytes]], object] = "",
+        check: str | Callable[[list[bytes]], object] | Callable[[list[Message], list[Message]], object] = "",
         once: bool = False,
         faults: str | Sequence[str] = (),
         within: str | None = None,
         id_field: str = "",
+        id_of: str | Sequence[str] | Callable[[Message], object] = (),
+        decode: str | Callable[[Message], object] = "",
         group: str = "",
         like_kafka: bool | None = None,
     ) -> Certified:
@@ -77,21 +84,29 @@ class Certify:
 
         Args:
             command: Starts the service, which gets the address as `{bootstrap}` and in `$KAFKA_BOOTSTRAP_SERVERS`.
-            reads: The input topic, which is created and fed. `"orders:6"` gives it six partitions.
+            reads: The input topic, which is created and fed. `"orders:6"` gives it six partitions. Each topic of a
+                list gets a record with the same `{n}`, and those of the first are counted.
             writes: The output topic, or a list of topics that each need an output for every input.
                 `"invoices,rejected"` accepts an output in either topic.
             records: The text of each input, in which `{n}` is a running number. A list is fed in a cycle, and a
-                `Path` is read as by `--feed-from`.
+                `Path` is read as by `--feed-from`. A dict has the records for each topic of `reads`.
             key_delimiter: Splits each record into its key and its value.
+            headers: The headers of each input. A value may contain `{n}`.
+            encode: Turns the value of each input into the bytes to write. A command gets it on stdin.
             rate: Inputs per second, such as `"100/s"`. The default is 20, or less if the service lags.
             feed: Delivers one record in the place of our producer. A command gets it on stdin. A function gets it as
                 bytes, and rejects it by raising an exception or returning False.
-            check: Verifies the service's other effects after it has stopped. A function gets the list of accepted
-                records, and fails by raising an exception or returning False.
+            check: Verifies the service's effects after it has stopped. A function fails by raising an exception or
+                returning False. If it needs two arguments, it gets the inputs and the outputs as lists of `Message`,
+                and otherwise the list of accepted records as bytes. A command gets files, as `--check` does.
             once: Fail if an output is written twice.
             faults: The names of the faults to try, instead of the usual four.
             within: How long the service may stall, or hold an output back. The default is `"60s"`.
             id_field: The JSON field that links an output to its input. Inferred by default.
+            id_of: A function that returns the id of an input or an output, which is compared as text. None means
+                that an input needs no output, and a list that an output covers several inputs. A text or a list of
+                texts names a place, as `--id` does: `"key"`, `"header:order"` or `"invoices=field:order.id"`.
+            decode: Turns the value of each input and output into text, or into data that is treated as JSON.
             group: The service's consumer group. Inferred by default.
             like_kafka: False chooses our quick failovers.
         """
@@ -102,32 +117,39 @@ class Certify:
         try:
             if trio.lowlevel.in_trio_run():
                 raise ValueError("it blocks, so call it from a test that is not async")
-            if not isinstance(reads, str):
-                raise ValueError("reads takes one topic; create any other with @pytest.mark.brokers(topics=...)")
-            if any(map(inspect.iscoroutinefunction, (feed, check))):
-                raise ValueError("the feed and the check cannot be async; call asyncio.run() in them")
+            if any(map(inspect.iscoroutinefunction, (feed, check, encode, decode, id_of))):
+                raise ValueError(
+                    "the feed, the check and the other functions cannot be async; call asyncio.run() in them"
+                )
+            feeds = [
+                self._feed(one, key_delimiter, dict(headers or {})) for one in _records_by_topic(records, _tuple(reads))
+            ]
             cluster = options_of(shape)
             given = CertifyOptions(
                 command=command if isinstance(command, str) else shlex.join(map(str, command)),
                 brokers=cluster.brokers, topics=cluster.topics or (), feed_per_s=parse_load(str(rate or 0)),
                 faults=_tuple(faults), within_ms=None if within is None else parse_ms(str(within)), expect=(),
-                feed=self._feed(records, key_delimiter), check=check, listeners=cluster, deliver=feed,
-                key_delimiter=key_delimiter, once=once, id_field=id_field, group=group,
+                feed=feeds[0], check=check, listeners=cluster, deliver=feed,
+                key_delimiter=key_delimiter, once=once, id_field=id_field, group=group, encode=encode, decode=decode,
+                id_of=id_of if callable(id_of) else IdPlaces(_tuple(id_of)) if id_of else None, is_fixture=True,
                 external=external_options(self._item.config, "brokers"),
             )  # fmt: skip
-            options = short_form(given, reads, _tuple(writes))
+            options = short_form(given, _tuple(reads), _tuple(writes), feeds)
         except (ClusterError, ValueError) as error:
             raise pytest.fail.Exception(f"certify: {_with_arguments(error)}", pytrace=False) from None
         return self._run(Report(options, directory), shape)
 
-    def _feed(self, records: str | Sequence[str] | os.PathLike[str], key_delimiter: str) -> Feed:
-        if not isinstance(records, os.PathLike):
-            if isinstance(records, str) and os.path.exists(records):
-                raise ValueError(f"records={records!r} would feed that very text; for the file, pass a pathlib.Path")
-            return Feed.of(_tuple(records), key_delimiter)
-        feed = Feed.read(Path(records), key_delimiter)
-        summary.add(self._item.config, *(f"warning: {warning}" for warning in feed.warnings))
-        return feed
+    def _feed(self, records: Records, key_delimiter: str, headers: Mapping[str, str | bytes]) -> Feed:
+        if not {str, bytes}.issuperset(map(type, headers.values())):
+            raise ValueError('headers must map names to texts or bytes, such as {"__TypeId__": "com.example.Order"}')
+        if isinstance(records, os.PathLike):
+            feed = Feed.read(Path(records), key_delimiter)
+            summary.add(self._item.config, *(f"warning: {warning}" for warning in feed.warnings))
+        elif isinstance(records, str) and os.path.exists(records):
+            raise ValueError(f"records={records!r} would feed that very text; for the file, pass a pathlib.Path")
+        else:
+            feed = Feed.of(_tuple(records), key_delimiter)
+        return replace(feed, headers=tuple((name, os.fsencode(text)) for name, text in headers.items()))
 
     def _run(self, report: Report, shape: Mapping[str, Any]) -> Certified:
         options, trouble = report.options, ""
@@ -157,10 +179,20 @@ class Certify:
             return directory
 
 
+def _records_by_topic(records: Records | Mapping[str, Records], reads: Sequence[str]) -> list[Records]:
+    """Return the records for each input topic, or a single item for all of them."""
+    if not isinstance(records, Mapping):
+        return [records]
+    topics = [topic.partition(":")[0] for topic in ",".join(reads).split(",")]
+    if records.keys() != {*topics}:
+        raise ValueError(f"a dict of records needs the topics of reads as its keys: {', '.join(topics)}")
+    return [records[topic] for topic in topics]
+
+
 _ARGUMENTS = {
     "--reads orders --writes invoices": 'reads="orders", writes="invoices"',
     "--feed-command": "feed=", "--feed-from": "records=", "--fault with": "faults=", "--id-field": "id_field=",
-    "--reads": "reads=", "--writes": "writes=",
+    "--id ": "id_of=", "--reads": "reads=", "--writes": "writes=",
 }  # fmt: skip
 
 

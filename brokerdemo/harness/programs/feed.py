@@ -1,7 +1,7 @@
 """Generates input records for a user's program from line templates, and delivers them to a topic or a command."""
 
 import os
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -38,6 +38,8 @@ class Feed:
     """True if the values are fed unchanged, even if they contain `{n}`."""
     warnings: tuple[str, ...] = ()
     """The ways in which the records differ from the lines of their file."""
+    headers: tuple[tuple[str, bytes], ...] = ()
+    """The name of each header, and the template of its value."""
 
     @classmethod
     def read(cls, path: Path, key_delimiter: str = "") -> "Feed":
@@ -70,6 +72,19 @@ class Feed:
         key, value = self.templates[index % len(self.templates)]
         number = b"%d" % (FIRST_NUMBER + index)
         return key and key.replace(NUMBER, number), value if self.is_binary else value.replace(NUMBER, number)
+
+    def stamped(self, index: int) -> Record:
+        """Return a record with its headers and the current time, ready to be written."""
+        key, value = self.record(index)
+        headers = [(name, text.replace(NUMBER, b"%d" % (FIRST_NUMBER + index))) for name, text in self.headers]
+        return Record(value, key, time.time_ns() // 1_000_000, headers)
+
+    @property
+    def is_numbered(self) -> bool:
+        """True if `{n}` makes each record differ from all others."""
+        if any(NUMBER in text for _, text in self.headers):
+            return True
+        return all(NUMBER in (key or b"") or (NUMBER in value and not self.is_binary) for key, value in self.templates)
 
     def line(self, index: int, key_delimiter: str, end: bytes = b"\n") -> bytes:
         """Return a record as a feed command gets it: as a line of `--feed-from`, or as the content of its file."""
@@ -104,31 +119,44 @@ class Feed:
         ClusterError (usage) if the brokers reject a record.
         """
         async with connected(bootstrap) as (connections, nursery):
-            add, flush = await self.open(connections, nursery, topic)
+            writer = await open_writer(connections, nursery, topic)
             start_s = trio.current_time()
             for index in count() if records is None else range(records):
                 if per_s and start_s + index / per_s > trio.current_time():
                     await trio.sleep_until(start_s + index / per_s)
-                add(first + index)
+                writer.add(first + index, self.stamped(first + index))
                 await trio.lowlevel.checkpoint()
-            await flush()
+            await writer.flush()
 
-    async def open(
-        self, connections: Connections, nursery: trio.Nursery, topic: str
-    ) -> tuple[Callable[[int], None], Callable[[], Awaitable[None]]]:
-        """Start a producer. Return a function that queues the record with an index, and one that flushes the queue."""
-        partitions = await partition_count(connections, topic)
-        producer = Producer(topic, partitions)
-        sending = ProducerLoop(producer, connections, nursery, _raise_if_rejected)
-        nursery.start_soon(sending.run)
 
-        def add(index: int) -> None:
-            key, value = self.record(index)
-            record = Record(value, key, time.time_ns() // 1_000_000)
-            producer.add(_partition(index, key, partitions), record, time.monotonic_ns())
-            sending.recheck()
+class TopicWriter:
+    """A producer of input records. Those without a key are spread round-robin over the partitions."""
 
-        return add, sending.drain
+    def __init__(self, producer: Producer, sending: ProducerLoop, partitions: int) -> None:
+        self._producer = producer
+        self._sending = sending
+        self._partitions = partitions
+
+    def add(self, index: int, record: Record) -> None:
+        """Queue the record that has this index in its feed."""
+        self.add_to(_partition(index, record.key, self._partitions), record)
+
+    def add_to(self, partition: int, record: Record) -> None:
+        """Queue a record for a given partition."""
+        self._producer.add(partition, record, time.monotonic_ns())
+        self._sending.recheck()
+
+    async def flush(self) -> None:
+        await self._sending.drain()
+
+
+async def open_writer(connections: Connections, nursery: trio.Nursery, topic: str) -> TopicWriter:
+    """Start a producer in a nursery, which gets a ClusterError (usage) if the brokers reject a record."""
+    partitions = await partition_count(connections, topic)
+    producer = Producer(topic, partitions)
+    sending = ProducerLoop(producer, connections, nursery, _raise_if_rejected)
+    nursery.start_soon(sending.run)
+    return TopicWriter(producer, sending, partitions)
 
 
 async def offer(command: Program, record: bytes, stdin: Path) -> str:

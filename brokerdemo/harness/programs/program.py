@@ -55,7 +55,7 @@ class Program:
         self._line = command.replace(BOOTSTRAP, bootstrap)
         parse_command(self._line)
         self._rewrite = rewrite
-        own = {BOOTSTRAP_VARIABLE: bootstrap, "PATH": _search_path()}
+        own = {BOOTSTRAP_VARIABLE: bootstrap, "PATH": search_path()}
         self._environment = {**os.environ, **own, **(environment or {})}
         self._directory = directory
         self._output = output
@@ -179,7 +179,7 @@ def client_variables(settings: Mapping[str, str]) -> dict[str, str]:
     return environment
 
 
-def _search_path() -> str:
+def search_path() -> str:
     """Return $PATH for a program. uvx puts its temporary environment first, which would hide the user's `python`."""
     return os.pathsep.join(sorted(os.get_exec_path(), key=_is_of_uvx))
 
@@ -191,7 +191,7 @@ def _is_of_uvx(directory: str) -> bool:
 
 def uses_our_python(command: str) -> bool:
     """Return whether a command runs a bare `python` that only the temporary environment of uvx provides."""
-    found = (shutil.which(name, path=_search_path()) for name in re.findall(r"(?<![\w/.-])python[\d.]*\b", command))
+    found = (shutil.which(name, path=search_path()) for name in re.findall(r"(?<![\w/.-])python[\d.]*\b", command))
     return any(path and _is_of_uvx(os.path.dirname(path)) for path in found)
 
 

@@ -36,6 +36,12 @@ class RunVariables:
         self._name = f"run_{secrets.token_hex(NAME_BYTES)}"
         self._ports: dict[str, int] = {}
 
+    def renamed(self) -> "RunVariables":
+        """Return the variables of a later run, which has a new name and the same ports."""
+        later = RunVariables()
+        later._ports = self._ports
+        return later
+
     def of_instance(self, instance: str) -> dict[str, str]:
         """Return the variables of an instance. Each instance has its own port, which it keeps across restarts."""
         if instance not in self._ports:

@@ -10,6 +10,7 @@ import sys
 import time
 
 from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, NewPartitions
 
 BOOTSTRAP, *TRAITS = sys.argv[1:]
 SETTINGS = {"bootstrap.servers": BOOTSTRAP, "log_level": 0}
@@ -34,7 +35,8 @@ def bill(order):
         return True
     if "sheds" in TRAITS and retries and began_s < retries[0][0] < began_s + 1:
         return True  # long after the outage, in the last second before a retry
-    producer.produce("invoices", b"invoice for " + order, on_delivery=lambda error, _: errors.append(error))
+    key = order if "adds_partitions" in TRAITS else None
+    producer.produce("invoices", b"invoice for " + order, key, on_delivery=lambda error, _: errors.append(error))
     producer.flush()
     if "repeats" in TRAITS and time.monotonic() > began_s + 2:
         return bill(order)
@@ -58,6 +60,9 @@ def serve():
 
 def consume():
     signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
+    if "adds_partitions" in TRAITS:
+        admin = AdminClient(SETTINGS)
+        admin.create_partitions([NewPartitions("invoices", 6)])["invoices"].result()
     consumer = Consumer({**SETTINGS, "group.id": "shop", "enable.auto.commit": False})
     consumer.subscribe(["orders"])
     while not stopped:

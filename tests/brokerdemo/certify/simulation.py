@@ -14,10 +14,9 @@ from typing import NamedTuple
 
 import trio
 
-from brokerdemo.certify import certification, counted_run, feeder, run
+from brokerdemo.certify import certification, check, control, deployment, feeder, traffic
 from brokerdemo.cli import app
 from brokerdemo.harness.observation.waiting import wants_view
-from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.judge.records import OWN_CLIENT_ID
 from brokerdemo.kafka import record_batch
 from tests.brokerdemo.harness.clients.simulated_logs import SimulatedLogs
@@ -124,7 +123,7 @@ class Simulation(SimulatedLogs):
     brokers = live = (1, 2, 3)
     controller = 2
 
-    def __init__(self, monkeypatch):
+    def __init__(self, monkeypatch, is_control=False):
         super().__init__(monkeypatch)
         self.steps, self.orders, self.fed_s = [], [], []
         self.committed = self.faults = 0
@@ -135,24 +134,37 @@ class Simulation(SimulatedLogs):
         self.available.set()
         variables = SimpleNamespace(of_instance=lambda instance: {"instance": instance})
 
-        def certify(options, directory, notify):
-            self.options, self.external = options, bool(options.external)
-            self.outcomes = certification.certify_on(self, options, directory, notify, variables)
+        variables.renamed = lambda: variables
+        self.controls = []
 
+        def certify(options, directory, notify, on_progress):
+            self.options, self.external = options, bool(options.external)
+            self.outcomes = certification.certify_on(self, options, directory, notify, variables, on_progress)
+
+        def new_cluster(options, _name):
+            self.controls.append(healthy := Simulation(monkeypatch, is_control=True))
+            healthy.options, healthy._service = options, self._service
+            return nullcontext(healthy)
+
+        if not is_control:
+            monkeypatch.setattr(certification, "certify", certify)
+            monkeypatch.setattr(control, "new_cluster", new_cluster)
         for module, name, stand_in in [
-            (certification, "certify", certify),
             (certification, "run_in_real_time", self.run),
-            (run, "Program", self._program),
-            (run, "run_check", self._check),
-            (run, "client_access", lambda *_, **__: (self.bootstrap, {})),
-            (run, "connected", lambda *_: nullcontext(self)),
+            (check, "run_check", self._check),
+            (control, "run_in_real_time", self.run),
+            (control, "connected", lambda *_: nullcontext((None, None))),
+            (control, "open_writer", self._open_writer),
+            (deployment, "Program", self._program),
+            (deployment, "client_access", lambda *_, **__: (self.bootstrap, {})),
+            (deployment, "connected", lambda *_: nullcontext(self)),
+            (deployment, "offer", lambda _command, line, _stdin: self.shop.accept(line.decode().strip())),
             (feeder, "connected", lambda *_: nullcontext((None, None))),
-            (feeder, "offer", lambda _command, line, _stdin: self.shop.accept(line.decode().strip())),
-            (Feed, "open", lambda *_: _returning((self.add_order, trio.lowlevel.checkpoint))),
-            (counted_run, "connected", lambda *_: nullcontext((None, None))),
-            (counted_run, "partition_count", lambda *_: _returning(1)),
-            (counted_run, "Consumer", lambda topic, _, to_end: SimpleNamespace(topic=topic, to_end=to_end)),
-            (counted_run, "fetch_all", self._fetch_all),
+            (feeder, "open_writer", self._open_writer),
+            (traffic, "connected", lambda *_: nullcontext((None, None))),
+            (traffic, "partition_count", lambda *_: _returning(1)),
+            (traffic, "Consumer", lambda topic, _, to_end, whole: SimpleNamespace(topic=topic, to_end=to_end)),
+            (traffic, "fetch_all", self._fetch_all),
         ]:
             monkeypatch.setattr(module, name, stand_in)
 
@@ -178,20 +190,31 @@ class Simulation(SimulatedLogs):
 
     # --- processes and records
 
-    def _program(self, _line, _bootstrap, output, environment):
-        program = self._service(self, "shop" if environment["instance"] == run.FIRST else "second")
-        if output.name == run.OUTPUT:
+    def _program(self, _line, _bootstrap, output, directory, environment):
+        program = self._service(self, "shop" if environment["instance"] == deployment.FIRST else "second")
+        program.directory, program.environment = directory, environment
+        if output.name == deployment.OUTPUT:
             self.shop = program
         return program
 
-    async def _check(self, _command):
+    async def _check(self, command):
         self.note("check")
+        self.check_environment = command.environment
         return self.check_failure
 
-    def add_order(self, index):
-        self.orders.append(self.options.feed.record(index)[1].decode())
+    async def _open_writer(self, _connections, _nursery, topic):
+        def add(_index, record):
+            if topic == "orders":
+                self.add_order(record)
+            else:
+                self.write(topic, record.value, key=record.key, client_id=OWN_CLIENT_ID)
+
+        return SimpleNamespace(add=add, add_to=add, flush=trio.lowlevel.checkpoint)
+
+    def add_order(self, record):
+        self.orders.append(record.value.decode(errors="backslashreplace"))
         self.fed_s.append(self.now_s)
-        self.write("orders", self.orders[-1], key=None, client_id=OWN_CLIENT_ID)
+        self.write("orders", record.value, key=record.key, client_id=OWN_CLIENT_ID)
 
     def write(self, *arguments, **how):
         super().write(*arguments, **how)
@@ -296,7 +319,8 @@ class Simulation(SimulatedLogs):
         return [SimpleNamespace(group_id="billing")]
 
     async def group(self, _name):
-        return SimpleNamespace(members=[], offsets={("orders", 0): self.committed} if self.committed else {})
+        members = [SimpleNamespace(partitions=[("orders", 0)])]
+        return SimpleNamespace(members=members, offsets={("orders", 0): self.committed} if self.committed else {})
 
     async def find_coordinator(self, _group, _kind):
         return COORDINATOR

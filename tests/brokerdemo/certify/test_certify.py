@@ -1,4 +1,4 @@
-"""End-to-end tests of `brokerdemo certify` with the example in docs/certify.md and services with planted bugs."""
+"""End-to-end tests of `brokerdemo certify` with the example in docs/certify-requests.md, and with planted bugs."""
 
 import json
 import re
@@ -13,7 +13,7 @@ import pytest
 from bench import verdicts
 from brokerdemo.certify.faults import TITLES
 
-PAGE = Path(__file__).parents[3] / "docs" / "certify.md"
+PAGE = Path(__file__).parents[3] / "docs" / "certify-requests.md"
 
 
 @pytest.fixture
@@ -215,30 +215,3 @@ def test_a_program_that_does_nothing_is_told_so(careful: Path) -> None:
     assert code == 11
     assert "ended with exit code 0" in found["error"]["what"]
     assert found["error"]["why"] == "no broker for me"
-
-
-API = """
-import os, sys
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from confluent_kafka import Producer
-
-producer = Producer({"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "enable.idempotence": True})
-
-class Orders(BaseHTTPRequestHandler):
-    def do_POST(self):
-        producer.produce("orders", self.rfile.read(int(self.headers["Content-Length"])))
-        self.send_response(503 if producer.flush(5) else 201)
-        self.end_headers()
-
-HTTPServer(("127.0.0.1", int(sys.argv[2])), Orders).serve_forever()
-"""
-
-
-@pytest.mark.long
-@pytest.mark.timeout(300)
-def test_the_example_of_a_feed_passes(request, tmp_path, monkeypatch) -> None:
-    (tmp_path / "api").write_text(f"#!{sys.executable}{API}")
-    (tmp_path / "api").chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    exec(re.search(r"```python\n(from urllib.*?)```", PAGE.read_text(), re.DOTALL)[1], example := {})
-    example["test_no_accepted_order_is_lost"](request.getfixturevalue("certify"))

@@ -57,6 +57,8 @@ def test_a_dropped_output_fails_the_test_with_its_record_the_last_lines_and_advi
     assert re.search(rf" {dropped} inputs never got an output: orders/\d offset \d+ '100\d+'", text)
     assert "| not delivered" in text
     assert "delivery.timeout.ms" in text
+    assert "\ncontrol  on a healthy cluster, every input has its output" in text
+    assert len(output.with_name("lost.ndjson").read_text().splitlines()) == dropped
 
 
 @pytest.mark.processes
@@ -135,9 +137,9 @@ def test_a_slow_service_is_fed_slowly(certify):
 
 
 @pytest.mark.long
-def test_a_service_that_drops_input_without_a_fault_is_not_judged(certify):
-    text = failure(certify, "filters", reads="orders", within="10s", **OUTAGE)
-    assert re.match(r"not judged: \d+ of \d+ inputs got no output without any fault", text)
+def test_a_filter_passes_by_its_control(certify):
+    result = certify(f"{SHOP} filters", reads="orders", within="10s", **OUTAGE)
+    assert result.faults["output_outage"].without_output == result.inputs - result.outputs > 0
 
 
 @pytest.mark.long
@@ -153,6 +155,27 @@ def test_a_sink_is_judged_by_its_check(certify):
 
 
 @pytest.mark.processes
+def test_a_sink_has_the_inputs_of_each_fault_and_its_check_gets_their_headers(certify):
+    checked = []
+    result = certify(
+        SHOP, reads=["orders", "payments"], records={"orders": "{n}", "payments": "paid {n}"}, headers={"seq": "{n}"},
+        check=lambda inputs, outputs: checked.extend(inputs), faults="kill_leader", like_kafka=False,
+    )  # fmt: skip
+    assert (result.inputs, result.faults["kill_leader"].outputs) == (None, None)
+    assert 0 < result.faults["kill_leader"].inputs < len(checked) / 2
+    assert ("payments", None, b"paid 100001", {"seq": b"100001"}) in checked
+
+
+@pytest.mark.processes
+def test_the_outputs_in_partitions_that_the_service_has_added_come_without_delay(certify):
+    result = certify(
+        f"{SHOP} adds_partitions", reads="orders", writes="invoices", faults="kill_leader", like_kafka=False
+    )
+    assert result.outputs >= result.inputs
+    assert result.longest_wait_ms < 10_000
+
+
+@pytest.mark.processes
 def test_a_service_that_does_not_start_fails_the_test(certify):
     with pytest.raises(pytest.fail.Exception, match=r"(?s)not judged: .* exit code 1 .*no database.*records="):
         certify("echo no database; false", reads="orders", writes="invoices")
@@ -163,7 +186,9 @@ def test_a_service_that_does_not_start_fails_the_test(certify):
     [
         ({}, 'reads="orders", writes="invoices"'),
         ({"reads": "a", "writes": "b,a"}, "a is both the input and an output"),
-        ({"reads": ["a", "b"]}, "reads takes one topic"),
+        ({"reads": ["a", "b"], "records": {"a": "x"}}, "needs the topics of reads as its keys: a, b"),
+        ({"reads": "a", "headers": {"version": 2}}, "headers must map names to texts or bytes"),
+        ({"reads": "a", "writes": "b", "id_of": "order_id"}, "'order_id' is no place in a record"),
         ({"reads": "a b"}, "'a b' is not a topic"),
         ({"writes": "a", "records": "x"}, "neither a topic nor a command"),
         ({"reads": "a", "records": __file__}, "pass a pathlib.Path"),

@@ -2,7 +2,6 @@
 
 import json
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
 import trio
@@ -11,6 +10,7 @@ from brokerdemo.certify.faults import FAULTS
 from brokerdemo.certify.feeder import Feeder
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.report import Report
+from brokerdemo.certify.user_commands import failure_of
 from brokerdemo.client.connection import ON_THROTTLE
 from brokerdemo.errors import Code
 from brokerdemo.harness.observation.waiting import NotInTime
@@ -23,13 +23,6 @@ COUNTED = f"{SHORT} --feed 2/s --within 8s"
 BY_REQUESTS = "--topic orders --topic invoices --feed 2/s"
 EXTERNAL = f"--bootstrap {Simulation.bootstrap} --kill 'true {{broker}}' --restart 'true {{broker}}'"
 KILL = "--fault kill_leader"
-
-
-@pytest.fixture
-def cluster(monkeypatch):
-    with TemporaryDirectory() as home:
-        monkeypatch.setenv("BROKERDEMO_HOME", home)
-        yield Simulation(monkeypatch)
 
 
 def first_fault(cluster):
@@ -112,11 +105,6 @@ class CommitsFirst(Shop):
     async def handle(self, orders):
         self.commit()
         self.write(orders)
-
-
-class Filters(Shop):
-    def write(self, orders):
-        super().write([order for order in orders if order != "100015"])
 
 
 class StartsAtLatest(Shop):
@@ -221,11 +209,10 @@ class CrashesOnSigterm(Shop):
         (CommitsFirst, "--fault kill_program", FAILED, "it lost records in kill_program"),
         (LosesAuditRecord, KILL, PASSED, "passed, with a warning: it lost writes to audit,"),
         (Crashes, "--fault output_outage --no-like-kafka", FAILED, "it crashed: it ended with exit code 3"),
-        (Filters, KILL, NOT_JUDGED, "got no output without any fault: orders/0 offset 14"),
         (RepeatsWithoutIds, KILL, NOT_JUDGED, "surplus outputs may hide a loss"),
         (WritesElsewhere, KILL, NOT_JUDGED, "wrote 0 records to invoices, but some to bills"),
         (WritesWithAcks1, "--fault kill_leader_ahead", NOT_JUDGED, "the fault hit no such write"),
-        (Shop, f"{KILL} --writes audit", NOT_JUDGED, "check each topic of --writes"),
+        (Shop, f"{KILL} --writes audit", NOT_JUDGED, "it never wrote to audit"),
         (Shop, f"{KILL} --id-field order_no", Code.USAGE, "correct --id-field"),
         (Hangs, KILL, FAILED, "it did not go on to write the outputs of new input"),
         (NeverRestarts, KILL, FAILED, "never got an output"),
@@ -286,7 +273,7 @@ def test_the_verdict_on_other_shapes_of_services(cluster, service, topics, code,
             Idle,
             "--within 3s",
             NOT_JUDGED,
-            "the program ran for 3s and neither wrote nor read a record.\n  its last line",
+            "the program ran for 1m and neither wrote nor read a record.\n  its last line",
         ),
     ],
 )
@@ -298,7 +285,9 @@ def test_the_verdict_from_requests(cluster, service, arguments, code, text):
 @pytest.mark.parametrize(("form", "columns"), [(COUNTED, "inputs outputs"), (BY_REQUESTS, "written read")])
 def test_the_table_and_the_json_have_the_same_numbers(cluster, form, columns):
     cluster.certify(f"{form} {KILL} --json", Drops)
-    header, row = (line.split() for line in cluster.err.splitlines()[:2])
+    header, row = (
+        line.split() for line in cluster.err.splitlines() if line.endswith(("longest wait", "FAILED", "survived"))
+    )
     fault = first_fault(cluster)
     assert header == f"{columns} lost twice longest wait".split()
     assert row[1:5] == [*(str(fault[name]) for name in (*columns.split(), "gone")), "0"]
@@ -373,11 +362,11 @@ def test_the_faults_begin_after_the_warm_up(cluster, service, warm_up_s):
 def test_a_count_waits_for_the_first_commit_of_the_group(cluster):
     class CommitsLate(Shop):
         def commit(self):
-            if cluster.now_s > 6:
+            if cluster.now_s > 25:
                 super().commit()
 
     assert cluster.certify(f"{SHORT} --feed 10/s {KILL}", CommitsLate) == PASSED
-    assert 6 < cluster.times_s("kill")[0] < 7
+    assert 25 < cluster.times_s("kill")[0] < 26
 
 
 def test_a_fault_aims_at_the_latest_write_and_waits_until_that_has_followed_its_leader(cluster):
@@ -448,12 +437,11 @@ def test_a_new_instance_also_gets_its_session_timeout_to_resume(cluster, argumen
     assert cluster.steps[-1].at_s - cluster.steps[-2].at_s == pytest.approx(waited_s, abs=1)
 
 
-def test_a_missing_output_gets_60_s_and_after_a_loss_15_s(cluster):
+def test_a_missing_output_gets_60_s_and_after_the_last_fault_15_s(cluster):
     assert cluster.certify(f"{SHORT} --feed 1/s --fault rolling_restart {KILL} {KILL} --json", Drops) == FAILED
-    healed_s, stopped_s = cluster.times_s("restart"), cluster.times_s("stop shop")
-    first_s, second_s = stopped_s[0] - healed_s[0], stopped_s[1] - healed_s[1]
-    assert 60 < first_s < 75
-    assert first_s - second_s == pytest.approx(60 - 15, abs=2)
+    healed_s, (stopped_s,) = cluster.times_s("restart"), cluster.times_s("stop shop")
+    assert 60 < cluster.times_s("kill")[1] - healed_s[0] < 75
+    assert 15 < stopped_s - healed_s[1] < 25
     assert [fault["lost"] for fault in json.loads(cluster.out)["faults"]] == [0, 1, 1]
     assert f"'{cluster.shop.lost_order}'" in cluster.err
 
@@ -545,14 +533,12 @@ async def test_a_feed_function_gets_each_record_once_and_rejects_it_by_an_except
     feeder, refusals = Feeder(options, within_s=60), []
     results = {b"100001": None, b"100002": False, b"100004": 0}
 
-    def note_refusal(index, _began_ns):
-        refusals.append(feeder.refusal)
-        if index == 3:
-            feeding.cancel()
+    async def deliver(index):
+        refusals.append(await failure_of(results.pop, feeder.line(index)))
+        return refusals[-1]
 
-    feeder.on_offered = note_refusal
     with trio.CancelScope() as feeding:
-        await feeder.call(results.pop)
+        await feeder.offer_each(deliver, lambda index, _began_ns: index == 3 and feeding.cancel())
     assert refusals == ["", "it returned False", "KeyError: b'100003'", ""]
     assert feeder.accepted == [0, 3]
 
@@ -627,7 +613,14 @@ def test_the_topics_and_faults_of_the_short_form(cluster, arguments, topics, fir
         ("--reads orders --writes orders", "both the input and an output"),
         ("--writes invoices --feed 5/s", "neither a topic nor a command"),
         (f"{SHORT} --script", "a script may end before its input does"),
-        (f"{SHORT} --reads payments", "only one topic can be fed"),
+        (f"{SHORT} --reads orders", "an input topic is named twice"),
+        (f"{SHORT} --header type", "is not NAME=VALUE"),
+        (f"{SHORT} --feed-command true --header a=b", "set them in the feed"),
+        (f"{SHORT} --id order_id", "is no place in a record"),
+        (f"{SHORT} --id bills=key", "name orders or invoices"),
+        (f"{SHORT} --id key --id-field order", "defined twice"),
+        ("--reads orders --id key", "ids need an input of ours and an output"),
+        ("--topic orders --decode cat", "describe the records that are counted"),
         (f"{SHORT} --expect invoices=orders", "cannot be combined with counting"),
         (f"--reads orders {EXTERNAL}", "needs an input of its own"),
         (f"{SHORT} {EXTERNAL} --no-like-kafka", "--like-kafka cannot change the running cluster"),

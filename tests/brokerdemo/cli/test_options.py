@@ -150,7 +150,7 @@ def test_expectations_reach_certify_and_watch(fake: Fake, passed: Passed) -> Non
 def test_certify_gives_one_verdict_as_exit_code_json_and_junit(
     last: Outcome, code: int, verdict: str, junit: list[str], cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(certification, "certify", lambda _, __, show: [show(Outcome("kill_leader")), show(last)])
+    monkeypatch.setattr(certification, "certify", lambda _, __, show, *___: [show(Outcome("kill_leader")), show(last)])
     ran = cli("certify true --json --junit junit.xml")
     assert (ran.code, ran.json["verdict"], ran.json["survived"]) == (code, verdict, code == 0)
     assert sorted(result.tag for result in ElementTree.parse("junit.xml").findall("*/testcase/*")) == junit

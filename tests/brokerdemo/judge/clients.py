@@ -50,8 +50,9 @@ class Clients:
 
     def write(self, topic, *values, acks=-1, error=0, stored=None, made_ms=None, header=None, key=b"k", **how):
         """Send a batch. With `error` None there is no response."""
-        records = [Record(str(value).encode(), key, made_ms or self.now_ms) for value in values]
-        offset = Log((topic, 0), self.segments[topic], self.log_starts[topic]).end
+        encoded = (value if isinstance(value, bytes) else str(value).encode() for value in values)
+        records = [Record(data, key, made_ms or self.now_ms) for data in encoded]
+        offset = Log((topic, 0), self.segments[topic][-1:], self.log_starts[topic]).end
         batch = record_batch.build(records, base_offset=offset, **header or {})
         where = {"topic": topic, "partition": 0}
         fields = request_log._batch(record_batch.read_header(batch), records)

@@ -1,0 +1,354 @@
+"""Judges a service by counting: it owns the input, lets the service drain, and reads the outputs.
+
+Nothing here depends on requests, so it also works on an external cluster. On ours, the requests explain the result.
+A count that comes out even is final. Any other is left to `decision.py`, which runs a control after the last fault.
+"""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from copy import copy
+from dataclasses import replace
+from functools import partial
+from itertools import pairwise
+
+from brokerdemo.certify import hints
+from brokerdemo.certify.deployment import QUIET_S, Deployment
+from brokerdemo.certify.faults import KILL_PROGRAM, Used
+from brokerdemo.certify.judge import add_findings, explain, missed_weak_write, save_events
+from brokerdemo.certify.ledger import Ledger
+from brokerdemo.certify.outcome import Outcome
+from brokerdemo.certify.stages import Stage
+from brokerdemo.certify.targets import used_in
+from brokerdemo.client import real_time as time
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.judge.advice import advise
+from brokerdemo.kafka.api.group_membership import GROUP
+from brokerdemo.plurals import plural
+
+FLOWING_INPUTS = 3
+"""How many new inputs must have their outputs to show that a service is at work."""
+STARTING_PER_S = 2
+"""The default rate until the service is at work. A backlog from its start could overflow its buffers."""
+SAMPLE_INPUTS = 20
+"""The number of inputs that show, before the first fault, how many outputs an input has."""
+LAGGING_S = 3.0
+"""A service that needs longer than this to finish the sample is fed more slowly."""
+SLOWEST_PER_S = 0.5
+DRAIN_ROUNDS = 3
+"""How often the input that continues during a drain is drained in turn. Some services write only full batches."""
+
+
+class CountingJudge:
+    """The `Judge` that takes the service's progress and its losses from a `Ledger`."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        self._deployment = deployment
+        self._options = deployment.options
+        self._program = deployment.program
+        self._feeder = deployment.feeder
+        self._traffic = deployment.traffic
+        self.ledger = Ledger(self._options.writes, deployment.identifiers.matcher)
+        self.ledger.inputs_ns, self.ledger.outputs_ns = self._traffic.inputs_ns, self._traffic.outputs_ns
+        self.stages: list[Stage] = []
+        """The time before the first fault, and then each fault."""
+        self._per_s: float = self._options.feed_per_s
+        self._omits_outputs = False
+        """True once an input has got no output. Commits then show how far the service has got."""
+        self._is_silent = False
+        """True if the service commits new input without writing anything."""
+        self._held_until_ns = 0
+        """When `_between_inputs` last let the feed continue."""
+        self._rejected = 0
+        """The number of inputs that were rejected before the current fault."""
+
+    # --- waiting
+
+    async def _cut(self) -> int:
+        """Pause the feed, read all topics to their ends, and return a time after the last input."""
+        await self._feeder.pause()
+        await self._traffic.read_to_end()
+        return time.monotonic_ns()
+
+    async def _while_advancing(self, holds: Callable[[], bool], until_ns: int, within_s: float) -> bool:
+        """Wait until a condition holds. The time begins anew whenever an input from before `until_ns` is answered."""
+        if self._omits_outputs:  # its backlog is unknown
+            return holds() or await self._deployment.until(holds, within_s)
+
+        def has_advanced() -> bool:
+            return holds() or len(self.ledger.missing(until_ns)) < backlog
+
+        while not holds():
+            backlog = len(self.ledger.missing(until_ns))
+            if not await self._deployment.until(has_advanced, within_s):
+                return False
+        return True
+
+    def _has_written_since(self, since_ns: int) -> bool:
+        return next(reversed(self.ledger.outputs_ns.values()), 0) > since_ns
+
+    def _has_committed_since(self, since_ns: int) -> bool:
+        """Return whether the group has committed an input of each partition that has had one since `since_ns`."""
+        firsts = {record.partition: record for record in reversed(self.ledger.inputs_between(since_ns))}
+        return bool(firsts) and self._traffic.has_committed(firsts.values())
+
+    def _is_flowing(self, since_ns: int) -> bool:
+        if not self._omits_outputs:
+            return self.ledger.is_flowing(since_ns, FLOWING_INPUTS)
+        return self._has_written_since(since_ns) or (self._is_silent and self._has_committed_since(since_ns))
+
+    async def _await_flow(self, within_s: float) -> bool:
+        """Wait until the service handles new inputs. Return False if it stalls or exits."""
+        self._feeder.resume()
+        now_ns = time.monotonic_ns()
+        if not await self._while_advancing(partial(self._is_flowing, now_ns), now_ns, within_s):
+            if not self._program.runs() or not self._has_committed_since(now_ns):
+                return False
+            self._omits_outputs = True
+        self._is_silent = not self._has_written_since(now_ns) and self._omits_outputs
+        return True
+
+    async def await_failover(self, within_s: float) -> None:
+        await self._deployment.until(partial(self._is_flowing, time.monotonic_ns()), within_s)
+
+    async def await_new_leaders(self, used: Used) -> None:
+        await self._await_flow(self._deployment.within_s)
+
+    async def await_resumption(self, within_s: float) -> list[str]:
+        if await self._await_flow(within_s) or not self._program.runs():
+            return []
+        refusal = "; ".join(self._feeder.refusal.splitlines())
+        return [f"to accept input: {refusal}" if refusal else "to write the outputs of new input"]
+
+    async def _drain(self) -> int:
+        """Let the service finish the input so far, and return the time up to which inputs count."""
+        if not self._omits_outputs:
+            cut_ns = await self._await_outputs(self._deployment.within_s)
+            self._omits_outputs = bool(self.ledger.missing(cut_ns)) and self._program.runs()
+            if not self._omits_outputs:
+                return cut_ns
+        return await self._settle()
+
+    async def _settle(self, quiet_s: float = QUIET_S) -> int:
+        """Pause the feed until the service has committed its input and is quiet. Return the time of the pause."""
+        cut_ns = await self._cut()
+        await self._deployment.settle(quiet_s)
+        return cut_ns
+
+    async def _await_outputs(self, within_s: float, rounds: int = DRAIN_ROUNDS) -> int:
+        """Wait until all inputs so far have their outputs, or none gets one for `within_s`. Return the last `_cut`."""
+        ledger, cut_ns = self.ledger, await self._cut()
+        if await self._while_advancing(lambda: not ledger.missing(cut_ns), cut_ns, QUIET_S):
+            return cut_ns
+        if self.stages:
+            ledger.reconsider()
+        if ledger.is_exact:
+            self._feeder.resume()  # some services write only when more input comes
+        is_drained = await self._while_advancing(lambda: not ledger.missing(cut_ns), cut_ns, within_s)
+        if rounds == 1 or not is_drained:
+            return cut_ns
+        # The service was still recovering, so the inputs that it has got meanwhile belong to this fault too.
+        return await self._await_outputs(within_s, rounds - 1)
+
+    async def drain_input(self) -> None:
+        deployment, ledger = self._deployment, self.ledger
+        if not self._program.runs():
+            await self._restart()
+        if not self._omits_outputs:
+            await self._while_advancing(lambda: not ledger.missing(), await self._cut(), deployment.within_s)
+        elif ledger.is_exact:
+            self._feeder.resume()
+            await deployment.until(lambda: False, deployment.late_output_s)
+            await self._settle()
+        else:
+            await self._settle(deployment.late_output_s)
+        self._end_stage(None, await self._cut())
+
+    # --- the start
+
+    async def _restart(self) -> bool:
+        """Start the service, and return whether it gets to work."""
+        await self._deployment.empty_groups()
+        await self._program.start()
+        return await self.await_start()
+
+    async def await_start(self) -> bool:
+        if self._options.adapts_rate:
+            self._feeder.per_s = min(STARTING_PER_S, self._per_s)
+        self._feeder.resume()
+        now_ns = time.monotonic_ns()
+
+        def has_started() -> bool:
+            has_had_its_chance = len(self.ledger.inputs_between(now_ns)) > 2 * FLOWING_INPUTS
+            return self._is_flowing(now_ns) or (has_had_its_chance and self._has_committed_since(now_ns))
+
+        is_started = await self._while_advancing(has_started, now_ns, self._deployment.start_within_s)
+        self._feeder.per_s = self._per_s
+        is_at_work = is_started and (self._is_flowing(now_ns) or await self._await_flow(self._deployment.within_s))
+        return is_at_work and not self.ledger.unused_topics
+
+    async def warm_up(self) -> None:
+        """Write off the inputs from before the start, which `auto.offset.reset=latest` skips, and await a commit."""
+        traffic, cut_ns = self._traffic, await self._cut()
+        await self._while_advancing(lambda: not self.ledger.missing(), cut_ns, QUIET_S)
+        self.ledger.forgive(cut_ns, is_for_good=not self.stages)
+        self._feeder.resume()
+        if self.stages:
+            return
+        await self._take_baseline(cut_ns)
+        # Without a commit, the first rebalance would reset the offsets, which no service in production meets.
+        if traffic.is_group_expected and not traffic.committed:
+            await traffic.read_group()
+            if traffic.group:
+                await self._deployment.until(lambda: traffic.committed, self._deployment.within_s)
+        traffic.is_group_expected = False
+
+    async def _take_baseline(self, began_ns: int) -> None:
+        """Measure the service without a fault. Raise ClusterError if it then stops writing."""
+        deployment, ledger = self._deployment, self.ledger
+        await deployment.until(lambda: len(ledger.inputs_between(began_ns)) >= SAMPLE_INPUTS, deployment.within_s)
+        cut_ns = await self._await_outputs(deployment.late_output_s, rounds=1)
+        is_handled = partial(self._while_advancing, until_ns=cut_ns, within_s=deployment.within_s)
+        await is_handled(lambda: self._traffic.has_committed(ledger.missing(cut_ns)))
+        done_ns = time.monotonic_ns()
+        if ledger.missing(cut_ns):
+            self._omits_outputs, cut_ns = True, await self._settle()
+            # An aggregate may write only when it commits, so the time of its last output shows no lag.
+            done_ns = max(ledger.outputs_ns.values()) if ledger.is_exact else cut_ns
+        sample = self._end_stage(None, cut_ns).inputs
+        if self._options.adapts_rate and done_ns - cut_ns > LAGGING_S * NS_PER_S:
+            handled_per_s = len(sample) * NS_PER_S / (done_ns - began_ns)
+            self._feeder.per_s = self._per_s = max(SLOWEST_PER_S, handled_per_s / 2)
+        await self._await_flow(deployment.within_s)  # until then, the sample may lack the later of several outputs
+        if self._is_silent:
+            what = f"after {plural(len(ledger.outputs_ns), 'output')}, the program wrote no more, without any fault"
+            raise ClusterError(Code.SCENARIO_BROKEN, what, self._program.excerpt(), hints.on_silence(self._options))
+        if not self._omits_outputs:
+            ledger.learn(sample, kinds=len(self._options.feed.templates))
+        ledger.close(cut_ns)
+        self._rejected = self._feeder.rejected
+
+    def did_nothing(self) -> ClusterError:
+        deployment, ledger, options, code = self._deployment, self.ledger, self._options, self._program.exit_code
+        ran_s = (time.monotonic_ns() - deployment.started_ns) / NS_PER_S
+        how = f"ran for {ran_s:.0f} s" if code is None else f"ended with exit code {code}"
+        why = self._program.excerpt() or "it printed nothing"
+        if not ledger.inputs_ns and options.deliver:
+            what, do = "no input was accepted", hints.on_rejected_input(options)
+            why = f"the feed: {self._feeder.refusal or 'it has delivered nothing'}\nthe program: {why}"
+        elif ledger.outputs_ns and code is None:
+            missing = ledger.missing()
+            what = f"{plural(len(missing), 'input')} got no output: {deployment.identifiers.name(missing)}"
+            what = what if missing else "no input needed an output"
+            do = hints.on_partial_output(options, ledger.unused_topics)
+        else:
+            what = f"wrote {plural(len(ledger.outputs_ns), 'record')} to {' and '.join(options.output_topics)}"
+            written = {topic for topic, _ in deployment.history.writes.partitions}
+            if others := sorted(written - {*options.input_topics, *options.output_topics}):
+                what += f", but some to {' and '.join(others)}"
+            do = hints.on_no_output(options, has_read=bool(self._traffic.group or deployment.history.reads.topics))
+        return ClusterError(Code.SCENARIO_BROKEN, f"the program {how} without any fault, and {what}", why, do)
+
+    # --- one fault
+
+    async def used(self) -> Used:
+        ledger, group = self.ledger, self._traffic.group
+        outputs = (
+            one for topic in self._options.output_topics for one in reversed(ledger.outputs_ns) if one.topic == topic
+        )
+        partition, last_input = next(outputs).topic_partition, next(reversed(ledger.inputs_ns))
+        used = Used(partition, -1, None) if self._options.external else used_in(self._deployment.history)
+        return replace(
+            used, partition=partition, is_output=True, inputs=(), between_inputs=self._between_inputs,
+            coordinator=await self._deployment.admin.find_coordinator(group, GROUP) if group else used.coordinator,
+            last_read=last_input.topic_partition if self._options.reads else None,
+        )  # fmt: skip
+
+    @asynccontextmanager
+    async def _between_inputs(self) -> AsyncIterator[None]:
+        """Hold back a topic's input while a fault begins, so that the service's next step is a write.
+
+        The broker is also in the ISR of the offsets topic. A service that commits after each batch would spend the
+        whole outage in a synchronous commit. One that commits on a timer is not waited for.
+        """
+        traffic = self._traffic
+        if self._options.reads:
+            await self._cut()
+            if not self._omits_outputs:
+                await self._deployment.until(lambda: not self.ledger.missing(), QUIET_S)
+            if traffic.commits_within(QUIET_S) and not traffic.has_committed_all:
+                await self._deployment.until(lambda: traffic.has_committed_all, QUIET_S)
+        yield
+        self._held_until_ns = time.monotonic_ns()
+        self._feeder.resume()
+
+    def lack_of_traffic(self, began_ns: int) -> str:
+        if not self._options.reads or self._options.deliver:
+            return ""  # a call of the user's feed may rightly wait for the outage to end
+        began_ns, now_ns, ledger = max(began_ns, self._held_until_ns), time.monotonic_ns(), self.ledger
+        times_ns = [began_ns, *(ledger.inputs_ns[record] for record in ledger.inputs_between(began_ns)), now_ns]
+        gap_ns = max(later - earlier for earlier, later in pairwise(times_ns))
+        if gap_ns > max((now_ns - began_ns) / 2, 2 * NS_PER_S / SLOWEST_PER_S):
+            return f"the fault also stalled the input for {gap_ns / NS_PER_S:.1f} s; add a broker with -n"
+        return ""
+
+    async def judge(self, outcome: Outcome, used: Used, since: int) -> None:
+        deployment, ledger, recovered_ns = self._deployment, self.ledger, time.monotonic_ns()
+        cut_ns = await self._drain_after_fault(outcome)
+        stage = self._end_stage(outcome, cut_ns)
+        stage.after_recovery = ledger.inputs_between(recovered_ns, cut_ns)
+        outcome.count = count = replace(ledger.close(cut_ns), rejected=self._feeder.rejected - self._rejected)
+        self._rejected = self._feeder.rejected
+        outcome.awaits_control = self._omits_outputs or bool(count.missing) or count.may_hide_loss
+        outcome.name_records = deployment.identifiers.name
+        outcome.fed_per_s = self._per_s
+        outcome.allows_early_commits = KILL_PROGRAM not in self._options.faults
+        if not count.is_exact:
+            outcome.is_only_counted = True
+            outcome.exact_matching = hints.on_exact_matching(self._options, list(ledger.outputs_ns)[-1:])
+        if self._program.runs() and not deployment.is_in_last_fault:
+            self._feeder.resume()
+        events = await save_events(deployment, since)
+        if not self._options.external:
+            may_retry = self._program.runs() and not count.missing
+            await add_findings(deployment, outcome, cut_ns, may_retry=may_retry)
+            outcome.findings.limit_losses_to(
+                {*count.missing}, [*self._options.input_topics, *self._options.output_topics]
+            )
+            explain(deployment, outcome, events)
+            history = copy(deployment.history)  # with the times of this fault
+            history.routine = copy(history.routine)
+            stage.advise = partial(advise, history=history, events=events)
+        if not count.inputs:
+            outcome.not_judged = "it accepted no input"
+        elif self._is_silent:
+            outcome.not_judged = f"it wrote no output after the fault; {hints.on_silence(self._options)}"
+        elif not outcome.not_judged:
+            outcome.not_judged = missed_weak_write(outcome.fault, used)
+
+    async def _drain_after_fault(self, outcome: Outcome) -> int:
+        """Give the service the time to write its missing outputs, and return the time up to which inputs count.
+
+        A service that has exited or stalled is started again, as in production, so uncommitted input is not lost. Any
+        other keeps running, because a restart could reset its totals.
+        """
+        deployment, program = self._deployment, self._program
+        if program.runs() and not outcome.missing:
+            cut_ns = await self._drain()
+            if not outcome.ended:
+                deployment.note_exit(outcome)
+            if program.runs():
+                return cut_ns
+        backlog = self.ledger.missing(await self._cut())
+        outcome.backlog = [] if self._omits_outputs else backlog  # a filter's inputs need not have any output
+        deployment.note_last_output(outcome)
+        await program.stop(deployment.stop_within_s)
+        if not await self._restart() and not outcome.ended:
+            deployment.note_exit(outcome, " when it was started again")
+        return await self._drain()
+
+    def _end_stage(self, outcome: Outcome | None, cut_ns: int) -> Stage:
+        """Record what has been fed and written up to a cut, so that a control can be compared with it."""
+        inputs = self.ledger.open_inputs(cut_ns)
+        self.stages.append(stage := Stage(outcome, inputs, len(self._traffic.all_inputs), len(self.ledger.outputs_ns)))
+        return stage

@@ -1,0 +1,87 @@
+"""Advice on how to call `certify`. No hint proposes what the user has already done."""
+
+import shlex
+from collections.abc import Sequence
+
+from brokerdemo.certify.identifiers import is_binary
+from brokerdemo.certify.options import INPUT_PARTITIONS, CertifyOptions
+from brokerdemo.harness.programs.feed import Feed
+from brokerdemo.harness.programs.program import BOOTSTRAP, BOOTSTRAP_VARIABLE
+from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
+from brokerdemo.judge.matching import TopicRecord
+
+_NUMBER_THEM = 'put {n} into the id of each record, as in {"id": {n}}'
+
+
+def _written(options: CertifyOptions, as_option: str, as_argument: str) -> str:
+    return as_argument if options.is_fixture else as_option
+
+
+def on_exact_matching(options: CertifyOptions, outputs: Sequence[TopicRecord]) -> str:
+    """Return how to tie each output to one input, given a sample of the outputs."""
+    if not options.feed.is_numbered:
+        return f"to match outputs exactly, {_NUMBER_THEM}, and let the output repeat it"
+    if options.id_of:
+        return "to match outputs exactly, choose an id that no two inputs share"
+    if any(is_binary(record.value) for record in outputs) and not options.decode:
+        how = _written(options, "--decode 'protoc --decode_raw'", "id_of=lambda record: parse(record.value).order_id")
+        return f"to match outputs exactly, make their id readable, for example with {how}"
+    place = f"{options.output_topics[0]}=header:order"
+    how = _written(options, f"--id {shlex.quote(place)}", f'id_of="{place}"')
+    return f"to match outputs exactly, let each repeat the id of its input, for example in a header: {how}"
+
+
+def on_undecided_outputs(options: CertifyOptions) -> str:
+    """Return how to get a verdict on outputs that no control could judge."""
+    check = _written(options, "a --check that reads $BROKERDEMO_OUTPUTS", "check=lambda inputs, outputs: ...")
+    if RUN_VARIABLE in options.command:
+        return f"assert the results with {check}"
+    return f"keep the service's state under ${RUN_VARIABLE}, so that a control starts empty, or use {check}"
+
+
+def on_silence(options: CertifyOptions) -> str:
+    """Return what to do about a service that commits its input and writes nothing."""
+    if options.feed.is_numbered:
+        return "feed more records that have an output"
+    return f"the feed repeats its records, which the service may skip: {_NUMBER_THEM}"
+
+
+def on_rejected_input(options: CertifyOptions) -> str:
+    """Return what to do about a feed that delivers nothing."""
+    contract = "a feed command gets a record on stdin, and exits with 0"
+    if callable(options.deliver):
+        contract = "a feed function must not raise an exception or return False"
+    return contract if PORT_VARIABLE in options.command else f"let the service listen on ${PORT_VARIABLE}; {contract}"
+
+
+def on_partial_output(options: CertifyOptions, unused_topics: Sequence[str]) -> str:
+    """Return what to do about a service that writes some outputs, but has not got to work on all of its input."""
+    if unused_topics:
+        either = ",".join(options.output_topics)
+        either = _written(options, f"--writes {either}", f'writes="{either}"')
+        return (
+            f"it never wrote to {' or '.join(unused_topics)}; if an input needs an output in only one topic: {either}"
+        )
+    if options.id_of or options.id_field:
+        return "check that an output has the same id as its input"
+    if options.reads and options.topics[0].partitions == INPUT_PARTITIONS:
+        single = _written(options, f"--reads {options.reads}:1", f'reads="{options.reads}:1"')
+        return f"if it reads only one partition: {single}"
+    return "check that it handles the input of every partition"
+
+
+def on_no_output(options: CertifyOptions, *, has_read: bool) -> str:
+    """Return what to do about a service that has written nothing to its output topics."""
+    steps = ["check the topics' names"]
+    if not has_read and BOOTSTRAP not in options.command:
+        steps.append(f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}")
+    first = options.feed.line(0, options.key_delimiter, end=b"").decode(errors="backslashreplace")[:60]
+    remedies = {
+        _written(options, "--feed-from", "records="): options.feed.templates == Feed().templates,
+        _written(options, "-K", "key_delimiter="): not options.key_delimiter and not options.deliver,
+        _written(options, "--header", "headers="): not options.feed.headers and not options.deliver,
+        _written(options, "--encode", "encode="): not options.encode and not options.deliver,
+    }
+    if untried := [remedy for remedy, is_untried in remedies.items() if is_untried]:
+        steps.append(f"if it cannot use the input {first!r}, see {', '.join(untried)}")
+    return "; ".join(steps)
