@@ -11,7 +11,7 @@ from brokerdemo.certify.deployment import OUTPUT
 from brokerdemo.certify.faults import OUTAGES
 from brokerdemo.certify.ledger import Count
 from brokerdemo.certify.options import CertifyOptions
-from brokerdemo.certify.outcome import Outcome, on_failures, on_outages, verdict_on
+from brokerdemo.certify.outcome import CHECK, Outcome, on_failures, on_outages, verdict_on
 from brokerdemo.external.drill_report import THROTTLED, DrillReport
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.verdict import Verdict
@@ -92,7 +92,7 @@ class Report:
             lost = outcome.lost if outcome.is_loss_known else "-"
             twice = outcome.duplicates if outcome.shows_duplicates else "-"
             return _row(outcome.fault, count.inputs, count.outputs, lost, twice, wait)
-        if self.options.is_counted:
+        if self.options.is_counted or outcome.fault == CHECK:
             return _row(outcome.fault, *"-----")
         if activity.longest_wait is not None and not activity.longest_wait.is_over:
             wait = f"> {wait}"
