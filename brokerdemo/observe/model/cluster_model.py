@@ -141,16 +141,11 @@ class ClusterModel:
             self.history.append(change)
             if (outage := self.outages.apply_to_partition(change)) is not None:
                 self.history.append(outage)
-            if self._affects_a_failover(change):
+            failovers = (fault.failover for fault in self._recovering.values())
+            if any(one.phase is not Phase.DONE and one.partitions.is_affected_by(change) for one in failovers):
                 for fault in self._open_faults():
                     self._feed(fault, event, update)
         return update
-
-    def _affects_a_failover(self, change: PartitionChange) -> bool:
-        for fault in self._recovering.values():
-            if fault.failover.phase is not Phase.DONE and fault.failover.partitions.is_affected_by(change):
-                return True
-        return False
 
     def _open_faults(self) -> Collection[Fault]:
         """Return the faults that an event can still change."""
@@ -159,10 +154,9 @@ class ClusterModel:
 
     def _feed_faults(self, event: BaseEvent, update: Update) -> None:
         """Pass an event to the faults that it can still change."""
-        faults = self._open_faults()
         if (named := self.faults.get(event.get("fault", ""))) is not None:
             _apply_to_named_fault(named, event, update)
-        self._note_impact(event, faults, update)
+        self._note_impact(event, faults := self._open_faults(), update)
         for fault in faults:
             self._feed(fault, event, update)
 

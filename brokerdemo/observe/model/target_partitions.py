@@ -68,15 +68,19 @@ class TargetPartitions:
         key, after = change.key, change.after
         if key in self.unserved or key in self.unacked:
             # Any change of an offline partition may be the election that dates `Progress.back_online`.
-            lacks_leader = after is None or after.leader == NO_LEADER or key in self.offline
-            return lacks_leader or change.is_takeover
-        return after is not None and after.leader == self._injected["target"] and change.is_takeover
+            return after is None or after.leader == NO_LEADER or key in self.offline or change.is_takeover
+        is_own_takeover = after is not None and after.leader == self._injected["target"] and change.is_takeover
+        return is_own_takeover or self._preempts_controller(change.evidence)
+
+    def _preempts_controller(self, event: BaseEvent) -> bool:
+        """Return True if a leader has removed a target that led nothing from an ISR, before the controller could."""
+        is_removed = is_a(event, ev.IsrChanged) and self._injected["target"] not in event["isr"]
+        return is_removed and not self.led and "controller_epoch" not in event
 
     def note_own_takeovers(self, changes: Iterable[PartitionChange]) -> None:
         """Note the partitions that the target itself began to lead just before it was lost. Such events arrive late."""
-        target = self._injected["target"]
         for change in changes:
-            key, after = change.key, change.after
+            key, after, target = change.key, change.after, self._injected["target"]
             # For a partition in `takeovers`, the failover is over. The target's event must not begin it again.
             if after and after.leader == target and change.is_takeover and key not in self.takeovers:
                 self._note_own_takeover(key, after.leader_epoch, change.evidence["t_ns"])
@@ -110,6 +114,8 @@ class TargetPartitions:
         for change in changes:
             if change.key in self.unserved or change.key in self.unacked:
                 self._on_change(change, t_ns)
+            elif self._preempts_controller(event):
+                self._unwritten.discard(str(change.key))
         if is_a(event, ev.AssignmentWritten):
             if is_failing_over and not self._unwritten.isdisjoint(event["partitions"]):
                 self._unwritten.difference_update(event["partitions"])

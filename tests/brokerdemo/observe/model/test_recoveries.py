@@ -415,6 +415,19 @@ def test_a_broker_without_partitions() -> None:
     assert "it led no partition" in "\n".join(drawn(report))
 
 
+def test_a_follower_that_its_leader_has_removed_from_the_isr_needs_no_write_of_the_controller() -> None:
+    injected = {
+        "event": "fault_injected", "fault": "f1", "t_ns": 0, "source": "supervisor", "kind": "pause", "target": 3,
+        "signal": "STOP", "broker": 3, "controller": {"id": 1, "epoch": 1}, "led": {}, "follows": ["demo/0"],
+        "together": [3], "roles": ["follower"],
+    }  # fmt: skip
+    timeline = Followed(injected)
+    shrunk = {"event": "isr_changed", "topic": "demo", "partition": 0, "isr": [1, 2], "leader": 1, "leader_epoch": 0}
+    timeline.feed({**shrunk, "t_ns": SECOND, "source": "broker 1", "broker": 1})
+    timeline.feed({"event": "broker_lost", "broker": 3, "t_ns": 4 * SECOND, "source": "broker 1", "by": "timeout"})
+    assert timeline.report()["stages_ms"]["serving"] == 4_000
+
+
 def probed(*, broker: int = 2, **fields: Any) -> dict[str, Any]:
     """Return the fields of a prober event about the partition that the killed broker led."""
     event = {"t_ns": 0, "source": "prober", "topic": "__prober", "partition": 0, "broker": broker, "leader_epoch": 14}
