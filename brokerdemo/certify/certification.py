@@ -139,7 +139,7 @@ class _Certification:
         is_checked = gets_outputs(self._options.check) and self.outcomes[-1].fault == CHECK
         run = Observed(self._options, deployment.identifiers, judge.ledger, judge.stages, deployment.traffic.all_inputs)
         decide(run, partial(controls.run, deployment), is_checked=is_checked)
-        if lost := [record for outcome in self.outcomes if outcome.count for record in outcome.count.missing]:
+        if lost := [record for outcome in self.outcomes for record in outcome.lost_records]:
             save(lost, self._directory / LOST_FILE, deployment.identifiers)
 
     def report_rest(self) -> None:

@@ -185,7 +185,7 @@ class CountingJudge:
         is_started = await self._while_advancing(has_started, now_ns, self._deployment.start_within_s)
         self._feeder.per_s = self._per_s
         is_at_work = is_started and (self._is_flowing(now_ns) or await self._await_flow(self._deployment.within_s))
-        return is_at_work and not self.ledger.unused_topics
+        return is_at_work and self.ledger.has_matches
 
     async def warm_up(self) -> None:
         """Write off the inputs from before the start, which `auto.offset.reset=latest` skips, and await a commit."""
@@ -236,10 +236,14 @@ class CountingJudge:
         if not ledger.inputs_ns and options.deliver:
             what, do = "no input was accepted", hints.on_rejected_input(options)
             why = f"the feed: {self._feeder.refusal or 'it has delivered nothing'}\nthe program: {why}"
+        elif options.id_of and not ledger.unused_topics and not ledger.has_matches:
+            what = f"none of its {plural(len(ledger.outputs_ns), 'output')} has the id of an input"
+            examples = next(iter(ledger.inputs_ns)), next(iter(ledger.outputs_ns))
+            why = "\n".join(map(deployment.identifiers.describe_id, examples))
+            do = hints.on_unmatched_ids(options)
         elif ledger.outputs_ns and code is None:
             missing = ledger.missing()
             what = f"{plural(len(missing), 'input')} got no output: {deployment.identifiers.name(missing)}"
-            what = what if missing else "no input needed an output"
             do = hints.on_partial_output(options, ledger.unused_topics)
         else:
             what = f"wrote {plural(len(ledger.outputs_ns), 'record')} to {' and '.join(options.output_topics)}"

@@ -16,7 +16,7 @@ from brokerdemo.certify import hints
 from brokerdemo.certify.comparison import Comparison
 from brokerdemo.certify.identifiers import Identifiers
 from brokerdemo.certify.ledger import Ledger
-from brokerdemo.certify.outcome import Outcome
+from brokerdemo.certify.outcome import Missing, Outcome
 from brokerdemo.certify.stages import Control, Observed, Plan, Stage
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.findings import Findings
@@ -45,6 +45,8 @@ def leave_undecided(outcome: Outcome, why: str) -> None:
         why = f"{what} ({outcome.name_records(missing)}), but {why}" if outcome.count.is_exact else f"{what}, but {why}"
     outcome.not_judged = outcome.not_judged or why
     outcome.is_loss_known = not missing
+    if missing and not outcome.count.is_exact:  # outputs were paired with inputs by their number
+        outcome.count = replace(outcome.count, longest_wait_ms=None)
     _set_lost(outcome, [])
 
 
@@ -108,6 +110,8 @@ class _Decision:
             without_output = len({*stage.inputs} & (self._lacking | self._skipped_repeats)) - len(its_lost)
             _set_lost(outcome, its_lost, stage.advise)
             outcome.count, outcome.control = replace(outcome.count, without_output=without_output), control
+            if outcome.count.outputs == 0:
+                outcome.not_judged = outcome.not_judged or "none of the inputs of this fault has an output"
 
     def _recount(self, stage: Stage, outcome: Outcome) -> None:
         assert outcome.count is not None
@@ -136,14 +140,15 @@ class _Decision:
             return failure if not may_merge_updates or self._compare_by_content() else ""
         if (lacking - in_control) & self._baseline:
             return "the run had omitted some of its outputs even before the first fault"
-        shown = f"{plural(len(in_control), 'input has', 'inputs have')} no output there either"
-        shown = shown if in_control else "every input has its output"
+        omitted = len(in_control & self._in_faults)
+        shown = f"{plural(omitted, 'of these inputs has', 'of these inputs have')} no output either"
+        shown = shown if omitted else "every input has its output"
         self._conclude(lacking - in_control, f"on a healthy cluster, {shown}")
         return ""
 
     def _decide_without_control(self, failure: str) -> None:
         """Decide by the run alone. A missing output is lost only if nothing suggests that the service omits some."""
-        control = f"none was possible, because {failure}"
+        control = f"it decides nothing, because {failure}"
         missing = self._lacking - _never_answered(self._ledger, self._lacking, self._run.identifiers)
         after_recovery = {record for fault in self._faults for record in fault.stage.after_recovery}
         # A filter omits some outputs at any time. A service that omits most of them after a fault has broken.
@@ -211,17 +216,21 @@ class _Decision:
             outcome.count, outcome.is_only_counted = replace(outcome.count, matched=[]), comparison.is_counted
         for position, (index, stage, outcome) in enumerate(self._faults):
             assert outcome.count is not None
-            ledgers = outcome.count.missing
-            names_inputs = len(lost[position]) == len(ledgers) or all(map(run.ledger.inputs_ns.get, lost[position]))
-            its_lost = ledgers if len(lost[position]) == len(ledgers) else lost[position]
-            _set_lost(outcome, its_lost, stage.advise)
-            outcome.lacks_outputs_of_control = not names_inputs
+            unmatched, its_lost = len(outcome.count.missing), lost[position]
+            # The ledger has picked its missing inputs by their number, and the advice rests on that number too.
+            _set_lost(outcome, outcome.count.missing if len(its_lost) == unmatched else its_lost, stage.advise)
+            for by_commits in outcome.findings.comparisons:
+                by_commits.gone = []
+            if comparison.is_counted:
+                outcome.missing_are = Missing.UNKNOWN
+            elif not all(record in run.ledger.inputs_ns for record in its_lost):
+                outcome.missing_are = Missing.OUTPUTS_OF_CONTROL
             outcome.control = f"the outputs were compared with those on a healthy cluster {comparison.method}"
             outcome.shows_duplicates = comparison.shows_duplicates
             outcome.count = replace(
                 outcome.count, outputs=stage.written - run.stages[index - 1].written, duplicates=twice[position],
                 longest_wait_ms=None, is_exact=False, may_hide_loss=False,
-                without_output=max(0, len(ledgers) - len(its_lost)),
+                missing=its_lost, without_output=max(0, unmatched - len(its_lost)),
             )  # fmt: skip
             is_inconclusive = final.is_too_high and outcome.allows_duplicates and not final.missing
             if position >= first_wrong and is_inconclusive:

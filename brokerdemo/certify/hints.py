@@ -1,9 +1,8 @@
 """Advice on how to call `certify`. No hint proposes what the user has already done."""
 
-import shlex
 from collections.abc import Sequence
 
-from brokerdemo.certify.identifiers import is_binary
+from brokerdemo.certify.identifiers import IdPlaces, is_binary
 from brokerdemo.certify.options import INPUT_PARTITIONS, CertifyOptions
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import BOOTSTRAP, BOOTSTRAP_VARIABLE
@@ -26,17 +25,24 @@ def on_exact_matching(options: CertifyOptions, outputs: Sequence[TopicRecord]) -
     if any(is_binary(record.value) for record in outputs) and not options.decode:
         how = _written(options, "--decode 'protoc --decode_raw'", "id_of=lambda record: parse(record.value).order_id")
         return f"to match outputs exactly, make their id readable, for example with {how}"
-    place = f"{options.output_topics[0]}=header:order"
-    how = _written(options, f"--id {shlex.quote(place)}", f'id_of="{place}"')
-    return f"to match outputs exactly, let each repeat the id of its input, for example in a header: {how}"
+    # Any place will do, because the matching finds it.
+    return "to match outputs exactly, let each repeat the {n} of its input in its key, its value or a header"
 
 
 def on_undecided_outputs(options: CertifyOptions) -> str:
     """Return how to get a verdict on outputs that no control could judge."""
     check = _written(options, "a --check that reads $BROKERDEMO_OUTPUTS", "check=lambda inputs, outputs: ...")
-    if RUN_VARIABLE in options.command:
-        return f"assert the results with {check}"
-    return f"keep the service's state under ${RUN_VARIABLE}, so that a control starts empty, or use {check}"
+    state = f"; if it keeps state outside its working directory, name that by ${RUN_VARIABLE}"
+    return f"assert the results with {check}" + ("" if RUN_VARIABLE in options.command else state)
+
+
+def on_unmatched_ids(options: CertifyOptions) -> str:
+    """Return what to do if the user's ids tie no output to an input."""
+    if isinstance(options.id_of, IdPlaces):
+        places = f"{options.reads or 'input'}=field:id", f"{options.output_topics[0]}=field:order"
+        example = _written(options, " ".join(f"--id {place}" for place in places), f"id_of={list(places)}")
+        return f"name the place of the id in each topic, such as {example}"
+    return "return the same id for an input and for its output"
 
 
 def on_silence(options: CertifyOptions) -> str:
@@ -62,7 +68,7 @@ def on_partial_output(options: CertifyOptions, unused_topics: Sequence[str]) -> 
         return (
             f"it never wrote to {' or '.join(unused_topics)}; if an input needs an output in only one topic: {either}"
         )
-    if options.id_of or options.id_field:
+    if options.id_field:
         return "check that an output has the same id as its input"
     if options.reads and options.topics[0].partitions == INPUT_PARTITIONS:
         single = _written(options, f"--reads {options.reads}:1", f'reads="{options.reads}:1"')
@@ -72,7 +78,7 @@ def on_partial_output(options: CertifyOptions, unused_topics: Sequence[str]) -> 
 
 def on_no_output(options: CertifyOptions, *, has_read: bool) -> str:
     """Return what to do about a service that has written nothing to its output topics."""
-    steps = ["check the topics' names"]
+    steps = []
     if not has_read and BOOTSTRAP not in options.command:
         steps.append(f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}")
     first = options.feed.line(0, options.key_delimiter, end=b"").decode(errors="backslashreplace")[:60]
@@ -84,4 +90,4 @@ def on_no_output(options: CertifyOptions, *, has_read: bool) -> str:
     }
     if untried := [remedy for remedy, is_untried in remedies.items() if is_untried]:
         steps.append(f"if it cannot use the input {first!r}, see {', '.join(untried)}")
-    return "; ".join(steps)
+    return "; ".join([*steps, "check the topics' names"])

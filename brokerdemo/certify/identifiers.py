@@ -189,6 +189,12 @@ class Identifiers:
         """Name the first few records, each with its id if the start of its value does not show that."""
         return name_records(records, lambda record: self.content(record) + self._hidden_id(record))
 
+    def describe_id(self, record: TopicRecord) -> str:
+        """Say which id the user's definition gives a record."""
+        ids = self.ids(record)
+        has = f"the id {ids[0][:KEY_CHARACTERS_SHOWN]!r}" if ids else "no id"
+        return f"{record} {self.content(record)} has {has}"
+
     def content(self, record: TopicRecord) -> str:
         """Return the start of a record's value, in quotes."""
         value = self.decoded(record).value or b""

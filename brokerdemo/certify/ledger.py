@@ -111,6 +111,11 @@ class Ledger:
         written = {record.topic for record in self.outputs_ns}
         return [choice for choice in self._writes if written.isdisjoint(choice.split(","))]
 
+    @property
+    def has_matches(self) -> bool:
+        """True if each item of `writes` has an output that belongs to some input."""
+        return all(any(match.outputs for match in one.matching.matches) for one in self._matched())
+
     def missing(self, until_ns: float = inf) -> list[TopicRecord]:
         """Return the open inputs from before `until_ns` that lack an output so far."""
         lacking = {

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any, Literal, NamedTuple
 
 from brokerdemo.certify.identifiers import name_records
@@ -24,6 +25,15 @@ _FAILURES = {
     "crashed": "it did not run or end properly",
 }
 """The words for each symptom of `judge/verdict.py` that a fault of `certify` can show."""
+
+
+class Missing(Enum):
+    """What the records in `Count.missing` are."""
+
+    INPUTS = auto()
+    OUTPUTS_OF_CONTROL = auto()
+    UNKNOWN = auto()
+    """The outputs were only counted, so nothing but the number of these records has a meaning."""
 
 
 class Fed(NamedTuple):
@@ -72,8 +82,7 @@ class Outcome:
     """False if outputs are missing, and nothing shows how many of them are lost."""
     shows_duplicates: bool = True
     """False if only the last value of each key was compared."""
-    lacks_outputs_of_control: bool = False
-    """True if `count.missing` has outputs of the control, because they name no single input."""
+    missing_are: Missing = Missing.INPUTS
     wrong_results: list[str] = field(default_factory=list)
     """A description of each record whose value differs from the control's."""
     is_only_counted: bool = False
@@ -98,6 +107,11 @@ class Outcome:
         if self.count is None:
             return self.findings.lost_records
         return len({*self.count.missing, *([] if self.allows_early_commits else self.findings.at_risk)})
+
+    @property
+    def lost_records(self) -> list[TopicRecord]:
+        """The records of a count that are known to be lost."""
+        return self.count.missing if self.count and self.missing_are is not Missing.UNKNOWN else []
 
     @property
     def duplicates(self) -> int:
@@ -169,10 +183,12 @@ class Outcome:
             waiting = f"{plural(len(self.backlog), 'input')} had no output until certify restarted it"
             yield f"{waiting}: {self.name_records(self.backlog)}"
         if count and count.missing:
-            lost = f"{plural(len(count.missing), 'input')} never got an output"
-            if self.lacks_outputs_of_control:
-                lost = f"it never wrote {plural(len(count.missing), 'output')} of the control"
-            yield f"{lost}: {self.name_records(count.missing)}"
+            inputs, names = plural(len(count.missing), "input"), self.name_records(count.missing)
+            yield {
+                Missing.INPUTS: f"{inputs} never got an output: {names}",
+                Missing.OUTPUTS_OF_CONTROL: f"{inputs} never got an output; only the control has written {names}",
+                Missing.UNKNOWN: f"{inputs} never got an output; the outputs do not show which",
+            }[self.missing_are]
         if wrong := self.wrong_results:
             listed = "; ".join(wrong[:RECORDS_SHOWN]) + ("; ..." if len(wrong) > RECORDS_SHOWN else "")
             yield f"{plural(len(wrong), 'result differs', 'results differ')} from the control: {listed}"
@@ -225,6 +241,7 @@ class Outcome:
             **(self.fed._asdict() if self.fed else {}),
             **({"control": self.control} if self.control else {}),
             **({} if self.is_loss_known else {"lost": None, "gone": None}),
+            **({"gone_records": []} if self.missing_are is Missing.UNKNOWN else {}),
             **({} if self.shows_duplicates else {"duplicates": None}),
         }
 

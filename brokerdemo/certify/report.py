@@ -128,7 +128,7 @@ class Report:
             yield "skipped  advice and the check for early commits, which need the request logs of our brokers"
         elif options.listeners.certificates and not any(outcome.fault in OUTAGES for outcome in tried):
             yield "note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka"
-        if any(outcome.count and outcome.count.missing for outcome in tried):
+        if any(outcome.lost_records for outcome in tried):
             yield f"lost     {self.directory / LOST_FILE}"
         yield f"output   {self.directory / OUTPUT}"
 

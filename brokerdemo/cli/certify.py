@@ -62,11 +62,11 @@ def certify(
     command: program_options.Command,
     reads: Annotated[
         list[str] | None,
-        typer.Option("--reads", metavar="TOPIC", help="Create the service's input, and feed it. Repeatable."),
+        typer.Option("--reads", metavar="TOPIC[:PARTS]", help="Create the service's input, and feed it. Repeatable."),
     ] = None,
     writes: Annotated[
         list[str] | None,
-        typer.Option("--writes", metavar="TOPIC", help="Create its output, and count the records. Repeatable."),
+        typer.Option("--writes", metavar="TOPIC[,DLQ]", help="Create its output, and count the records. Repeatable."),
     ] = None,
     once: program_options.Once = False,
     topic: Annotated[

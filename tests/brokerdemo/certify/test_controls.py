@@ -111,8 +111,8 @@ class Anonymous(Shop):
 @pytest.mark.parametrize(
     ("service", "lines", "control"),
     [
-        (OddOnly, (), "inputs have no output there either"),
-        (PaidOnly, RARELY_CANCELLED, "no output there either"),
+        (OddOnly, (), "of these inputs have no output either"),
+        (PaidOnly, RARELY_CANCELLED, "no output either"),
         (Counts, CUSTOMERS, "by the last value of each key"),
         pytest.param(CountsWithTime, CUSTOMERS, "by the last value of each key", marks=pytest.mark.long),
         (NamesLatestOrder, CUSTOMERS, "by the last value of each key"),
@@ -169,14 +169,14 @@ def test_a_healthy_service_with_one_output_for_each_input_needs_no_control(clust
 def test_the_run_alone_decides_if_a_database_spoils_the_control(cluster, service, lines, code):
     assert certify(cluster, with_database(service), lines=lines) == code
     (fault,) = faults(cluster)
-    assert fault["control"].startswith("none was possible, because the new instance")
+    assert fault["control"].startswith("it decides nothing, because the new instance")
     assert (fault["lost"] is None) == (code == NOT_JUDGED)
 
 
 @pytest.mark.parametrize(("check", "code"), [("", NOT_JUDGED), ("--check true", PASSED)])
 def test_an_aggregate_that_keeps_its_totals_between_runs_needs_a_check(cluster, check, code):
     assert certify(cluster, with_shared_totals(), check, CUSTOMERS) == code
-    assert ("keep the service's state under $BROKERDEMO_RUN" in cluster.err) == (not check)
+    assert ("name that by $BROKERDEMO_RUN" in cluster.err) == (not check)
     assert ("only the check has judged its outputs" in cluster.err) == bool(check)
 
 
@@ -210,13 +210,15 @@ def test_a_filter_that_drops_most_lines_of_a_repeating_file_is_no_idempotent_con
 def test_outputs_that_are_only_counted_say_so_and_fail_only_by_a_control(cluster, service, lines):
     assert certify(cluster, service, lines=lines) == PASSED
     assert "verdict  passed; its outputs were only counted" in cluster.err
-    assert ("put {n} into the id" if lines else "--id invoices=header:order") in cluster.err
+    assert ("put {n} into the id" if lines else "let each repeat the {n} of its input") in cluster.err
 
 
 @pytest.mark.parametrize(("service", "lines"), [(Anonymous, ()), (Shop, ["ann", "bob", "eve"])])
 def test_counted_outputs_are_lost_if_the_controls_have_more(cluster, service, lines):
     assert certify(cluster, lossy(service), lines=lines) == FAILED
     assert (faults(cluster)[0]["lost"], len(cluster.controls)) == (3, 2)
+    assert "orders/0 offset" not in cluster.err, "nothing shows which inputs are lost"
+    assert ("only the control has written" if lines else "the outputs do not show which") in cluster.err
 
 
 def test_a_control_has_a_copy_of_the_files_that_the_run_began_with(cluster, monkeypatch):
@@ -275,6 +277,20 @@ def test_an_input_without_an_id_needs_no_output_and_no_control(cluster):
     assert certify(cluster, Bills, "--feed-from orders.jsonl --id orders=field:paid.id --id key") == PASSED
     assert cluster.controls == []
     assert faults(cluster)[0]["matched"][0].endswith("by field:paid.id in orders and key in invoices")
+
+
+@pytest.mark.parametrize(
+    ("places", "ids"),
+    [
+        ("--id value", ("'100001' has the id '100001'", "has the id 'invoice 100001'")),
+        ("--id field:id", ("'100001' has no id", "'invoice 100001' has no id")),
+    ],
+)
+def test_ids_that_match_nothing_are_no_pass(cluster, places, ids):
+    assert certify(cluster, Shop, places) == NOT_JUDGED
+    error = json.loads(cluster.out)["error"]
+    assert error["what"].endswith("outputs has the id of an input")
+    assert [text for text in ids if text not in error["why"]] == []
 
 
 def test_a_command_can_check_the_inputs_and_the_outputs(cluster):
