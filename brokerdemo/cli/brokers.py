@@ -201,5 +201,6 @@ def remove_brokers(
         return
     for broker in found["removed"]:
         screen.out(f"{screen.look().paint(f'broker {broker}', 'strong')} removed")
-    for line in orphan_lines(opt.client().call(verbs.status())):
-        screen.say(screen.typeable(line))
+    with suppress(ClusterError):  # the brokers are removed all the same
+        for line in orphan_lines(opt.client().call(verbs.status())):
+            screen.say(screen.typeable(line))

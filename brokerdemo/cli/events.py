@@ -188,12 +188,13 @@ def _find_stop(
         if recorded is None:
             report = opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
             return report, kill.live_incident(opt.client(), report["stop"], verbose=verbose)
+        from brokerdemo.cluster.event_log import own_changes
         from brokerdemo.observe.incident import incident_of
         from brokerdemo.observe.model.cluster_model import ClusterModel
 
         model = ClusterModel(recorded)
         incident = incident_of(model, model.stop(name), verbose=verbose)
-        return {**model.stop_report(model.stop(name)), "changes": incident["changes"]}, incident
+        return {**model.stop_report(model.stop(name)), "changes": own_changes(model.stop(name), incident)}, incident
     except ClusterError as error:  # a supervisor of an earlier release has another code
         if error.code == Code.NOT_FOUND and re.fullmatch(r"s\d+", name):
             raise

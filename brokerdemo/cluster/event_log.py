@@ -26,9 +26,10 @@ from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import BaseEvent, Event, EventT, is_a, names_of
 from brokerdemo.observe.events import matches
-from brokerdemo.observe.fault_report import FaultReport, IncidentReport
+from brokerdemo.observe.fault_report import FaultReport, IncidentReport, Row
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
+from brokerdemo.observe.model.stop import Stop
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -262,6 +263,11 @@ async def timeline(cluster: Recorded, request: Request) -> FaultReport:
     fault = log.model.fault(request.text("fault", "last"))
     events = fault.events_of(log.kept(fault.injected["seq"] - 1))
     return {**log.model.report(fault, time.monotonic_ns()), "events": events}
+
+
+def own_changes(stop: Stop, of_incident: IncidentReport) -> list[Row]:
+    """Return the changes of an incident from the beginning of one of its stops up to the next fault or stop."""
+    return [row for row in of_incident["changes"] if stop.t0_ns <= (row["t_ns"] or 0) < stop.next_ns]
 
 
 async def incident(cluster: Recorded, request: Request) -> IncidentReport:

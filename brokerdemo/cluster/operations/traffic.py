@@ -6,6 +6,7 @@ from brokerdemo.client.demo_clients import TOPIC
 from brokerdemo.cluster import event_log, obstacles
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.event_log import own_changes
 from brokerdemo.cluster.operations.topics import no_topic
 from brokerdemo.cluster.processes.demo_clients import ACKS, SIGNALS
 from brokerdemo.cluster.replies import SampleReply, TrafficReply
@@ -26,7 +27,7 @@ async def stop_report(context: ClusterContext, request: Request) -> StopReport:
     await context.coordination.read_or_last_known()  # this corrects the model
     await context.sampler.before_report()
     report = context.model.stop_report(stop, time.monotonic_ns())
-    report["changes"] = incident_of(context.model, stop, verbose=request.flag("verbose"))["changes"]
+    report["changes"] = own_changes(stop, incident_of(context.model, stop, verbose=request.flag("verbose")))
     report["repair"] = obstacles.repairs(context, [one.broker for one in stop.absences if one.in_sync_ns is None])
     return report
 
