@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from brokerdemo.certify.check import gets_outputs, save
+from brokerdemo.certify.check import has_seen_outputs, save
 from brokerdemo.certify.control import Controls, new_cluster
 from brokerdemo.certify.counting_judge import CountingJudge
 from brokerdemo.certify.decision import decide, leave_undecided
@@ -136,7 +136,7 @@ class _Certification:
         """Decide the counts that have not come out even, and save the records that are lost."""
         if not any(outcome.awaits_control for outcome in self.outcomes):
             return
-        is_checked = gets_outputs(self._options.check) and self.outcomes[-1].fault == CHECK
+        is_checked = self.outcomes[-1].fault == CHECK and has_seen_outputs(deployment)
         run = Observed(self._options, deployment.identifiers, judge.ledger, judge.stages, deployment.traffic.all_inputs)
         decide(run, partial(controls.run, deployment), is_checked=is_checked)
         if lost := [record for outcome in self.outcomes for record in outcome.lost_records]:

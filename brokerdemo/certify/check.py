@@ -3,6 +3,8 @@
 import base64
 import inspect
 import json
+import os
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -13,11 +15,19 @@ from brokerdemo.certify.user_commands import failure_of
 from brokerdemo.harness.programs.program import run_check
 from brokerdemo.judge.matching import TopicRecord
 
+_OUTPUTS_FILE = "outputs.ndjson"
 
-def gets_outputs(check: str | Callable[..., object]) -> bool:
-    """Return whether a check is given the outputs: it is a command, or a function that needs two arguments."""
-    if isinstance(check, str):
-        return bool(check)
+
+def has_seen_outputs(deployment: Deployment) -> bool:
+    """Return whether the check has read the outputs. One that reads only a database says nothing about them."""
+    if callable(check := deployment.options.check):
+        return gets_outputs(check)
+    # A file system that is mounted with `noatime` does not show a read, so naming the variable counts too.
+    return "BROKERDEMO_OUTPUTS" in check or (deployment.directory / _OUTPUTS_FILE).stat().st_atime > 0
+
+
+def gets_outputs(check: Callable[..., object]) -> bool:
+    """Return whether a function needs two arguments."""
     try:
         inspect.signature(check).bind([])
     except ValueError:  # a built-in function may have no signature
@@ -41,7 +51,8 @@ async def failure_of_check(deployment: Deployment) -> str:
     files = {"BROKERDEMO_FED": str(directory / "fed.txt")}
     if deployment.options.is_short_form:
         files["BROKERDEMO_INPUTS"] = str(save(inputs, directory / "inputs.ndjson", deployment.identifiers))
-        files["BROKERDEMO_OUTPUTS"] = str(save(outputs, directory / "outputs.ndjson", deployment.identifiers))
+        files["BROKERDEMO_OUTPUTS"] = str(save(outputs, directory / _OUTPUTS_FILE, deployment.identifiers))
+        os.utime(directory / _OUTPUTS_FILE, (0, time.time()))
     return await run_check(deployment.command(check, "check.txt", environment=files))
 
 

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import pairwise
 
 from brokerdemo.certify import hints
-from brokerdemo.certify.deployment import QUIET_S, Deployment
+from brokerdemo.certify.deployment import QUIET_S, WITHIN_S, Deployment
 from brokerdemo.certify.faults import KILL_PROGRAM, Used
 from brokerdemo.certify.judge import add_findings, explain, missed_weak_write, save_events
 from brokerdemo.certify.ledger import Ledger
@@ -35,6 +35,8 @@ SAMPLE_INPUTS = 20
 LAGGING_S = 3.0
 """A service that needs longer than this to finish the sample is fed more slowly."""
 SLOWEST_PER_S = 0.5
+OPTIONAL_COMMIT_S = 6.0
+"""How long to wait for a first commit, which may never come, if a reset of the offsets would only repeat inputs."""
 DRAIN_ROUNDS = 3
 """How often the input that continues during a drain is drained in turn. Some services write only full batches."""
 
@@ -190,7 +192,7 @@ class CountingJudge:
     async def warm_up(self) -> None:
         """Write off the inputs from before the start, which `auto.offset.reset=latest` skips, and await a commit."""
         traffic, cut_ns = self._traffic, await self._cut()
-        await self._while_advancing(lambda: not self.ledger.missing(), cut_ns, QUIET_S)
+        has_read_all = await self._while_advancing(lambda: not self.ledger.missing(), cut_ns, QUIET_S)
         self.ledger.forgive(cut_ns, is_for_good=not self.stages)
         self._feeder.resume()
         if self.stages:
@@ -199,8 +201,10 @@ class CountingJudge:
         # Without a commit, the first rebalance would reset the offsets, which no service in production meets.
         if traffic.is_group_expected and not traffic.committed:
             await traffic.read_group()
+            is_reset_harmless = has_read_all and not self._omits_outputs and not self._options.once
+            within_s = OPTIONAL_COMMIT_S if is_reset_harmless else max(self._deployment.within_s, WITHIN_S)
             if traffic.group:
-                await self._deployment.until(lambda: traffic.committed, self._deployment.within_s)
+                await self._deployment.until(lambda: traffic.committed, within_s)
         traffic.is_group_expected = False
 
     async def _take_baseline(self, began_ns: int) -> None:

@@ -226,9 +226,11 @@ class _Decision:
             elif not all(record in run.ledger.inputs_ns for record in its_lost):
                 outcome.missing_are = Missing.OUTPUTS_OF_CONTROL
             outcome.control = f"the outputs were compared with those on a healthy cluster {comparison.method}"
+            counted_twice = outcome.count.duplicates  # the comparison names a duplicate by the control's record
+            its_twice = counted_twice if len(counted_twice) == len(twice[position]) else twice[position]
             outcome.shows_duplicates = comparison.shows_duplicates
             outcome.count = replace(
-                outcome.count, outputs=stage.written - run.stages[index - 1].written, duplicates=twice[position],
+                outcome.count, outputs=stage.written - run.stages[index - 1].written, duplicates=its_twice,
                 longest_wait_ms=None, is_exact=False, may_hide_loss=False,
                 missing=its_lost, without_output=max(0, unmatched - len(its_lost)),
             )  # fmt: skip

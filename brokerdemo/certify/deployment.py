@@ -66,7 +66,9 @@ class Deployment:
         self.feeder = feeder = Feeder(options, self.within_s)
         self.traffic = Traffic(options, self.bootstrap, _login(options), admin)
         decode = decoder(options.decode) if isinstance(options.decode, str) else options.decode
-        self.identifiers = Identifiers(lambda: feeder.numbers, options.id_field, options.id_of, decode)
+        templates = () if options.feed.is_numbered else options.feed.templates
+        samples = (b" ".join(filter(None, template)) for template in templates)
+        self.identifiers = Identifiers(lambda: feeder.numbers, options.id_field, options.id_of, decode, samples)
         expect = options.expect
         if options.is_short_form:
             expect = tuple(replace(expectation, new_matcher=self.identifiers.matcher) for expectation in expect)

@@ -14,6 +14,7 @@ from brokerdemo.judge.matching import KEY_CHARACTERS_SHOWN, Match, Matcher, Matc
 
 _CONTROL_CHARACTER = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f]")
 _DIGITS_TO_LETTERS = str.maketrans("0123456789", "ghijklmnop")
+_ID = re.compile(rb"\w[\w.-]{2,}\w")
 _PLACE = re.compile(r"(?:(?P<topic>[\w.-]+)=)?(?P<place>key|value|(?:header|field):.+)", re.DOTALL)
 
 
@@ -95,6 +96,7 @@ def _as_one_word(data: bytes) -> str:
 class Identifiers:
     """Reads the records of one run. `fed_numbers` returns the values of `{n}` so far.
 
+    `samples` are the keys and values of a feed that has ids of its own instead of `{n}`.
     The methods raise ClusterError (usage) if the user's `id_of` or `decode` fails.
     """
 
@@ -104,8 +106,11 @@ class Identifiers:
         id_field: str = "",
         id_of: IdOf | None = None,
         decode: Decode | None = None,
+        samples: Iterable[bytes] = (),
     ) -> None:
         self._fed_numbers = fed_numbers
+        words = Counter(word for sample in samples for word in {*_ID.findall(sample)})
+        self._fed_ids = {word for word, samples_with_it in words.items() if samples_with_it == 1}
         self._id_field = id_field
         self._id_of = id_of
         self._decode = decode
@@ -150,7 +155,7 @@ class Identifiers:
         return "by " + " and ".join(f"{self._id_of.place_in(topic)} in {topic}" for topic in dict.fromkeys(topics))
 
     def readable(self, record: TopicRecord) -> TopicRecord:
-        """Return the record as text. Binary data becomes the fed numbers that it contains, and one further word."""
+        """Return the record as text. Binary data becomes the fed numbers and ids in it, and one further word."""
         if record not in self._readable:
             topic, partition, offset, key, value, headers = self.decoded(record)
             self._readable[record] = TopicRecord(
@@ -162,7 +167,17 @@ class Identifiers:
     def _as_text(self, data: bytes | None, column: Hashable) -> bytes | None:
         if data is None or not is_binary(data):
             return data
-        return " ".join([*map(str, self._numbers_in(data, column)), _as_one_word(data)]).encode()
+        numbers = (b"%d" % number for number in self._numbers_in(data, column))
+        return b" ".join([*numbers, *self._fed_ids_in(data), _as_one_word(data).encode()])
+
+    def _fed_ids_in(self, data: bytes) -> Iterator[bytes]:
+        """Yield the ids of the samples that stand in binary data, between separators or after their length."""
+        for word in _ID.finditer(data) if self._fed_ids else ():
+            start = word.start()
+            # The bytes beside a string may be letters by chance, even its length. Avro doubles that.
+            prefixed = ((at, data[at - 1] // factor) for at in (start, start + 1) if at for factor in (1, 2))
+            strings = [word[0], *(data[at : at + length] for at, length in prefixed)]
+            yield from [string for string in strings if string in self._fed_ids][:1]
 
     def _numbers_in(self, data: bytes, column: Hashable) -> list[int]:
         """Return the fed numbers in binary data. The one that stands where the topic's others do comes first.
@@ -255,7 +270,7 @@ class _ByInference(Matcher):
         has_binary = any(is_binary(self._identifiers.decoded(record).value) for record in (*inputs[:1], *outputs[:1]))
         # The position of a word in the readable form means nothing to the user.
         word = r"(any word|word \d+|number \d+) in the value"
-        method = re.sub(word, "the input's number in the value", matching.method) if has_binary else matching.method
+        method = re.sub(word, "the input's id in the value", matching.method) if has_binary else matching.method
         return replace(matching, method=method, matches=matches)
 
 

@@ -157,6 +157,9 @@ class Report:
         if warnings := "; ".join(self._warnings()):
             text += f", with a warning: {warnings}"
         counted = ["its outputs were only counted"] if self._is_inexact else []
+        exact = [outcome.count for outcome in self.outcomes if outcome.count and outcome.count.is_exact]
+        if omitted := sum(count.without_output for count in exact):
+            counted.append(f"it omits the output of {plural(omitted, 'input')}, as it does without a fault")
         return "; ".join([text, *counted, *self._unseen()])
 
     def _warnings(self) -> Iterator[str]:

@@ -135,6 +135,11 @@ def test_only_the_inputs_that_a_filter_lets_through_are_lost(cluster):
     assert fault["inputs"] == fault["outputs"] + fault["lost"] + fault["without_output"]
 
 
+def test_the_verdict_on_a_filter_counts_the_inputs_without_an_output(cluster):
+    certify(cluster, OddOnly)
+    assert f"passed; it omits the output of {faults(cluster)[0]['without_output']} inputs, as it" in cluster.err
+
+
 def test_a_wrong_total_is_blamed_on_the_fault_since_which_it_has_lasted(cluster):
     assert certify(cluster, lossy(Counts, in_fault=2), "--fault output_outage " * 2, CUSTOMERS) == FAILED
     assert [(fault["survived"], fault["judged"], fault["lost"]) for fault in faults(cluster)] == [
@@ -173,11 +178,13 @@ def test_the_run_alone_decides_if_a_database_spoils_the_control(cluster, service
     assert (fault["lost"] is None) == (code == NOT_JUDGED)
 
 
-@pytest.mark.parametrize(("check", "code"), [("", NOT_JUDGED), ("--check true", PASSED)])
+@pytest.mark.parametrize(
+    ("check", "code"), [("", NOT_JUDGED), ("--check true", NOT_JUDGED), ("--check 'cat $BROKERDEMO_OUTPUTS'", PASSED)]
+)
 def test_an_aggregate_that_keeps_its_totals_between_runs_needs_a_check(cluster, check, code):
     assert certify(cluster, with_shared_totals(), check, CUSTOMERS) == code
-    assert ("name that by $BROKERDEMO_RUN" in cluster.err) == (not check)
-    assert ("only the check has judged its outputs" in cluster.err) == bool(check)
+    assert ("name that by $BROKERDEMO_RUN" in cluster.err) == (code == NOT_JUDGED)
+    assert ("only the check has judged its outputs" in cluster.err) == (code == PASSED)
 
 
 def test_an_aggregate_that_began_with_old_totals_is_not_judged(cluster):

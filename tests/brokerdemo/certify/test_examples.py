@@ -105,7 +105,7 @@ def test_each_example_has_a_service():
     ("service", "method"),
     [
         ("totals", "by the last value of each key"),
-        ("billing", "by the input's number in the value"),
+        ("billing", "by the input's id in the value"),
         ("cashier", "by id_of"),
     ],
 )

@@ -41,9 +41,27 @@ def test_the_number_is_found_in_binary_values_beside_random_bytes(encode):
     orders = records("orders", (encode(number) + random.randbytes(40) for number in NUMBERS))
     values = (random.randbytes(random.randrange(30, 40)) + encode(number) for number in NUMBERS if number != 100_500)
     matching = identifiers().matcher().match(orders, records("invoices", values))
-    assert matching.method == "by the input's number in the value"
+    assert matching.method == "by the input's id in the value"
     assert matching.missing == [orders[499]]
     assert {len(match.outputs) for match in matching.matches} == {0, 1}
+
+
+@pytest.mark.parametrize(
+    "encode",
+    [
+        lambda name: b"\x0a%c%s" % (len(name), name),
+        lambda name: b"\0%c%s" % (2 * len(name), name),
+        b"35=8\x0111=%s\x01".__mod__,
+    ],
+    ids=["protobuf", "avro", "fix"],
+)
+def test_the_ids_of_a_sample_file_are_found_in_binary_values(encode):
+    random = Random(1)
+    names = [b"ORD-%030X" % random.getrandbits(100) for _ in range(100)]
+    orders = records("orders", (b'{"id": "%s", "item": "book"}' % name for name in names))
+    invoices = records("invoices", (encode(name) + random.randbytes(8) + b"\0" for name in names[:40] + names[41:]))
+    matcher = identifiers(samples=[order.value for order in orders]).matcher()
+    assert matcher.match(orders, invoices).missing == [orders[40]]
 
 
 def test_binary_values_without_the_number_are_only_counted():

@@ -361,12 +361,23 @@ def test_the_faults_begin_after_the_warm_up(cluster, service, warm_up_s):
 
 def test_a_count_waits_for_the_first_commit_of_the_group(cluster):
     class CommitsLate(Shop):
+        def write(self, orders):  # it skips the first order, as with auto.offset.reset=latest
+            super().write([order for order in orders if order != "100001"])
+
         def commit(self):
             if cluster.now_s > 25:
                 super().commit()
 
     assert cluster.certify(f"{SHORT} --feed 10/s {KILL}", CommitsLate) == PASSED
     assert 25 < cluster.times_s("kill")[0] < 26
+
+
+def test_a_count_does_not_wait_long_for_a_service_that_reads_everything_and_never_commits(cluster):
+    assert (
+        cluster.certify(f"{SHORT} --feed 10/s {KILL}", type("NeverCommits", (Shop,), {"commit": lambda _: None}))
+        == PASSED
+    )
+    assert cluster.times_s("kill")[0] < 10
 
 
 def test_a_fault_aims_at_the_latest_write_and_waits_until_that_has_followed_its_leader(cluster):
