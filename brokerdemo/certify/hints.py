@@ -25,8 +25,14 @@ def on_exact_matching(options: CertifyOptions, outputs: Sequence[TopicRecord]) -
     if any(is_binary(record.value) for record in outputs) and not options.decode:
         how = _written(options, "--decode 'protoc --decode_raw'", "id_of=lambda record: parse(record.value).order_id")
         return f"to match outputs exactly, make their id readable, for example with {how}"
-    # Any place will do, because the matching finds it.
-    return "to match outputs exactly, let each repeat the {n} of its input in its key, its value or a header"
+    return f"to match outputs exactly, let each repeat the id of its input, for example with {_example_ids(options)}"
+
+
+def _example_ids(options: CertifyOptions) -> str:
+    """Return the option that names the place of the id in the inputs and in the outputs."""
+    in_inputs = "value" if options.feed.templates == Feed().templates else "field:id"
+    places = [f"{options.reads or 'input'}={in_inputs}", f"{options.output_topics[0]}=header:order"]
+    return _written(options, " ".join(f"--id {place}" for place in places), f"id_of={places}")
 
 
 def on_undecided_outputs(options: CertifyOptions) -> str:
@@ -39,9 +45,7 @@ def on_undecided_outputs(options: CertifyOptions) -> str:
 def on_unmatched_ids(options: CertifyOptions) -> str:
     """Return what to do if the user's ids tie no output to an input."""
     if isinstance(options.id_of, IdPlaces):
-        places = f"{options.reads or 'input'}=field:id", f"{options.output_topics[0]}=field:order"
-        example = _written(options, " ".join(f"--id {place}" for place in places), f"id_of={list(places)}")
-        return f"name the place of the id in each topic, such as {example}"
+        return "name the place of the id for each topic, as TOPIC=key, TOPIC=header:NAME or TOPIC=field:PATH"
     return "return the same id for an input and for its output"
 
 

@@ -217,7 +217,7 @@ def test_a_filter_that_drops_most_lines_of_a_repeating_file_is_no_idempotent_con
 def test_outputs_that_are_only_counted_say_so_and_fail_only_by_a_control(cluster, service, lines):
     assert certify(cluster, service, lines=lines) == PASSED
     assert "verdict  passed; its outputs were only counted" in cluster.err
-    assert ("put {n} into the id" if lines else "let each repeat the {n} of its input") in cluster.err
+    assert ("put {n} into the id" if lines else "--id orders=value --id invoices=header:order") in cluster.err
 
 
 @pytest.mark.parametrize(("service", "lines"), [(Anonymous, ()), (Shop, ["ann", "bob", "eve"])])
