@@ -153,10 +153,12 @@ def show_summary(faults: Sequence["FaultReport"], incident: "IncidentReport | No
 
 
 def show_stop(report: "StopReport") -> None:
-    """Print the summary of a restart."""
+    """Print the summary of a restart, and point to its incident if that includes a fault."""
     from brokerdemo.observe.timeline import timeline_of_stop  # slow to import
 
-    show(timeline_of_stop(report))
+    incident = live_incident(opt.client(), report["stop"])
+    has_fault = incident is not None and bool(incident["reports"])
+    show(timeline_of_stop(report), *[f"brokerdemo timeline {report['stop']}"] if has_fault else ())
 
 
 def show(timeline: "Timeline", *more: str) -> None:

@@ -158,8 +158,7 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
     partitions |= health.partitions_of(found.get("internal_topics", []))
     if wide and partitions:
         lines += _partition_lines(partitions)
-    scheduled = [due["broker"] for due in found.get("replica_moves_due", ())]
-    if problems := health.problems(found) + health.orphan_lines(found, scheduled):
+    if problems := health.problems(found) + health.orphan_lines(found):
         lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
     return lines + _moves(found) + _next_steps(found)
 

@@ -128,10 +128,10 @@ def lines_of(selected: Iterable[t.Condition]) -> list[str]:
     return lines
 
 
-def orphan_lines(status: "Status", ignored: Collection[int] = ()) -> list[str]:
-    """Say which partitions have replicas on removed brokers other than the `ignored`, and how to move them."""
+def orphan_lines(status: "Status") -> list[str]:
+    """Say which partitions have replicas on removed brokers, and how to move them."""
     state = as_model(status)
-    if not (orphans := on_removed_brokers(state, state.removed.difference(ignored))):
+    if not (orphans := on_removed_brokers(state, state.removed)):
         return []
     needed = max(len(state.partitions[TopicPartition.parse(name)].target) for name in orphans[0].subjects)
     add = f"brokerdemo add {needed - len(state.brokers)}, then " if needed > len(state.brokers) else ""

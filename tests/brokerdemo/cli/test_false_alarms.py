@@ -55,3 +55,11 @@ def test_remove_and_status_say_how_to_move_the_replicas_of_a_removed_broker(run,
     (tmp_path / "plan.json").write_text(run("reassign plan").out)
     run(f"reassign apply {tmp_path / 'plan.json'}")
     assert "removed" not in run("status --check").out
+
+
+def test_status_names_a_removed_broker_while_its_replicas_wait_for_their_move(run):
+    up(run, "-n 3 --load 0 --topic demo:3:2 --set reassign.delay.ms=600000")
+    run("kill 1")
+    assert "brokerdemo timeline s1" in run("restart 2").out, "the restart is a part of the kill's incident"
+    run("remove 1")
+    assert "on the removed broker 1" in run("status").out
