@@ -6,11 +6,14 @@ Otherwise a control would find the ids that the service has seen, or add to its 
 import os
 import re
 import shutil
+import subprocess
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from brokerdemo.cluster import state_dir
 from brokerdemo.harness.programs.tree_size import smallest_within_limits
 
 STREAMS_STATE = "kafka-streams"
@@ -74,22 +77,26 @@ def _mirror(directory: Path | None, copy: Path) -> None:
     """Copy the small files and directories of a directory, if it exists, and link to the others."""
     copy.mkdir()
     entries = list(directory.glob("*")) if directory else []
-    candidates = (entry for entry in entries if os.path.isfile(entry) or not entry.name.startswith("."))
-    small, _ = smallest_within_limits(entry for entry in candidates if not entry.is_symlink())
+    small, _ = smallest_within_limits(filter(_may_be_copied, entries))
+    if small:
+        _copy(small, copy)
     for entry in entries:
-        if entry not in small or not _has_copied(entry, copy / entry.name):
+        if not os.path.lexists(copy / entry.name):
             (copy / entry.name).symlink_to(entry)
 
 
-def _has_copied(original: Path, copy: Path) -> bool:
-    """Copy a file or a tree. Return False if it is or has a socket, a named pipe, or a file that cannot be read."""
-    try:
-        if original.is_dir():
-            shutil.copytree(original, copy, symlinks=True)
-        else:
-            shutil.copy2(original, copy)
-    except OSError:
-        shutil.rmtree(copy, ignore_errors=True)
-        copy.unlink(missing_ok=True)
+def _may_be_copied(entry: Path) -> bool:
+    """Return False for a link, a socket, a named pipe, a hidden directory, and the directory of our own clusters."""
+    if entry.is_symlink():
         return False
-    return True
+    is_visible_directory = os.path.isdir(entry) and not entry.name.startswith(".")
+    return os.path.isfile(entry) or (is_visible_directory and not state_dir.home().resolve().is_relative_to(entry))
+
+
+def _copy(originals: Sequence[Path], directory: Path) -> None:
+    """Copy files and trees into a directory, as far as they can be read.
+
+    Another process does that. If this one closed a file, it would lose its POSIX locks on it, such as those of a
+    SQLite connection that a test has open.
+    """
+    subprocess.run(["cp", "-RPp", *originals, directory], stderr=subprocess.DEVNULL)

@@ -5,6 +5,7 @@ describe how a service reacts to that.
 """
 
 import shlex
+import shutil
 import signal
 from collections import defaultdict
 from contextlib import asynccontextmanager, nullcontext, redirect_stderr, redirect_stdout
@@ -14,7 +15,7 @@ from typing import NamedTuple
 
 import trio
 
-from brokerdemo.certify import certification, check, control, deployment, feeder, traffic
+from brokerdemo.certify import certification, check, control, deployment, feeder, initial_state, traffic
 from brokerdemo.cli import app
 from brokerdemo.harness.observation.waiting import wants_view
 from brokerdemo.judge.records import OWN_CLIENT_ID
@@ -161,6 +162,7 @@ class Simulation(SimulatedLogs):
             (deployment, "offer", lambda _command, line, _stdin: self.shop.accept(line.decode().strip())),
             (feeder, "connected", lambda *_: nullcontext((None, None))),
             (feeder, "open_writer", self._open_writer),
+            (initial_state, "_copy", _copy_without_process),
             (traffic, "connected", lambda *_: nullcontext((None, None))),
             (traffic, "partition_count", lambda *_: _returning(1)),
             (traffic, "Consumer", lambda topic, _, to_end, whole: SimpleNamespace(topic=topic, to_end=to_end)),
@@ -327,6 +329,11 @@ class Simulation(SimulatedLogs):
 
     async def remove_members(self, group):
         self.note(f"empty {group}")
+
+
+def _copy_without_process(originals, directory):
+    for original in originals:
+        (shutil.copytree if original.is_dir() else shutil.copy)(original, directory / original.name)
 
 
 async def _returning(value):
