@@ -1,8 +1,10 @@
 """Runs Apache Kafka on loopback, for benchmarks and for `make peers`. It needs Java and Maven.
 
-Kafka 3.9 runs with Apache ZooKeeper, and Kafka 4.3 in KRaft mode. Both have Kafka's default settings.
+Kafka 3.9 runs with Apache ZooKeeper, and Kafka 4.3 in KRaft mode. Both have Kafka's default settings. The variable
+KAFKA_VERSION selects another version for KRaft mode, such as 4.4.0.
 """
 
+import os
 import shlex
 import signal
 import socketserver
@@ -24,7 +26,7 @@ from coordination.testing import apache
 from coordination.testing.process import Process
 
 VERSION = "3.9.2"
-KRAFT_VERSION = "4.3.0"
+KRAFT_VERSION = os.environ.get("KAFKA_VERSION", "4.3.0")
 JVM = ("-server", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
 """The options with which Kafka's own scripts start a broker."""
 SMALL_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m")
@@ -141,7 +143,7 @@ def with_kraft(
     jvm: Sequence[str] = SMALL_JVM,
     settings: Mapping[str, str] | None = None,
 ) -> Iterator[Kafka]:
-    """Run `count` brokers of Kafka 4.3 during the block. By default, each of them is also a controller.
+    """Run `count` brokers of Kafka 4 during the block. By default, each of them is also a controller.
 
     With `has_acls`, the SASL user may do only what an ACL allows.
     """
