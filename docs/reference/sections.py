@@ -8,6 +8,9 @@ from importlib import import_module
 from pkgutil import resolve_name
 from typing import Any, get_args, is_typeddict
 
+import typer
+
+from brokerdemo.cli import app
 from brokerdemo.cluster.up_options import UpOptions, up_options
 from brokerdemo.harness.control.cluster_arguments import FIELDS
 from brokerdemo.observe import event_types
@@ -67,15 +70,22 @@ def table(header: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     return "\n".join(lines)
 
 
-def prose(doc: Docstring) -> Iterator[str]:
-    """Yield the text of a docstring, followed by its arguments, result and errors as a list."""
-    for paragraph in (doc.text or MISSING).split("\n\n"):
-        if paragraph.startswith("    "):
+def paragraphs(text: str) -> Iterator[str]:
+    """Yield the paragraphs and lists of a text, wrapped again. Examples and tables keep their lines."""
+    for paragraph in text.split("\n\n"):
+        if paragraph.startswith(("    ", "|")):
             yield paragraph
+        elif paragraph.startswith("\b\n"):  # click's mark for lines that must not be wrapped
+            yield textwrap.indent(paragraph.removeprefix("\b\n"), "    ")
         elif paragraph.startswith("* "):
             yield "\n".join(wrap(item, "* ") for item in paragraph[2:].split("\n* "))
         else:
             yield wrap(paragraph)
+
+
+def prose(doc: Docstring) -> Iterator[str]:
+    """Yield the text of a docstring, followed by its arguments, result and errors as a list."""
+    yield from paragraphs(doc.text or MISSING)
     items = [f"`{name}`: {text}" for name, text in doc.items("Args")]
     items += [f"**{kind}:** {doc.sections[kind]}" for kind in ("Returns", "Yields") if kind in doc.sections]
     items += [f"**Raises** `{error}`: {text}" for error, text in doc.items("Raises")]
@@ -174,6 +184,43 @@ def keeper_errors() -> Iterator[str]:
             (code(error.__name__), code(error.__base__.__name__), number, " ".join([doc.text or MISSING, *attributes]))
         )
     yield table(("exception", "subclass of", "`code`", "meaning"), rows)
+
+
+# --- Commands
+
+
+def commands_of(command: Any, name: str) -> Iterator[tuple[str, Any]]:
+    """Yield the full name and the click object of each command in a group and its subgroups."""
+    if not hasattr(command, "commands"):
+        yield name, command
+        return
+    for subname, subcommand in command.commands.items():
+        yield from commands_of(subcommand, f"{name} {subname}")
+
+
+def commands() -> Iterator[str]:
+    """Describe the commands whose docstring continues after a form feed, where `--help` ends.
+
+    Each entry of the `Args` section names an option or an argument, and is shown after that parameter's help.
+    """
+    for name, command in sorted(commands_of(typer.main.get_command(app.build(None)), "brokerdemo")):
+        summary, _, details = (command.help or "").partition("\f")
+        if not details:
+            continue
+        doc = Docstring(details)
+        yield f"## {name}"
+        yield from paragraphs(summary.strip())
+        yield from paragraphs(doc.text)
+        helps = {spelling: parameter.help for parameter in command.params for spelling in spellings(parameter)}
+        for parameter, text in doc.items("Args"):
+            yield wrap(f"**`{parameter}`**: {helps[parameter]} {text}")
+
+
+def spellings(parameter: Any) -> list[str]:
+    """Return the names of an option, such as `--brokers` and `-n`, or the name of an argument, such as `TARGET`."""
+    if parameter.param_type_name == "argument":
+        return [(parameter.metavar or parameter.name.upper()).strip("[].")]
+    return [*parameter.opts, *parameter.secondary_opts]
 
 
 # --- pytest
@@ -313,7 +360,7 @@ def metrics() -> Iterator[str]:
 SECTIONS: dict[str, Callable[..., Iterator[str]]] = {
     section.__name__: section
     for section in (
-        events, exports, fixtures, keeper_errors, marker_brokers, marker_explore, metrics, objects, pytest_options,
-        settings,
+        commands, events, exports, fixtures, keeper_errors, marker_brokers, marker_explore, metrics, objects,
+        pytest_options, settings,
     )
 }  # fmt: skip
