@@ -54,7 +54,15 @@ RACK_LENGTH_MAX = 249
 # Kept small, because a new coordinator must read its partition's whole log before it can serve.
 INTERNAL_SEGMENT_BYTES_MAX = 1 << 20
 PRODUCER = "producer"
+RACK_AWARE_SELECTOR = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 COMPRESSIONS = {"uncompressed": Compression.NONE} | {codec.name.lower(): codec for codec in Compression if codec}
+
+
+def _replica_selector(text: str) -> str:
+    if text not in ("", RACK_AWARE_SELECTOR):
+        raise ValueError(f"Java plugins are not supported; use {RACK_AWARE_SELECTOR}, or leave it empty")
+    return text
+
 
 SETTINGS = ConfigDef()
 
@@ -87,6 +95,10 @@ AUTO_REPLICA_REBALANCE = SETTINGS.define(
 BROKER_RACK = SETTINGS.define(
     "broker.rack", "", short_text(RACK_LENGTH_MAX), (BROKER,),
     "The broker's rack. The replicas of a partition are spread across racks.",
+)  # fmt: skip
+REPLICA_SELECTOR = SETTINGS.define(
+    "replica.selector.class", "", Validator(_replica_selector, ConfigType.STRING), (CLUSTER,),
+    f"With {RACK_AWARE_SELECTOR}, consumers fetch from a replica in their client.rack.",
 )  # fmt: skip
 ADVERTISED_LISTENERS = SETTINGS.define(
     "advertised.listeners", "", Validator(lambda text: format_endpoints(parse_endpoints(text)), ConfigType.STRING),
