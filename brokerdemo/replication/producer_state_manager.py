@@ -95,6 +95,16 @@ class ProducerStateManager:
         begun = sorted(producer.transaction_offset for producer in self.producers.values())
         self._transactions = {first: NO_OFFSET for first in begun if first != NO_OFFSET}
 
+    def assert_invariants(self, log_end_offset: int) -> None:
+        """Assert that the producers agree with the list of transactions, and with a log that ends at this offset."""
+        open_offsets = [first for first, marker in self._transactions.items() if marker == NO_OFFSET]
+        begun_offsets = sorted(producer.transaction_offset for producer in self.with_open_transaction().values())
+        assert open_offsets == begun_offsets, "the list has the producers' open transactions, in log order"
+        assert max(open_offsets, default=NO_OFFSET) < log_end_offset, "every open transaction begins in the log"
+        for producer in self.producers.values():
+            if producer.batches:
+                assert producer.batches[-1].last_offset < log_end_offset, "only a stored batch can have a duplicate"
+
     def first_unstable_offset(self, high_watermark: int) -> int | None:
         """Return the first offset of the oldest transaction that is open or has an uncommitted marker, or None."""
         while self._transactions:

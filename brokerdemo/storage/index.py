@@ -75,6 +75,10 @@ class OffsetIndex(_Index):
 
     _entry, _key_type = struct.Struct(">ii"), "i"
 
+    def add(self, key: int, value: int) -> None:
+        assert value > self.last[1], "positions increase"
+        super().add(key, value)
+
     def position_before(self, offset: int) -> int:
         """Return the position from which to scan for `offset`: that of its batch or of an earlier one."""
         place = bisect_right(self._keys, offset)

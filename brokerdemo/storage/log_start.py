@@ -49,6 +49,7 @@ class LogStart:
 
     def advance(self, offset: int) -> None:
         """Store a higher log start offset, and drop the segments before it. May raise `OSError`."""
+        assert offset <= self._segments.end_offset, "the log start offset never passes the log end offset"
         if not self._segments.last.size_bytes:
             self._segments.last.create()  # its name may be all that preserves the log end offset
         offset = max(offset, self.checkpoint)
@@ -71,6 +72,7 @@ class LogStart:
     def finish_sync(self, pending: PendingDeletion) -> int | None:
         """Remove the files of the dropped segments. Return the deferred offset if the log may now advance to it."""
         for segment in pending.dropped_segments:
+            assert segment.base_offset < self._segments.start_offset, "no segment of the log is deleted"
             delete_segment(segment)
         removed = set(pending.dropped_segments)
         self._dropped_segments = [segment for segment in self._dropped_segments if segment not in removed]

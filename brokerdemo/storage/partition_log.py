@@ -149,6 +149,18 @@ class PartitionLog:
         """True if compaction is enabled, or may have removed records while it was."""
         return self.settings.compact or self.was_compacted
 
+    def _assert_invariants(self) -> None:
+        """Assert that all parts of the log agree on where it starts and ends. Call it after either has jumped."""
+        start_offset, end_offset = self.first_offset, self.log_end_offset
+        assert start_offset <= self.log_start_offset <= end_offset, "the log start offset lies within the log"
+        assert self._segments.last.end_offset == end_offset, "the active segment ends where the log ends"
+        assert self.flushed_offset <= end_offset, "the next record does not count as synced"
+        assert self.clean_offset <= end_offset, "the next record does not count as compacted"
+        if epochs := self.leader_epochs.entries:
+            assert start_offset <= epochs[0].start_offset, "no leader epoch starts before the first segment"
+            assert epochs[-1].start_offset <= end_offset, "no leader epoch starts after the end of the log"
+        self._producers.assert_invariants(end_offset)
+
     # --- opening
 
     @classmethod
@@ -172,6 +184,7 @@ class PartitionLog:
                 log._lower_checkpoints(log.log_end_offset)
                 log.files.written_epochs, log.leader_epochs = load_epochs(log.files.epochs_path, log._segments)
                 log.producers.forget_transactions_before(log.log_start_offset)
+        log._assert_invariants()
         return log
 
     # --- appending
@@ -276,6 +289,7 @@ class PartitionLog:
         if self.files.rejection:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, self.files.rejection)
         segment = self._segments.last
+        assert headers[0][0].base_offset >= segment.end_offset, "an append never reuses an offset"
         try:
             self.files.write_epochs(self.leader_epochs.entries)
             if segment.size_bytes and self._must_roll(segment, size, headers[-1][0]):
@@ -287,9 +301,11 @@ class PartitionLog:
             if isinstance(error, UnfinishedWriteError):
                 self.files.rejection = str(failure)
             raise failure from error
+        file_bytes = segment.size_bytes + size
         for header, marker in headers:
             segment.note(header)
             self._producers.note(header, marker)
+        assert segment.size_bytes == file_bytes, "the indexes cover exactly the bytes that were written"
         self._segments.end_offset = segment.end_offset
         self._unsaved_batches += len(headers)
         unsaved_bytes = segment.size_bytes - self._unsaved_from
@@ -322,6 +338,7 @@ class PartitionLog:
         segment = Segment(self.directory, self.log_end_offset)
         self._segments.append(segment)
         self._unsaved_batches = self._unsaved_from = 0
+        self._assert_invariants()
         return segment
 
     def _save(self) -> None:
@@ -367,6 +384,7 @@ class PartitionLog:
         """
         if flush.truncations != self.truncations or self.files.rejection:
             return
+        assert flush.end_offset <= self.log_end_offset, "only a truncation lowers the log end offset"
         if flush.end_offset > self.flushed_offset:
             # This file need not be synced: an older value only makes the repair after a power cut read more.
             write_offset(self.files.recovery_point_path, flush.end_offset)
@@ -481,6 +499,7 @@ class PartitionLog:
             self._producers.replay(self._segments)
         self.producers.forget_transactions_before(self.log_start_offset)
         self._save()
+        self._assert_invariants()
 
     def restart_at(self, offset: int) -> None:
         """Remove all records and continue at `offset`, as a follower must when it is behind the leader's log start."""
@@ -551,6 +570,7 @@ class PartitionLog:
         self.leader_epochs.advance_start_to(self.first_offset)
         self._producers.aborted.advance_start_to(self.first_offset)
         self.producers.forget_transactions_before(self._start.checkpoint)
+        self._assert_invariants()
 
     # --- compaction
 
@@ -583,6 +603,7 @@ class PartitionLog:
     def note_cleaned(self, offset: int) -> None:
         """Persist the offset up to which the log has been compacted, unless the log is closed or deleted."""
         if not self.files.rejection:
+            assert offset <= self.log_end_offset, "the cleaner starts again after a truncation"
             with self.files.storage_errors():
                 write_offset(self.files.clean_path, offset)
             self.clean_offset, self.was_compacted = offset, True

@@ -52,6 +52,14 @@ class StoredProducers:
         self.offsets = sorted(offsets)
         self._directory = directory
 
+    def assert_invariants(self, log_end_offset: int) -> None:
+        """Assert that no snapshot, aborted transaction or producer describes records that the log does not have."""
+        assert self.offsets == sorted(set(self.offsets)), "the snapshots are in ascending order"
+        assert max(self.offsets, default=0) <= log_end_offset, "no snapshot is ahead of the log"
+        if self.aborted.entries:
+            assert self.aborted.entries[-1].last_offset < log_end_offset, "every abort marker is in the log"
+        self.state.assert_invariants(log_end_offset)
+
     def note(self, header: BatchHeader, marker: TxnMarker | None) -> None:
         """Update the state for the next batch in the log. `marker` is the content of a control batch."""
         aborted = self.state.update(header, marker)
@@ -186,6 +194,7 @@ class TransactionIndex:
 
     def add(self, entry: AbortedTransaction) -> None:
         """Append an entry, unless it is already present because its marker is being replayed."""
+        assert entry.last_stable_offset <= entry.last_offset + 1, "the last stable offset is not beyond the log"
         if not self.entries or entry.last_offset > self.entries[-1].last_offset:
             self.entries.append(entry)
             self._note_change(entry.last_offset)
@@ -221,13 +230,13 @@ class TransactionIndex:
 
     def overlapping(self, begin: int, end: int) -> list[AbortedTransaction]:
         """Return the aborted transactions that may have records between the offsets `begin` and `end`."""
-        found = []
+        overlapping = []
         for entry in self.entries[self._behind(begin) :]:
             if entry.first_offset < end:
-                found.append(entry)
+                overlapping.append(entry)
             if entry.last_stable_offset >= end:
                 break
-        return found
+        return overlapping
 
     def _behind(self, offset: int) -> int:
         """Return the number of entries whose marker is before `offset`."""

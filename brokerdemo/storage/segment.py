@@ -177,6 +177,10 @@ class Segment:
     def write_indexes(self) -> None:
         """Write the new index entries to disk. After an `OSError`, the next call writes them."""
         self._add_time_entry()
+        (_, last_position), (last_timestamp_ms, _) = self._offset_index.last, self._time_index.last
+        assert last_position <= self.size_bytes, "the offset index points into the file"
+        if self.max_timestamp_ms >= 0:
+            assert last_timestamp_ms == self.max_timestamp_ms, "retention reads the highest timestamp from the index"
         self._offset_index.write()
         self._time_index.write()
 

@@ -122,6 +122,8 @@ class Segments:
 
     def append(self, segment: Segment) -> None:
         """Close the active segment and make `segment` the active one."""
+        assert segment.base_offset == self.end_offset, "a new segment starts at the log end offset"
+        assert segment.base_offset > self.last.base_offset, "no two segments have the same file name"
         self.last.close()
         self._segments.append(segment)
         self.last = segment
@@ -134,6 +136,7 @@ class Segments:
 
     def truncate(self, offset: int) -> None:
         """Remove the batch that contains `offset` and all later ones, and begin a new, empty segment."""
+        assert self.start_offset <= offset < self.end_offset, "the offset lies within the log"
         segment, _ = self.holding(offset)
         position = segment.position_of(offset)
         while self._segments[-1] is not segment:
@@ -153,6 +156,7 @@ class Segments:
         if position == 0:
             self._segments.pop()  # not earlier, because a disk error must leave at least one segment
         self._segments.append(self.last)
+        assert self.end_offset <= offset, "no record at or after the offset remains"
 
     def replace(self, old: list[Segment], new: Segment) -> None:
         """Replace the segments `old` with their compacted version `new`.
@@ -162,11 +166,14 @@ class Segments:
         directory is synced after each stage, because a power cut may otherwise keep a later change and undo an earlier
         one.
         """
+        at = self._segments.index(old[0])
+        assert self._segments[at : at + len(old)] == old, "only adjacent segments are merged"
+        assert old[-1] is not self.last, "the active segment is never compacted"
+        assert new.base_offset == old[0].base_offset, "compaction does not move the start of a segment"
         path = old[0].path
         new.rename(f"{path}.{old[-1].base_offset}{SWAP}")
         sync_directory(Path(path).parent)
         _complete_swap(new, old[0], old[1:])
-        at = self._segments.index(old[0])
         self._segments[at : at + len(old)] = [new]
         new.close()
 
@@ -183,14 +190,14 @@ class Segments:
                     return None
                 if header.max_timestamp_ms >= timestamp_ms and header.last_offset >= from_offset:
                     batch = segment.open().read(header.size_bytes, begin)
-                    found = _first_record_since(timestamp_ms, from_offset, header, batch)
-                    if found is not None:
-                        return found if found.offset < up_to_offset else None
+                    record = _first_record_since(timestamp_ms, from_offset, header, batch)
+                    if record is not None:
+                        return record if record.offset < up_to_offset else None
         return None
 
     def latest(self, from_offset: int, up_to_offset: int) -> TimestampOffset | None:
         """Return the first record with the highest timestamp in the offset range, or None."""
-        older = (one for one in self._segments if one.size_bytes and one.base_offset < up_to_offset)
+        older = (segment for segment in self._segments if segment.size_bytes and segment.base_offset < up_to_offset)
         highest_ms = max((segment.max_timestamp_before(up_to_offset) for segment in older), default=-1)
         return self.first_since(highest_ms, from_offset, up_to_offset) if highest_ms >= 0 else None
 

@@ -432,3 +432,11 @@ def test_a_truncation_at_the_log_end_removes_an_epoch_that_retention_has_emptied
     log.delete_old_segments(FOREVER, 1)
     log.truncate_to(1)
     assert log.leader_epochs.entries == []
+
+
+def test_a_truncation_that_leaves_a_producer_ahead_of_the_log_fails_an_assertion(open_log: Open, monkeypatch) -> None:
+    log = open_log()
+    log.append_as_leader(memoryview(build([Record(b"v")], producer_id=7, producer_epoch=0, base_sequence=0)), 0)
+    monkeypatch.setattr("brokerdemo.storage.producer_snapshots.StoredProducers.replay", Mock())
+    with pytest.raises(AssertionError, match="only a stored batch can have a duplicate"):
+        log.truncate_to(0)
