@@ -1,4 +1,4 @@
-"""Compares the verdicts on small services after a kill, a pause, a shutdown and a rolling restart, on Kafka and here.
+"""Compares the verdicts on small services after kills, a pause, a shutdown and a rolling restart, on Kafka and here.
 
     python -m bench.like_kafka [FAULT ...] [--on 4.3 4.3 like-kafka ours] [--services NAME ...]
 
@@ -29,13 +29,15 @@ from bench import differences, relays
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, partition_of
 from coordination.testing import apache
 
-FAULTS = ("kill", "pause", "stop", "rolling")
+FAULTS = ("kill", "second_kill", "pause", "stop", "rolling")
 SYSTEMS = ("4.3", "like-kafka", "ours")
 ORDER_INTERVAL_S = 0.1
 WARM_UP_ORDERS = (1, 30)
 """The first order waits until all services have started, so that no backlog fills a small buffer."""
 ORDERS_AFTER_FAULT = 250
 PAUSE_S = 20
+SECOND_KILL_AFTER_S = 4
+"""The first broker's session has not expired by then, so its partitions fail over to a broker that is dead too."""
 READY_WITHIN_S = 120
 DELIVERED_WITHIN_S = 65
 """Counted from the last order. It is longer than the clients' default timeouts for a request and for a session."""
@@ -209,35 +211,43 @@ def _wait_until_in_sync(admin: AdminClient) -> None:
         time.sleep(1)
         with suppress(KafkaException):
             topics = admin.list_topics(timeout=5).topics.values()
-            if all(len(one.isrs) == len(one.replicas) for topic in topics for one in topic.partitions.values()):
+            partitions = [partition for topic in topics for partition in topic.partitions.values()]
+            if all(len(partition.isrs) == len(partition.replicas) for partition in partitions):
                 return
     raise TimeoutError(f"a restarted broker is not in sync after {READY_WITHIN_S} s")
 
 
 def _inject(fault: str, act: differences.Act, admin: AdminClient, brokers: Sequence[int]) -> None:
-    """Apply a fault to the first of the brokers, or restart all of them in turn."""
+    """Apply a fault to the first of the brokers, kill the first two, or restart all of them in turn."""
     time.sleep(random.uniform(0, ORDER_INTERVAL_S))  # otherwise a signal would always meet a request in flight
     if fault == "rolling":
         for broker in brokers:
             act("restart", broker)
             _wait_until_in_sync(admin)
-        return
-    act(fault, brokers[0])
-    if fault == "pause":
+    elif fault == "second_kill":
+        act("kill", brokers[0])
+        time.sleep(SECOND_KILL_AFTER_S)
+        act("kill", brokers[1])
+    elif fault == "pause":
+        act("pause", brokers[0])
         time.sleep(PAUSE_S)
         act("resume", brokers[0])
+    else:
+        act(fault, brokers[0])
 
 
 def judge(system: str, fault: str, names: Sequence[str]) -> Verdicts:
     """Run these services through one fault on a new cluster."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="like-kafka-")))
-        bootstrap, act = stack.enter_context(differences.cluster_of(system))
+        # Without a separate controller, Kafka would lose its quorum with the second broker.
+        cluster = differences.cluster_of(system, separate_controller=fault == "second_kill")
+        bootstrap, act = stack.enter_context(cluster)
         # The loss of Kafka's active controller adds an election of the quorum, which we do not imitate.
         controller = trio.run(differences.controller_of, bootstrap)
-        affected, other = (broker for broker in (1, 2, 3) if broker != controller)
+        affected, other, third = sorted((1, 2, 3), key=lambda broker: broker == controller)
         client = {**differences.CLIENT, "bootstrap.servers": bootstrap}
-        _create_topics(client, names, lambda leads: [affected, other, controller] if leads else [other, controller])
+        _create_topics(client, names, lambda leads: [affected, other, third] if leads else [other, third])
         admin = AdminClient(client)
         services = [
             stack.enter_context(_started(name, [bootstrap, _identity(admin, name, affected)], directory))
@@ -253,7 +263,7 @@ def judge(system: str, fault: str, names: Sequence[str]) -> Verdicts:
             raise RuntimeError(f"services have failed before the fault: {failed}")
 
         pool = stack.enter_context(ThreadPoolExecutor())  # the orders continue while a broker shuts down
-        injected = pool.submit(_inject, fault, act, admin, [affected, other, controller])
+        injected = pool.submit(_inject, fault, act, admin, [affected, other, third])
         while shop.orders < sum(WARM_UP_ORDERS) + ORDERS_AFTER_FAULT or not injected.done():
             shop.order()
         injected.result()
