@@ -15,11 +15,4 @@ An exercise is a folder below `exercises/`; docs/teaching.md says how to write o
 
 from coordination.moved_modules import keep_importable
 
-keep_importable(
-    __name__,
-    {
-        "brokerdemo.exercise.referee": "processes",
-        "brokerdemo.harness.zookeeper.history": "history",
-        "brokerdemo.harness.zookeeper.proxy": "proxy",
-    },
-)
+keep_importable(__name__)

@@ -60,4 +60,4 @@ These modules run the program:
 
 from coordination.moved_modules import keep_importable
 
-keep_importable(__name__, {"brokerdemo.explore.execution": "runner"})
+keep_importable(__name__)

@@ -14,36 +14,4 @@ Users import the public names from `brokerdemo.scenario`.
 
 from coordination.moved_modules import keep_importable
 
-keep_importable(
-    __name__,
-    {
-        "brokerdemo.harness.observation.observer": "observer",
-        "brokerdemo.harness.observation.view": "view",
-        "brokerdemo.harness.observation.waiting": "waiting",
-        "brokerdemo.harness.observation.unentered": "unentered",
-        "brokerdemo.harness.observation.checker": "checker",
-        "brokerdemo.harness.observation.convergence": "convergence",
-        "brokerdemo.harness.observation.topic_reader": "topic_reader",
-        "brokerdemo.harness.clients.watch": "watch",
-        "brokerdemo.harness.clients.request_log_reader": "request_log_reader",
-        "brokerdemo.harness.clients.request_log_tail": "request_log_tail",
-        "brokerdemo.harness.control.cluster": "cluster",
-        "brokerdemo.harness.control.selected_request": "selected_request request_faults",
-        "brokerdemo.harness.control.asyncio_bridge": "asyncio_bridge",
-        "brokerdemo.harness.control.fresh_cluster": "fresh_cluster",
-        "brokerdemo.harness.control.isolation": "isolation",
-        "brokerdemo.harness.programs.program": "program",
-        "brokerdemo.harness.programs.program_output": "program_output",
-        "brokerdemo.harness.programs.service": "service",
-        "brokerdemo.harness.programs.feed": "feed",
-        "brokerdemo.harness.programs.feed_files": "feed_files",
-        "brokerdemo.harness.fixtures.synchronous_cluster": "synchronous_cluster",
-        "brokerdemo.harness.fixtures.shell_fixture": "shell_fixture",
-        "brokerdemo.harness.fixtures.failure_report": "failure_report",
-        "brokerdemo.harness.fixtures.evidence_folder": "evidence_folder",
-        "brokerdemo.harness.zookeeper.faults": "zookeeper_faults",
-        "brokerdemo.harness.zookeeper.history": "zookeeper_history",
-        "brokerdemo.harness.zookeeper.points": "zookeeper_points",
-        "brokerdemo.harness.zookeeper.proxy": "zookeeper_proxy",
-    },
-)
+keep_importable(__name__)

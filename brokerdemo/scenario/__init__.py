@@ -39,19 +39,7 @@ _NAMES_BY_MODULE = {
     "brokerdemo.scenario.declare": ("Scenario", "scenario"),
 }
 
-keep_importable(
-    __name__,
-    {
-        "brokerdemo.pytest_plugin.plugin": "pytest_plugin",
-        "brokerdemo.harness.observation.view": "view",
-        "brokerdemo.harness.observation.waiting": "waiting",
-        "brokerdemo.harness.observation.checker": "checker",
-        "brokerdemo.harness.control.cluster": "cluster",
-        "brokerdemo.harness.control.isolation": "isolation",
-        "brokerdemo.harness.fixtures.failure_report": "failure_report",
-        "brokerdemo.harness.fixtures.synchronous_cluster": "synchronous_cluster",
-    },
-)
+keep_importable(__name__)
 
 
 def __getattr__(name: str) -> Any:

@@ -32,4 +32,4 @@ __all__ = [
     "StickyStrategy",
 ]
 
-keep_importable(__name__, {"coordination.discovery.discovery": "provider"})
+keep_importable(__name__)

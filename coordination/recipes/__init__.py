@@ -51,12 +51,4 @@ __all__ = [
     "Znode",
 ]
 
-keep_importable(
-    __name__,
-    {
-        "coordination.client.exactly_once": "retry",
-        "coordination.recipes.lock": "shared_locks",
-        "coordination.recipes.party": "partitioner",
-        "coordination.recipes.queue": "locking_queue",
-    },
-)
+keep_importable(__name__)

@@ -28,4 +28,4 @@ refuses every client that has seen a later zxid, so a client that was connected 
 
 from coordination.moved_modules import keep_importable
 
-keep_importable(__name__, {"coordination.testing.ephemeral_owner": "victim"})
+keep_importable(__name__)

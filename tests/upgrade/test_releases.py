@@ -7,6 +7,7 @@ in expected_differences.toml, and whatever is listed must fail.
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -114,6 +115,8 @@ EXERCISES = {
     "34d4b522": (1, 7, 13, 15),
 }
 """All exercises of the last release, and of earlier ones enough to cover everything that they import."""
+RENAMED: dict[str, str] = {}
+"""The current name of each internal module, class or function that the tests of a release use under an old one."""
 
 
 @pytest.fixture(scope="module")
@@ -130,10 +133,20 @@ def project_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path
             shutil.copytree(ROOT / package, project / package)
         for further_answers in [*project.glob("exercises/*/wrong"), *project.glob("exercises/*/right")]:
             shutil.rmtree(further_answers)  # they take minutes, and use the same names as the start and the solution
+        use_current_names(project / "tests")
         stop_customer_before_clean_up(project / "exercises/15_phone_book/check.py")
         return project
 
     return project_of
+
+
+def use_current_names(tests: Path) -> None:
+    """Replace the internal names of `RENAMED` in a release's tests."""
+    for path in tests.rglob("*.py"):
+        source = path.read_text()
+        for old, current in RENAMED.items():
+            source = re.sub(rf"\b{re.escape(old)}\b", current, source)
+        path.write_text(source)
 
 
 def stop_customer_before_clean_up(check: Path) -> None:

@@ -2,4 +2,4 @@
 
 from coordination.moved_modules import keep_importable
 
-keep_importable(__name__, {"brokerdemo.cluster.operations.fault_rules": "request_faults"})
+keep_importable(__name__)

@@ -16,4 +16,4 @@ The first seven modules do no I/O.
 
 from coordination.moved_modules import keep_importable
 
-keep_importable(__name__, {"brokerdemo.explore.zookeeper.observations": "run"})
+keep_importable(__name__)

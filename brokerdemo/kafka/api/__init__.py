@@ -12,25 +12,7 @@ from brokerdemo.kafka.message_codec import reader, writer
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, tagged
 from coordination.moved_modules import keep_importable
 
-keep_importable(
-    __name__,
-    {
-        __name__: "api_versions",
-        f"{__name__}.configs": "alter_configs config_types describe_configs incremental_alter_configs "
-        "create_acls delete_acls describe_acls",
-        f"{__name__}.group_membership": "consumer_group_heartbeat find_coordinator heartbeat join_group leave_group "
-        "sync_group",
-        f"{__name__}.group_offsets": "offset_commit offset_delete offset_fetch txn_offset_commit",
-        f"{__name__}.groups": "consumer_group_describe delete_groups describe_groups list_groups",
-        f"{__name__}.list_offsets": "offset_for_leader_epoch",
-        f"{__name__}.metadata": "describe_cluster describe_log_dirs describe_quorum leader_hint",
-        f"{__name__}.reassignments": "alter_partition_reassignments elect_leaders list_partition_reassignments",
-        f"{__name__}.topics": "create_partitions create_topics delete_records delete_topics",
-        f"{__name__}.transactions": "add_offsets_to_txn add_partitions_to_txn describe_producers "
-        "describe_transactions end_txn init_producer_id list_transactions write_txn_markers",
-        "brokerdemo.kafka.sasl": "sasl_authenticate sasl_handshake",
-    },
-)
+keep_importable(__name__)
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
