@@ -261,6 +261,15 @@ class Partition:
         ahead = {broker for broker, remote in self._remotes.items() if remote.log_end_offset > self.high_watermark}
         return sorted(set(self.maximal_isr) - ahead - {self.broker_id})
 
+    def followers_at(self, offset: int) -> list[int]:
+        """Return the leader's in-sync followers whose logs have reached `offset`, the most caught-up one first."""
+        progress = [
+            (remote.log_end_offset, self._caught_up_ms(broker, remote), broker)
+            for broker, remote in self._remotes.items()
+            if broker in self.isr and remote.log_end_offset >= max(offset, 0)
+        ]
+        return [broker for *_, broker in sorted(progress, reverse=True)]
+
     # --- the leader's log and its followers
 
     def appended(self, log_end_offset: int) -> None:
