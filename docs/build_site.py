@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[1]
 BUILD = ROOT / "build"
 STAGED = BUILD / "pages"
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
+REFERENCE_INDEX = "docs/reference.md"
 PICTURE_SUFFIXES = (".gif", ".png", ".svg")
 LINK_TARGET = re.compile(r"(?<=\]\()(?!https?:)[^)#]+")
 
@@ -82,15 +83,20 @@ def unescape_pipes(page: str) -> str:
 
 
 def navigation() -> Navigation:
-    """Return a section for each row of the README's table of pages, and one for the reference."""
+    """Return a section for each row of the README's table of pages. The pages of the reference follow its index."""
     table = (ROOT / "README.md").read_text(encoding="utf-8").partition("\n## Documentation\n")[2]
+    index = (ROOT / REFERENCE_INDEX).read_text(encoding="utf-8")
+    subjects = [
+        (title, f"docs/{path}") for title, path in re.findall(r"^\| \[`?(.*?)`?\]\((.*?)\)", index, re.MULTILINE)
+    ]
     sections = {"Home": [("Overview", "README.md")]}
     for purpose, links in re.findall(r"^\| (.*?) \| (\[.*) \|$", table, re.MULTILINE):
-        pages = re.findall(r"\[(.*?)\]\((.*?)\)", links)
-        sections[purpose[0].upper() + purpose[1:]] = [page for page in pages if "docs/reference.md" not in page]
-    index = (ROOT / "docs/reference.md").read_text(encoding="utf-8")
-    subjects = [("Overview", "reference.md"), *re.findall(r"^\| \[`?(.*?)`?\]\((.*?)\)", index, re.MULTILINE)]
-    return sections | {"Reference": [(title, f"docs/{path}") for title, path in subjects]}
+        pages = sections[purpose[0].upper() + purpose[1:]] = []
+        for title, path in re.findall(r"\[(.*?)\]\((.*?)\)", links):
+            pages.append((title, path))
+            if path == REFERENCE_INDEX:
+                pages += subjects
+    return sections
 
 
 def as_toml(sections: Navigation) -> str:
