@@ -63,6 +63,26 @@ def restart(
 
     Waits until the brokers are registered and in sync. If they were running, it then shows which records and
     partitions of yours were affected.
+    \f
+    The command warns first if a partition has too few in-sync replicas to take writes without one of the brokers, for
+    example because another broker is dead. It then continues.
+
+    A restart of running brokers is called a *stop*, and gets an id such as `s1` instead of a fault id. The start of a
+    dead broker gets no id, because it belongs to the fault that killed the broker.
+
+    In the report, a topic is *offline* while a partition has no leader that serves, *stalled* while writes wait for a
+    broker that does not respond, and *rejecting writes* while too few replicas are in sync. A test gets the report as
+    [`Restarted`](scenario.md#class-restarted).
+
+    Args:
+        --clean: This is refused for the coordination service, because the brokers' logs would belong to topics that no
+            longer exist. To test your own ZooKeeper clients against an empty server, use
+            [the `zookeeper` fixture](../testing-zookeeper.md#a-zookeeper-failover).
+        --down-for: The time counts from the broker's exit, and Ctrl-C starts the broker at once. If it stays down for
+            longer than `reassign.delay.ms`, its replicas move to other brokers.
+        --new-port: The old ports stay closed, so a client must learn the new ones from another broker. If all brokers
+            move before the client has asked, it never reconnects. `status` and `brokers.bootstrap` have the new ports,
+            and the cleanup after a test restores the old ones.
     """
     call = verbs.restart(
         targets=targets,
@@ -191,7 +211,12 @@ def remove_brokers(
     within: Annotated[str, opt.timeout("2m")] = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Remove brokers permanently and delete their data."""
+    """Remove brokers permanently and delete their data.
+
+    \f
+    A removal gets no report, so the waits that it causes are not shown. Its outages may appear in the report of the
+    incident before it.
+    """
     on_step = None if as_json else screen.say_step
     within_ms = opt.duration_ms(within, "--within")
     found = opt.client().call(verbs.remove(targets=targets, drain=drain, within_ms=within_ms), on_step)

@@ -123,7 +123,29 @@ def timeline(
         bool, typer.Option("--verbose", help="List every step, also of reassignments and internal topics.")
     ] = False,
 ) -> None:
-    """List what followed a fault or a restart, and time the recovery."""
+    """List what followed a fault or a restart, and time the recovery.
+
+    \f
+    The list has every change up to the next incident, whatever has caused it: faults, elections, changes of the ISR,
+    outages, and each group's new coordinator. Its times count from the fault in the heading. It is shortened in these
+    ways:
+
+    * Similar changes within a quarter of a second share a row, which has the time of the last change.
+    * A finished reassignment is one row, such as `demo/0: replicas 1,2,3 -> 4,2,3, leader 1 -> 4`.
+    * The steps of a restart are left to its table.
+    * Internal topics appear only if they had an outage while yours had none.
+    * A list of more than ten rows omits what the chart shows.
+    * An outage of less than 100 ms that did not begin with a fault appears only in `events`, which omits nothing.
+
+    A restart and a fault are one incident if the fault begins during the restart, or if the restart begins before all
+    replicas are in sync again. The id of either then shows one report, with a heading such as `stop s1, then f1`.
+
+    Args:
+        FAULT: Without an id, the command shows the incident of the latest fault, and then that of a later restart.
+            `--json` then has only the fault, and names the restart in `last_stop`.
+        --verbose: This also adds the steps of restarts, truncations of unacknowledged records, the registration after a
+            start, the supervisor's own connection, and the prober's slow writes even if you have a producer.
+    """
     # This is slow to import, and `events` does not need it.
     from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
 

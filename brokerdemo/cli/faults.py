@@ -88,6 +88,20 @@ def cut(
     """Cut network links.
 
     No traffic gets through: existing connections stay open, and new ones hang. The fault lasts until you run `heal`.
+    \f
+    A leader that is cut from the coordination service stops acknowledging writes a third of the session timeout before
+    it is replaced. If the latency to the service exceeds that margin, the old and the new leader can overlap, and
+    writes with `acks=1` are lost. Writes with `acks=all` are always safe, because the old leader can neither replicate
+    them nor shrink the ISR.
+
+    Links to an external coordination service, and IPv6 links, cannot be cut. A cut leaks in two cases: a process that
+    dies while it is cut off resets its connections, and a process that is cut off while it is paused may send a few
+    packets when it resumes.
+
+    `cut client:shop` also works while a broker is dead, and applies to brokers that start later. A broker recognises
+    the client by its requests, so TCP and TLS handshakes still succeed. The command warns if no client with that id is
+    connected. A test warns if none was connected at the start or at the end of the block. All of this holds for
+    `slow client:shop` too.
     """
     _inject(verbs.cut(targets=a, peers=b or None, one_way=one_way, for_ms=opt.duration_ms(for_, "--for")), as_json)
 
@@ -107,6 +121,16 @@ def slow(
     """Add latency to network links.
 
     The fault lasts until you run `heal`.
+    \f
+    The cluster tolerates a delay of up to a tenth of `session.timeout.ms`. Between brokers, the delay must also stay
+    within a tenth of `replica.lag.time.max.ms`. Up to these limits, the
+    [simulation](../../ARCHITECTURE.md#the-simulation) requires writes, offset commits, transactions, elections and
+    moves to finish while the link is still slow. To use a longer delay without side effects, raise both settings.
+
+    Beyond the limits, followers leave the ISR. Replies from the coordination service also arrive too late to assure a
+    broker that it is still registered, so it fences itself and serves no clients. Its heartbeats might keep its session
+    alive, and then nobody would replace it. The broker therefore stops its heartbeats after three session timeouts in
+    that state. Its session expires, and other brokers take over.
     """
     if not 2 <= len(words) <= 3:
         raise opt.usage("slow takes one or two ends of a link, and a delay", "brokerdemo slow 1 2 50ms")
@@ -137,6 +161,14 @@ def disk(
     """Simulate a slow, full or failing disk.
 
     A process with a full or failing disk exits at its next write. The fault lasts until you run `heal`.
+    \f
+    Before it exits with code 7, a broker logs the error and hands over its leaderships. A coordination server exits
+    too, as ZooKeeper does, but is restarted automatically.
+
+    A broker with a slow disk fences itself if one write takes more than two thirds of the session timeout. Shorter
+    writes can block it too, if dozens of partitions get records at once. Once writes have kept the broker fenced or
+    unresponsive for three session timeouts, it emits `session_given_up` and stops its heartbeats, so that its session
+    expires. It keeps its session if it is the only live broker, or if it is merely short of CPU time.
     """
     _inject(
         verbs.disk(
@@ -171,6 +203,21 @@ def on(
     """Inject a fault when a specific Kafka request arrives.
 
     Matching requests are counted across all brokers. Run `heal` to remove the fault.
+    \f
+    These rules also apply to `brokers.on(...)` in a test:
+
+    * If two faults match the same request, the older one triggers, and the newer one waits for the next request.
+    * A held request is lost if its connection closes.
+    * With `kill_broker=10s`, the dead broker stays registered for 10 s, whatever the session timeout is.
+    * `SASL_AUTHENTICATION_FAILED` without a duration rejects one login. The broker closes the connection after the
+      error, and emits `login_rejected`, as it does for a wrong password. If you count requests, a login takes one
+      SaslAuthenticate with PLAIN, and two with SCRAM.
+
+    Args:
+        --topic: The name may contain `*`. If a request covers several topics, an error such as
+            `TOPIC_AUTHORIZATION_FAILED` hits only this topic. An error of the coordinator, such as `NOT_COORDINATOR`,
+            rejects the whole request.
+        --client: The cluster's own clients, such as the prober, are affected only if this option names them.
     """
     signals = next((action for action in SIGNALS_CLIENT if f":{action}" in point), None)
     if bool(signals) != bool(pid):
@@ -229,6 +276,14 @@ def heal(
     """Remove network, disk and request faults.
 
     Killed and paused brokers are not affected; use `restart dead` or `resume all` for them.
+    \f
+    A fault such as `cut client:shop` has a part for each live broker. In JSON, each part has its own id, and `heal`
+    with the first id ends them all.
+
+    Args:
+        --broker: For example, `heal f1 --broker 2` heals the link to broker 2, as `brokers.end(faults, broker=2)` does
+            in a test. Each remaining link is then a fault of its own, which `heal` lists with its id. Brokers that
+            start later are no longer cut off from the client.
     """
     ended: list[Mapping[str, Any]] = []
     call = verbs.heal(faults=faults or None, broker=opt.whole_if_given(broker, "--broker"))

@@ -62,6 +62,15 @@ def kill(
     partitions of yours were affected. `timeline` lists the changes, and follows the rest of the recovery.
 
     A broker stays dead until `restart`. A coordination server restarts at once, so use `pause` for a longer outage.
+    \f
+    Args:
+        TARGET: Of several workers, `worker` selects the one that leads the most partitions. If the holder of a role has
+            just died, the command waits for its successor. With `rack:NAME`, `kill` and `pause` skip the rack's dead
+            brokers. A command that hits several processes gets one timeline, but a fault id for each process. In a
+            test, `brokers.kill` takes one process, so kill a rack with `brokers.kill_together("rack:a")`.
+        --power-cut: Each log is truncated in the middle of its first unsynced batch. This is the worst case, since a
+            real kernel writes dirty pages back after about 30 seconds. Only the loss is simulated, so death
+            certificates are still issued.
     """
     signal = signal.upper().removeprefix("SIG")
     if signal not in ("KILL", "TERM", "INT", "STOP"):
@@ -86,6 +95,14 @@ def pause(
     """Pause brokers with SIGSTOP to simulate a hang.
 
     A paused broker keeps its connections open but does not respond. It is replaced when its session expires.
+    \f
+    After `pause coordination`, the brokers fence themselves within a session timeout, and no partition takes writes
+    until `resume`. If the outage lasts longer than the session timeout, they also disconnect their clients, and
+    librdkafka may need another 3 s after the outage. Without `enable.idempotence`, a record that it has retried in the
+    meantime can be stored several times. The same happens if all brokers are cut from the coordination service.
+
+    If another program pauses a broker, as `kill -STOP` in a shell does, `status` shows it as paused and `resume`
+    continues it. `timeline` reports that pause like a restart.
     """
     for_ms, within_ms = opt.duration_ms(for_, "--for"), opt.duration_ms(within, "--within")
     _inject_and_report(verbs.pause(targets=targets, for_ms=for_ms, wait=not no_wait, within_ms=within_ms), as_json)

@@ -49,6 +49,17 @@ def begin(
     """Start watching the cluster's clients.
 
     The cluster must have been started by `run` or `up --log-requests`.
+    \f
+    These rules also apply to `brokers.watch()`, and to the same options of `certify`.
+
+    Args:
+        --expect: If the service commits nothing, it fails only for an input that has no output although an earlier and
+            a later input have one. If inputs and outputs can only be counted, one missing output pairs each later
+            commit with the output of the next input, so that those commits seem early. There is no verdict if the two
+            topics are swapped, if one does not exist, or if nobody has read the input: a command then exits with 2, and
+            a `watch` block raises `ClusterError` at its end. With `--drain`, unread input is a failure instead.
+        --group: Fetch requests carry no group id, so without this option the service is taken to be the group whose
+            commits follow the outputs. Each group is judged separately.
     """
     from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 
