@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from brokerdemo.explore.description import Description
     from brokerdemo.explore.exploration import Exploration
     from brokerdemo.explore.outcomes import Outcome
-    from brokerdemo.explore.progress import Progress
+    from brokerdemo.explore.progress import ProgressEstimator
 
 BAR_WIDTH = 24
 _SECRET_NAME = r"(?:pass|secret|token)[\w.-]*"
@@ -227,7 +227,7 @@ class _Display:
         self._print = screen.say if as_json else screen.out
         self._has_bar = sys.stderr.isatty() and not screen.look().quiet
         self._has_drawn = False
-        self._progress: Progress | None = None
+        self._progress: ProgressEstimator | None = None
 
     @property
     def has_begun(self) -> bool:
@@ -235,12 +235,12 @@ class _Display:
         return self._progress is not None
 
     def show(self, outcome: "Outcome[Description] | None") -> None:
-        from brokerdemo.explore.progress import Progress
+        from brokerdemo.explore.progress import ProgressEstimator
 
         exploration, now_s = self._exploration, time.monotonic()
         self._draw_bar("")
         if self._progress is None:
-            self._progress = Progress(exploration, now_s - exploration.head_start_s, exploration.jobs)
+            self._progress = ProgressEstimator(exploration, now_s - exploration.head_start_s, exploration.jobs)
             self._show_introduction()
             screen.say(self._progress.opening())
             for earlier in exploration.outcomes:

@@ -2,15 +2,15 @@
 
 The modules share these terms:
 
-    point       one fault at one request, such as a kill of the program at its second Produce request
-    clean run   a run without a fault; the clean runs with which later runs are compared are also called samples
-    baseline    what the clean runs have shown about the program, such as its start-up time and its commit interval
-    check       the user's `--check` command, which verifies effects outside Kafka, such as rows in a database
-    instalment  a part of the input; a service gets its input in several parts, so that some of it follows the fault
-    outage      the time from the death of a broker until it is replaced, if that takes seconds, as on Apache Kafka
-    linger      to let a program keep running after it seems to have finished, in case more output follows
-    control     an additional run that tests one explanation of a result, such as "the run was ended too soon"
-    void run    a run that shows nothing about its point, for example because its fault came at the wrong moment
+    point         one fault at one request, such as a kill of the program at its second Produce request
+    clean run     a run without a fault; the clean runs with which later runs are compared are also called samples
+    baseline      what the clean runs have shown about the program, such as its start-up time and its commit interval
+    check         the user's `--check` command, which verifies effects outside Kafka, such as rows in a database
+    input batch   records that are fed together; a service gets several batches, so that some input follows the fault
+    outage        the time from the death of a broker until it is replaced, if that takes seconds, as on Apache Kafka
+    grace period  the time for which a program keeps running after it seems finished, in case more output follows
+    control       an additional run that tests one explanation of a result, such as "the run was ended too soon"
+    void run      a run that shows nothing about its point, for example because its fault came at the wrong moment
 
 These modules do no I/O:
 
@@ -18,7 +18,7 @@ These modules do no I/O:
     points.py              the fault points to try, derived from a clean run
     run_states.py          the states of a run, and the table of its transitions
     run.py                 the state machine of one run
-    feeding.py             when a program gets its next instalment of input
+    feeding.py             when a program gets its next batch of input
     finishing.py           when a program of each kind has finished, or is stuck
     time_limits.py         the fixed waiting times of these rules
     kafka_observations.py  what the Kafka requests show about a run; `zookeeper/` has the same for ZooKeeper
@@ -26,7 +26,7 @@ These modules do no I/O:
       activity.py          for how long the program has been idle
       run_input.py         how much of the input has been fed, read and committed
       run_output.py        how its records differ from those of the clean runs
-      lingering.py         whether more output came after it had seemed finished
+      grace_timer.py       whether more output came after it had seemed finished
       broker_outage.py     whether a killed broker has been replaced
     destination.py         the points at a destination, and what the requests to it show about a run
     offers.py              which records the feed command has delivered

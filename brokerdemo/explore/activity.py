@@ -47,11 +47,11 @@ class Activity:
 
     @property
     def fault_end_ns(self) -> int:
-        """When the fault stops holding the program up, such as 3 s after `delay=3s` struck; or 0 before it strikes."""
-        struck_ns, point = self._context.history.struck_ns, self._context.point
-        if struck_ns and point and point.action in _TAKE_TIME:
-            return struck_ns + point.duration_ms * NS_PER_MS
-        return struck_ns
+        """When the fault stops holding the program up, such as 3 s after `delay=3s` was triggered; or 0 before that."""
+        triggered_ns, point = self._context.history.struck_ns, self._context.point
+        if triggered_ns and point and point.action in _TAKE_TIME:
+            return triggered_ns + point.duration_ms * NS_PER_MS
+        return triggered_ns
 
     def is_starting(self, now_ns: int) -> bool:
         """Return whether the process has yet to begin its work. It gets twice its usual start-up time for that."""

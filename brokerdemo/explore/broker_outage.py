@@ -7,7 +7,7 @@ from brokerdemo.explore.run_context import RunContext
 
 @dataclass(slots=True, eq=False)
 class BrokerOutage:
-    """Whether a run has an outage, and whether it is over. It begins when the fault strikes."""
+    """Whether a run has an outage, and whether it is over. It begins when the fault is triggered."""
 
     _context: RunContext
     ended_ns: int = 0

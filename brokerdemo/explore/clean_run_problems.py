@@ -5,7 +5,7 @@ from typing import NamedTuple
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 
 
 class _Problem(NamedTuple):
@@ -92,9 +92,9 @@ def _failed_check(run: Run) -> _Problem | None:
     if not run.check_failure:
         return None
     do = "the check has to exit with 0 if all is well"
-    lingering = run.kafka.lingering
-    if run.state is State.FINISHED and lingering.linger.always_ns:
-        do += f"; the program had been idle for {lingering.final_idle_ns // NS_PER_S} s, and --within allows more"
+    grace = run.kafka.grace
+    if run.state is RunState.FINISHED and grace.period.always_ns:
+        do += f"; the program had been idle for {grace.final_idle_ns // NS_PER_S} s, and --within allows more"
     return _Problem("the check failed without any fault", _with_program_output(run.check_failure, run), do)
 
 

@@ -10,9 +10,9 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore import timed_commit
 from brokerdemo.explore.destination import DestinationObservations, DestinationPoint
 from brokerdemo.explore.kafka_observations import KafkaObservations
-from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, instalments, probe_index, with_margin
+from brokerdemo.explore.plan import Baseline, GracePeriod, Kind, Plan, batch_ends, probe_index, with_margin
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.explore.zookeeper.tree import TreeReference
@@ -52,25 +52,25 @@ class CleanRuns:
 
     It is 0 if no further output came, and None if that control was not needed.
     """
-    linger: Linger = field(default_factory=Linger)
+    grace_period: GracePeriod = field(default_factory=GracePeriod)
     """The additional wait of every run. It grows when a control shows that a run has ended too soon."""
     _runs: list[Run] = field(default_factory=list)
 
-    def new_run(self, point: Point | None, sample: int | None = None, linger_ns: int = 0) -> Run:
-        """Prepare a run with a fault, or the clean run number `sample`. It lingers for at least `linger_ns`."""
+    def new_run(self, point: Point | None, sample: int | None = None, grace_ns: int = 0) -> Run:
+        """Prepare a run with a fault, or the clean run number `sample`. `grace_ns` is its minimum grace period."""
         plan = self.plan.with_odd_input(point)
         if point is None and self.output_delay_ns:  # a sample must include the late outputs
-            linger_ns = max(linger_ns, QUIET_NS + with_margin(self.output_delay_ns))
-        linger = self.linger._replace(always_ns=max(linger_ns, self.linger.always_ns))
+            grace_ns = max(grace_ns, QUIET_NS + with_margin(self.output_delay_ns))
+        grace_period = self.grace_period._replace(always_ns=max(grace_ns, self.grace_period.always_ns))
         destination = DestinationObservations(point if isinstance(point, DestinationPoint) else None)
         # A point at the destination counts requests from the probe record on, like the clean run it is derived from.
         if destination.point or sample == PROBE_SAMPLE:
             destination.probe = probe_index(plan, self.baseline)
-        sizes = instalments(plan, self.baseline, sample, destination.probe)
-        # A kill right after a periodic commit needs further instalments, which are fed just before that commit.
+        sizes = batch_ends(plan, self.baseline, sample, destination.probe)
+        # A kill right after a periodic commit needs further input batches, which are fed just before that commit.
         sizes_before_timed_commit = timed_commit.leads_ns(plan, self.baseline, point).keys()
         sizes = sorted({*sizes, *sizes_before_timed_commit})
-        kafka = KafkaObservations(plan, self.baseline, point, sizes, linger)
+        kafka = KafkaObservations(plan, self.baseline, point, sizes, grace_period)
         return Run(kafka, self.zookeeper.new_run(plan, point, sample), destination)
 
     def learn(self, run: Run) -> bool:
@@ -88,7 +88,7 @@ class CleanRuns:
         # `run.baseline` is what this run was fed by. A parallel run may have updated `self.baseline` since.
         was_fed_too_early = learned.starts_at_end and not run.baseline.starts_at_end
         # A batch job has exited before it got the rest of its input.
-        was_fed_too_late = run.state is State.EXITED and run.baseline.kind is not Kind.BATCH_JOB
+        was_fed_too_late = run.state is RunState.EXITED and run.baseline.kind is not Kind.BATCH_JOB
         # Such a run has missed input, so its times and commits are not typical. Keep only how the program must be fed.
         if self.plan.inputs and (was_fed_too_early or was_fed_too_late):
             self.baseline = replace(
@@ -230,8 +230,8 @@ class CleanRuns:
     @property
     def outputs(self) -> list[Reference]:
         """The references of the topics that hold the program's results."""
-        own = self._own_topics
-        return [reference for reference in self.references if reference.topic not in own]
+        own_topics = self._own_topics
+        return [reference for reference in self.references if reference.topic not in own_topics]
 
     @property
     def _declared_outputs(self) -> set[str]:

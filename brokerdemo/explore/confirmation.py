@@ -50,7 +50,7 @@ SHORT_FAILURES = 3
 """How often `--check` must fail after the ordinary wait, and pass after a long wait, before we blame the wait.
 
 With 3, the runs of a point must go: fail, pass, fail, pass, fail, pass, where every second run has the long wait. A
-real loss that strikes at random, however long we wait, produces this sequence with a probability below 10%.
+real loss that happens at random, however long we wait, produces this sequence with a probability below 10%.
 """
 SHORT_RUN_S = 10
 """A run that takes less than this is cheap to repeat: `RACING_RUNS` such runs take under a minute."""

@@ -33,15 +33,15 @@ from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.confirmation import SHORT_FAILURES, VOID_RUNS_MAX
 from brokerdemo.explore.evidence import is_void, may_depend_on_timing
 from brokerdemo.explore.execution import SetupError
-from brokerdemo.explore.long_waits import control_linger, longer_linger
+from brokerdemo.explore.long_waits import control_grace, longer_grace
 from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.runner_pool import HeadStart, Runner, RunnerPool
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE
 
 EXTRA_CLEAN_RUNS_MAX = 2
-"""How many clean runs may be added to the first two. `instalments` has four ways to split the input, one for each."""
+"""How many clean runs may be added to the first two. `batch_ends` has four ways to split the input, one for each."""
 ISOLATION_RUNNERS = 3
 """The runners that `are_runs_isolated` needs: two for clean runs, and one for a check without the program."""
 
@@ -61,7 +61,7 @@ class Controls:
         """The numbers of further clean runs. The first two are 0 and 1."""
         self._extra_clean_runs = 0
         self._sampling = trio.Lock()
-        self._has_lingered = False
+        self._has_tested_idle_exit = False
         """True once `is_batch_job` has begun its clean run, which is made only once."""
         self._run_seconds = 0.0
         """The total duration of the clean runs so far."""
@@ -151,10 +151,10 @@ class Controls:
             if self._clean.learn(run):
                 return run
 
-    async def _valid_run(self, runner: Runner, sample: int, linger_ns: int = 0) -> Run:
+    async def _valid_run(self, runner: Runner, sample: int, grace_ns: int = 0) -> Run:
         """Make a clean run, and repeat it while it is void. During the first ones, measure the CPU time."""
         for _ in range(VOID_RUNS_MAX):
-            run = self._clean.new_run(None, sample, linger_ns)
+            run = self._clean.new_run(None, sample, grace_ns)
             await self._pool.execute(runner, run, self._clean.references)
             self._run_seconds += run.seconds
             if self._began_cpu_s is not None:
@@ -176,11 +176,11 @@ class Controls:
         if failed is None or not _may_pass_check_after_long_wait(failed):
             return False
         sample = runs.index(failed)
-        if problem := problem_of(await self._valid_run(runner, sample, control_linger(failed).always_ns)):
+        if problem := problem_of(await self._valid_run(runner, sample, control_grace(failed).always_ns)):
             raise problem
         for _ in range(SHORT_FAILURES):
             if (await self._valid_run(runner, sample)).check_failure:
-                clean.linger = longer_linger(clean.linger, failed)
+                clean.grace_period = longer_grace(clean.grace_period, failed)
                 return True
         return False
 
@@ -221,8 +221,8 @@ class Controls:
     async def _has_late_output(self) -> bool:
         """Return whether more output comes if a clean run waits for `--within`, and record how late it comes."""
         run = await self._valid_run(self._pool.runners[0], 0, self._clean.plan.within_ns)
-        self._clean.output_delay_ns = run.kafka.lingering.output_delay_ns
-        return bool(run.kafka.lingering.output_delay_ns)
+        self._clean.output_delay_ns = run.kafka.grace.output_delay_ns
+        return bool(run.kafka.grace.output_delay_ns)
 
     async def allows_parallel_runs(self) -> bool:
         """Return whether two clean runs pass at once, which suggests that they share no state."""
@@ -344,7 +344,8 @@ class Controls:
         for run in runs:
             self._clean.compare(run)
             # Programs that share their input miss records or repeat them. A repeat counts even without `--once`.
-            if not run.kafka.output.is_all_found or any(one.twice for one in run.kafka.output.findings.differences):
+            has_repeats = any(difference.twice for difference in run.kafka.output.findings.differences)
+            if has_repeats or not run.kafka.output.is_all_found:
                 return "a clean run wrote other records beside another one"
         return ""
 
@@ -356,11 +357,11 @@ class Controls:
         if not run.may_be_batch_job:
             return False
         async with self._sampling:
-            if not self._has_lingered:
-                self._has_lingered = True
+            if not self._has_tested_idle_exit:
+                self._has_tested_idle_exit = True
                 # A program that is idle for longer than `pause_ns_max` counts as stuck.
-                linger_ns = min(round(run.seconds * NS_PER_S), run.kafka.pause_ns_max)
-                self._clean.learn(await self._valid_run(runner, 0, linger_ns))
+                grace_ns = min(round(run.seconds * NS_PER_S), run.kafka.pause_ns_max)
+                self._clean.learn(await self._valid_run(runner, 0, grace_ns))
                 self._clean.add()  # no sample, but what follows from the kind of the program may have changed
         return self._clean.baseline.kind is Kind.BATCH_JOB
 
@@ -384,11 +385,11 @@ class Controls:
 
 def _may_pass_check_after_long_wait(run: Run) -> bool:
     """Return whether a clean run may have failed its check only because we ended it while the program was idle."""
-    if not run.check_failure or run.state is not State.FINISHED:
+    if not run.check_failure or run.state is not RunState.FINISHED:
         return False
     if run.zookeeper.is_used:
         return False  # `ZooKeeperCleanRuns.learn` has already tried a longer wait
     if run.missed_file:
         return False  # that explains the failure
     # If the run has already waited as long as a control would, the control could show nothing new.
-    return run.kafka.lingering.final_idle_ns < control_linger(run).always_ns
+    return run.kafka.grace.final_idle_ns < control_grace(run).always_ns

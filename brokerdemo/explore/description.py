@@ -73,11 +73,11 @@ def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
         "cause": outcome.cause or None,
         "znodes": outcome.run.wrong_znodes[:RECORDS_IN_JSON],
         "known_bug": outcome.known_bug or None,
-        "advice": [one._asdict() for one in advice(outcome)],
+        "advice": [suggestion._asdict() for suggestion in advice(outcome)],
         "records": {
-            name: [_record_json(one) for one in records[:RECORDS_IN_JSON]] for name, records in affected(outcome)
+            name: [_record_json(record) for record in records[:RECORDS_IN_JSON]] for name, records in affected(outcome)
         },
-        "committed_in_outage": [_record_json(one) for one in committed_in_outage(outcome.run)[:RECORDS_IN_JSON]],
+        "committed_in_outage": [_record_json(record) for record in committed_in_outage(outcome.run)[:RECORDS_IN_JSON]],
         "directory": str(outcome.run.directory) if failures else None,
     }
 

@@ -6,7 +6,7 @@ depends on how the input is batched. So a service first gets half of its input, 
 Requests are counted from the probe on, which gives each step of a write the same number in every run: for example,
 BEGIN is always request 1, INSERT request 2 and COMMIT request 3.
 
-A server such as syslog never replies. What the program sends to it for one instalment of input is then one request.
+A server such as syslog never replies. What the program sends to it for one batch of input is then one request.
 """
 
 import re
@@ -85,8 +85,8 @@ class Request:
     sent_ns: int
     number: int
     """The number by which a point names this request: 1 for the first request of the probe, or 0 before the probe."""
-    instalment: int
-    """The index of the first record of the latest instalment of input."""
+    batch_start: int
+    """The index of the first record of the latest batch of input."""
     replied_ns: int = 0
 
 
@@ -97,38 +97,38 @@ class DestinationObservations:
     point: DestinationPoint | None = None
     probe: int = 0
     requests: list[Request] = field(default_factory=list)
-    struck: Request | None = None
+    trigger: Request | None = None
     """The request that has triggered the fault."""
-    struck_ns: int = 0
+    triggered_ns: int = 0
     ended_ns: int = 0
     """When the fault was over."""
     recovered_ns: int = 0
     """When the program got its first reply after the fault, or sent its first request if the server never replies."""
-    instalment: int = 0
-    """The index of the first record of the latest instalment of input."""
+    batch_start: int = 0
+    """The index of the first record of the latest batch of input."""
     _counted: int = 0
     """The number of requests from the probe on."""
 
     def feeding(self, index: int) -> None:
-        """Record that the instalment which begins with this record is about to be fed."""
-        self.instalment = index
+        """Record that the input batch which begins with this record is about to be fed."""
+        self.batch_start = index
 
     def requested(self, now_ns: int) -> Request:
         """Record the first bytes of a request, before they are forwarded. The request may trigger the fault."""
-        if self.instalment >= self.probe:
+        if self.batch_start >= self.probe:
             self._counted += 1
-        request = Request(now_ns, self._counted, self.instalment)
+        request = Request(now_ns, self._counted, self.batch_start)
         self.requests.append(request)
         if self._is_reconnecting and not any(earlier.replied_ns for earlier in self.requests):
             self.recovered_ns = now_ns  # the server never replies, so a request is all that can show a recovery
         if self.point and not self.point.after and request.number == self.point.nth:
-            self.struck, self.struck_ns = request, now_ns
+            self.trigger, self.triggered_ns = request, now_ns
         return request
 
     def replied(self, request: Request, now_ns: int) -> bool:
         """Record that the destination has begun to reply. Return False if the fault drops this reply."""
         if self.point and self.point.after and request.number == self.point.nth:
-            self.struck, self.struck_ns, self.ended_ns = request, now_ns, now_ns
+            self.trigger, self.triggered_ns, self.ended_ns = request, now_ns, now_ns
             return False
         request.replied_ns = now_ns
         if self._is_reconnecting:
@@ -142,7 +142,7 @@ class DestinationObservations:
 
     @property
     def is_injecting(self) -> bool:
-        return self.struck is not None and not self.ended_ns
+        return self.trigger is not None and not self.ended_ns
 
     @property
     def _is_reconnecting(self) -> bool:
@@ -152,7 +152,7 @@ class DestinationObservations:
     @property
     def awaits_recovery(self) -> bool:
         """True from the beginning of the fault until the program has reached the destination again."""
-        return self.struck is not None and not self.recovered_ns
+        return self.trigger is not None and not self.recovered_ns
 
     @property
     def last_request_ns(self) -> int:
@@ -161,12 +161,14 @@ class DestinationObservations:
     @property
     def probe_requests(self) -> Sequence[Request]:
         """The requests that the probe has caused. If some of them got a reply, the others are left out."""
-        requests = [request for request in self.requests if request.instalment == self.probe]
-        # A request without a reply, such as a goodbye before a connection closes, is no step of the write. But with a
+        requests = [request for request in self.requests if request.batch_start == self.probe]
+        # A request without a reply, such as a QUIT before a connection closes, is no step of the write. But with a
         # server that never replies, such as syslog, there are no others.
         return [request for request in requests if request.replied_ns] or requests
 
     @property
     def replied_before_fault_ns(self) -> int:
         """When the destination last replied before the fault, or 0."""
-        return max((one.replied_ns for one in self.requests if one.replied_ns < self.struck_ns), default=0)
+        return max(
+            (request.replied_ns for request in self.requests if request.replied_ns < self.triggered_ns), default=0
+        )

@@ -139,8 +139,8 @@ class DestinationProxy:
         """Relay the program's data to the destination, and record where each request begins."""
         try:
             async for data in connection.client:
-                # A request ends with its reply or, if the server never replies, with the next instalment of input.
-                if connection.request is None or connection.request.instalment != self._observations.instalment:
+                # A request ends with its reply or, if the server never replies, with the next batch of input.
+                if connection.request is None or connection.request.batch_start != self._observations.batch_start:
                     connection.request = self._observations.requested(self._clock())
                 # The fault affects every connection, not only the one whose request has triggered it.
                 if self._observations.is_injecting:

@@ -3,7 +3,7 @@
 from brokerdemo.explore.offers import Refusal
 from brokerdemo.explore.plan import FIRST, Kind
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.timed_commit import is_aimed_at_commit, records_fetched_before_commit
 from brokerdemo.judge.known_bugs import hangs_by_chance
 from brokerdemo.judge.matching import TopicRecord
@@ -60,12 +60,12 @@ def refusals_in_outage(run: Run) -> list[Refusal]:
     is lost, but on Apache Kafka its callers get errors at each failover, which the quick failovers of our brokers hide.
     A feed command that succeeds without the program does not call it, so its refusals do not count.
     """
-    strike = run.kafka.history.strike
+    trigger = run.kafka.history.strike
     # The warning states the length of the outage, so a plain `kill_broker` does not count, even with `--like-kafka`.
     is_outage_point = run.point is not None and run.point.outage_ms > 0
-    if strike is None or not is_outage_point or not run.baseline.feed_needs_program:
+    if trigger is None or not is_outage_point or not run.baseline.feed_needs_program:
         return []
-    return [refusal for refusal in run.kafka.input.offers.refusals if refusal.t_ns > strike.t_ns]
+    return [refusal for refusal in run.kafka.input.offers.refusals if refusal.t_ns > trigger.t_ns]
 
 
 def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
@@ -82,15 +82,18 @@ def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
         return False
     # We end the run of a ZooKeeper service after a time without progress. Example: under load, a worker is still busy
     # with a task by then, so its result znode is missing. One that has committed all its Kafka input claims to be done.
-    return run.state is State.FINISHED and not run.kafka.input.is_all_committed
+    return run.state is RunState.FINISHED and not run.kafka.input.is_all_committed
 
 
 def has_crashed_after_early_commit(run: Run) -> bool:
     """Return whether the program was killed between the commit of an input and the acknowledgement of its output."""
     killed_ns = run.kafka.history.killed_ns
-    violations = (one for comparison in run.kafka.output.findings.comparisons for one in comparison.at_risk)
-    # An input that is at risk always has an output; `one.output and` is only for the type checker.
-    return any(one.output and one.committed_ns < killed_ns < one.output.safe_ns for one in violations)
+    return any(
+        violation.committed_ns < killed_ns < violation.output.safe_ns
+        for comparison in run.kafka.output.findings.comparisons
+        for violation in comparison.at_risk
+        if violation.output  # an input that is at risk always has one
+    )
 
 
 def may_depend_on_timing(run: Run) -> bool:
@@ -108,14 +111,14 @@ def doubts(run: Run) -> list[str]:
     """Return the reasons why a loss could have gone unnoticed in a run."""
     if run.plan.has_check and run.baseline.can_check_fail:
         return []  # the check would have noticed it
-    return [one.doubt for one in run.kafka.output.findings.differences if one.doubt]
+    return [difference.doubt for difference in run.kafka.output.findings.differences if difference.doubt]
 
 
 def twice(run: Run) -> list[TopicRecord]:
     """Return the records that were written more than once, or an empty list if this run may repeat records."""
     if not _must_not_repeat(run):
         return []
-    repeated = (record for one in run.kafka.output.findings.differences for record in one.twice)
+    repeated = (record for difference in run.kafka.output.findings.differences for record in difference.twice)
     return sorted(repeated, key=lambda record: record.position)
 
 
@@ -123,7 +126,7 @@ def surplus(run: Run) -> list[TopicRecord]:
     """Return the records that no clean run has written, or an empty list if this run may repeat records."""
     if not _must_not_repeat(run):
         return []
-    return [record for one in run.kafka.output.findings.differences for record in one.unexpected]
+    return [record for difference in run.kafka.output.findings.differences for record in difference.unexpected]
 
 
 def _must_not_repeat(run: Run) -> bool:

@@ -165,8 +165,8 @@ class Execution:
         """
         run = self._run
         try:
-            # A program that skips existing records gets its first instalment only when it is fetching.
-            await self._feed_before_start(range(0) if run.baseline.starts_at_end else run.next_instalment)
+            # A program that skips existing records gets its first input batch only when it is fetching.
+            await self._feed_before_start(range(0) if run.baseline.starts_at_end else run.next_batch)
             async with self._kafka.armed():
                 while (step := run.next_step(time.monotonic_ns())) is not Step.END:
                     await self._carry_out(step)
@@ -297,7 +297,7 @@ class Execution:
             case Step.START:
                 await self._start()
             case Step.FEED:
-                await self._feed(self._run.next_instalment)
+                await self._feed(self._run.next_batch)
             case Step.RELEASE:
                 self._kafka.release()
                 self._end_fault_of_destination()
@@ -444,7 +444,7 @@ class Execution:
         """
         self._kafka.read_requests()
         await self._remove_members()
-        # A fault that has not struck yet stays armed, because its request may come after the restart.
+        # A fault that has not been triggered yet stays armed, because its request may come after the restart.
         if self._run.kafka.history.strike:
             # Disarm the fault, so that a persistent error does not also make the restarted process exit.
             self._kafka.disarm()

@@ -1,9 +1,9 @@
 """Schedules an exploration: clean (fault-free) runs, then one run per fault point, in parallel on several clusters.
 
 The number of parallel runs has two limits. The *usual* one follows from the cores, or from `--jobs`. Runs that mostly
-wait, for example for a commit on a timer, may exceed it as far as CPU time and memory allow, and are then *crowded*.
-Other limits are unknown to us, such as the connections that the user's database accepts. So the first failure of a
-crowded run restores the usual limit, and only a run within that limit can confirm a failure.
+wait, for example for a commit on a timer, may exceed it as far as CPU time and memory allow, and are then
+*oversubscribed*. Other limits are unknown to us, such as the connections that the user's database accepts. So the first
+failure of such a run restores the usual limit, and only a run within that limit can confirm a failure.
 """
 
 import shutil
@@ -31,9 +31,9 @@ from brokerdemo.explore.evidence import (
     rests_on_timeout,
 )
 from brokerdemo.explore.execution import Subject
-from brokerdemo.explore.long_waits import control_linger, has_waited_long, longer_linger, may_have_ended_too_soon
+from brokerdemo.explore.long_waits import control_grace, has_waited_long, longer_grace, may_have_ended_too_soon
 from brokerdemo.explore.outcomes import Outcome, Results, Status, ended_too_soon, is_control_due
-from brokerdemo.explore.plan import Kind, Linger
+from brokerdemo.explore.plan import GracePeriod, Kind
 from brokerdemo.explore.points import (
     destination_points,
     early_commit_points,
@@ -126,7 +126,7 @@ class _Explorer:
         self._early_commits: dict[Point, list[int]] = {}
         """The points that kill the program between the commit of an input and the write of its output.
 
-        Each point was derived from a clean run that committed too early, and is mapped to the `instalments` of that
+        Each point was derived from a clean run that committed too early, and is mapped to the `batch_ends` of that
         run. The run with the fault splits its input in the same way, so that the same write has the same request
         number.
         """
@@ -161,7 +161,8 @@ class _Explorer:
         pool.uses_zookeeper = self._clean.zookeeper.tree is not None
         exploration.derived = self._points(clean_run)
         if exploration.only_lists:
-            exploration.points = exploration.points or [one for one in exploration.derived if await self._applies(one)]
+            if not exploration.points:
+                exploration.points = [point for point in exploration.derived if await self._applies(point)]
         else:
             exploration.points = exploration.points or list(exploration.derived)
             await self._try_all_points()
@@ -213,7 +214,7 @@ class _Explorer:
     def _most_jobs(self) -> int:
         """Return how many runs may be active at once, by what the clean runs have used so far.
 
-        Runs are never crowded with `--at` or `--strict`, where a single failure counts, or if the program uses
+        Runs are never oversubscribed with `--at` or `--strict`, where a single failure counts, or if the program uses
         ZooKeeper, where many results rest on timeouts.
         """
         exploration, controls = self._exploration, self._controls
@@ -270,7 +271,7 @@ class _Explorer:
         """Try the points, the first of them during the test of isolation. Return False if they have not been tried.
 
         This needs spare clusters. If the test fails, the points that have begun are discarded. If it passes, it has
-        also shown how many runs the user's database accepts, and no more than these become crowded.
+        also shown how many runs the user's database accepts, and no more than these become oversubscribed.
 
         It is not done for the points of `--at`, whose number of runs depends on their duration, or for a program that
         uses ZooKeeper, which is checked while it runs.
@@ -314,7 +315,7 @@ class _Explorer:
         points += self._early_commits
         points += points_of(
             kafka.history,
-            until_ns=kafka.input.first_part_done_ns,
+            until_ns=kafka.input.first_batch_done_ns,
             is_service=baseline.kind is not Kind.BATCH_JOB,
             may_run_twice=not baseline.runs_alone,
             pause_ns=baseline.pause_ns,
@@ -331,7 +332,7 @@ class _Explorer:
             crashes = early_commit_points(run.kafka.history, self._clean.commit_comparisons(run))
             crashes += early_commit_points_at_destination(run.kafka.history, run.destination, pause_ns)
             for point in crashes:
-                self._early_commits.setdefault(point, run.kafka.input.instalments)
+                self._early_commits.setdefault(point, run.kafka.input.batch_ends)
 
     async def _applies(self, point: Point) -> bool:
         """Return whether `--list` should print a point, which it should not if this program can never reach it.
@@ -360,33 +361,35 @@ class _Explorer:
     async def _try_point(self, runner: Runner, point: Point) -> Outcome[Run]:
         """Run a fault point until its result is established."""
         exploration = self._exploration
-        linger_at_start = self._clean.linger
-        first, was_crowded = await self._first_attempt(runner, point)
+        grace_at_start = self._clean.grace_period
+        first, was_oversubscribed = await self._first_attempt(runner, point)
         holds_up_other_points = exploration.first and first.status is Status.FAILED
         if holds_up_other_points:
             self._confirming += 1
-        outcomes = await self._with_further_attempts(runner, first, linger_at_start)
+        outcomes = await self._with_further_attempts(runner, first, grace_at_start)
         if holds_up_other_points:
             self._confirming -= 1
         result = exploration.result(outcomes)
         if ended_too_soon(outcomes):
-            self._clean.linger = longer_linger(self._clean.linger, result.run)
-        if result.needs_control and self._clean.linger != linger_at_start:
+            self._clean.grace_period = longer_grace(self._clean.grace_period, result.run)
+        if result.needs_control and self._clean.grace_period != grace_at_start:
             return await self._try_point(runner, point)  # from the beginning, with the longer wait
-        if was_crowded and result.status is Status.NOT_REPEATED:
+        if was_oversubscribed and result.status is Status.NOT_REPEATED:
             hint = f"more than {self._usual_jobs} runs were active; --jobs helps if a server limits its connections"
             return replace(result, cause=result.cause or hint)
         return result
 
-    async def _with_further_attempts(self, runner: Runner, first: Outcome[Run], linger: Linger) -> list[Outcome[Run]]:
+    async def _with_further_attempts(
+        self, runner: Runner, first: Outcome[Run], grace_period: GracePeriod
+    ) -> list[Outcome[Run]]:
         """Repeat a point until its result is established, and return all of its outcomes, beginning with `first`.
 
-        `linger` is the additional wait that all runs had when the first run of this point began.
+        `grace_period` is the additional wait that all runs had when the first run of this point began.
         """
         outcomes = [first]
         while (point := self._exploration.next_point(outcomes)) is not None:
             is_control = is_control_due(outcomes)
-            if is_control and self._clean.linger != linger:
+            if is_control and self._clean.grace_period != grace_period:
                 break  # another point has shown that runs were ending too soon
             if repeats := self._repeats_at_once(outcomes):
                 outcomes += await self._attempts(point, repeats)
@@ -400,7 +403,8 @@ class _Explorer:
     def _repeats_at_once(self, outcomes: Sequence[Outcome[Run]]) -> int:
         """Return how many runs to make in parallel for a point that has survived so far, or 0 for a single run."""
         # After any other outcome, `next_point` decides on each further run from the result of the previous one.
-        if self._parallel_repeats == 1 or any(one.status is not Status.SURVIVED or one.is_void for one in outcomes):
+        has_survived = all(outcome.status is Status.SURVIVED and not outcome.is_void for outcome in outcomes)
+        if self._parallel_repeats == 1 or not has_survived:
             return 0
         return min(self._parallel_repeats, SPARE_RUNS - len(outcomes))
 
@@ -423,19 +427,20 @@ class _Explorer:
             for runner in self.pool.runners[:runs]:
                 nursery.start_soon(attempt, runner)
         # Two runs that have timed out side by side must not confirm each other.
-        others = [one for one in outcomes if one.status is not Status.SURVIVED]
-        others.sort(key=lambda one: (one.evidence.shows_loss, bool(one.evidence.failures)))
-        return [one for one in outcomes if one.status is Status.SURVIVED] + others[-1:]
+        others = [outcome for outcome in outcomes if outcome.status is not Status.SURVIVED]
+        others.sort(key=lambda outcome: (outcome.evidence.shows_loss, bool(outcome.evidence.failures)))
+        return [outcome for outcome in outcomes if outcome.status is Status.SURVIVED] + others[-1:]
 
     async def _first_attempt(self, runner: Runner, point: Point) -> tuple[Outcome[Run], bool]:
-        """Run a point once, and return its outcome and whether the run was crowded. Its failure ends the crowding.
+        """Run a point once, and return its outcome and whether the run was oversubscribed.
 
-        A crowded run that cannot be made, for example because its setup cannot connect, is repeated.
+        The failure of such a run restores the usual limit. If it cannot be made at all, for example because its setup
+        cannot connect, it is repeated.
         """
         exploration = self._exploration
         limit_at_start = exploration.jobs
 
-        def is_crowded() -> bool:
+        def is_oversubscribed() -> bool:
             # Runners are added gradually, so there may be fewer than the limit. The limit at the start counts, because
             # the failure of another run may have lowered it since.
             return min(limit_at_start, len(self.pool.runners)) > self._usual_jobs
@@ -445,13 +450,13 @@ class _Explorer:
             outcome = await self._attempt(runner, point)
         except* ClusterError:
             # During a head start, `_try_points_with_head_start` takes the error as a failed test of isolation.
-            if self.pool.head_start or not is_crowded():
+            if self.pool.head_start or not is_oversubscribed():
                 raise
-        if is_crowded() and (outcome is None or outcome.status is Status.FAILED):
+        if is_oversubscribed() and (outcome is None or outcome.status is Status.FAILED):
             exploration.jobs = self._slots.total_tokens = self._usual_jobs
         if outcome is None:
             return await self._attempt(runner, point), False
-        return outcome, is_crowded()
+        return outcome, is_oversubscribed()
 
     async def _attempt(
         self, runner: Runner, point: Point, *, alone: bool = False, is_control: bool = False
@@ -459,9 +464,9 @@ class _Explorer:
         """Run a fault point once, and judge the run."""
         clean, run = self._clean, self._clean.new_run(point)
         if point in self._early_commits:
-            run.kafka.input.instalments = self._early_commits[point]
+            run.kafka.input.batch_ends = self._early_commits[point]
         if is_control:
-            run.kafka.lingering.linger = control_linger(run)
+            run.kafka.grace.period = control_grace(run)
         async with self._slots:
             await self.pool.execute(runner, run, clean.references_of(run), alone=alone)
             await self._controls.compare_with_more_samples(runner, run)
@@ -481,7 +486,7 @@ class _Explorer:
             seconds=run.seconds,
             is_void=is_invalid,
             was_alone=run.was_alone,
-            was_late=run.kafka.lingering.was_late,
+            was_late=run.kafka.grace.was_late,
         )
         if outcome.status is Status.SURVIVED and refusals_in_outage(run):
             return replace(outcome, status=Status.WARNING)

@@ -2,15 +2,14 @@
 
 import shlex
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
-from operator import eq
+from os.path import commonprefix
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.evidence import doubts, refusals_in_outage, surplus, twice
 from brokerdemo.explore.long_waits import may_have_ended_too_soon
 from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.timed_commit import is_aimed_at_commit, records_fetched_before_commit
 from brokerdemo.judge.advice import Advice, advise_on_symptoms
 from brokerdemo.judge.content import FieldChange, changed_fields
@@ -38,7 +37,7 @@ def symptoms(outcome: Outcome[Run]) -> str:
     evidence = outcome.evidence
     if warning := outage_warning(outcome):
         # A run that has not finished does not show whether its missing records would still have come.
-        return f"it {warning.reaction}" + (", and loses nothing" if evidence.is_finished else "")
+        return f"it {warning.reaction}, and loses nothing" if evidence.is_finished else f"it {warning.reaction}"
     texts = {
         "lost": f"{plural(evidence.lost, 'record')} lost",
         "twice": f"{plural(evidence.twice, 'record')} twice",
@@ -115,7 +114,9 @@ def _on_wrong_content(difference: Difference) -> Lines:
 def _contrasts(record: TopicRecord, clean: TopicRecord, changes: Sequence[FieldChange]) -> list[str]:
     """Return a text for each of the first `changes` between a record and its counterpart in the clean runs."""
     if changes:
-        return [_contrast(_field_name(one), one.content, one.clean_content) for one in changes[:RECORDS_NAMED]]
+        return [
+            _contrast(_field_name(change), change.content, change.clean_content) for change in changes[:RECORDS_NAMED]
+        ]
     # They differ in case or in spacing, which no field shows: `paid` instead of `Paid`.
     parts = (("the key", record.key, clean.key), ("the value", record.value, clean.value))
     return [_contrast(name, new, old) for name, new, old in parts if new != old]
@@ -133,14 +134,14 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
             for line in run.kafka.input.offers.refusal.splitlines():
                 yield "feed", line
     # Ephemeral znodes end with their sessions, so they explain a failed check only if the instances were running.
-    if "stuck" in failures or ("check" in failures and run.state is not State.EXITED):
+    if "stuck" in failures or ("check" in failures and run.state is not RunState.EXITED):
         for text in run.zookeeper.explain_ephemerals():
             yield "tree", text
     if "check" in failures:
         for line in run.check_failure.splitlines():
             yield "check", line
     if may_have_ended_too_soon(run, outcome.evidence):
-        idle_s = run.kafka.lingering.final_idle_ns / NS_PER_S
+        idle_s = run.kafka.grace.final_idle_ns / NS_PER_S
         decimals = 1 if idle_s < 10 else 0
         yield "waited", f"{idle_s:.{decimals}f} s after the program's last progress; --within allows more time"
     for line in run.last_output.splitlines():
@@ -164,9 +165,9 @@ def _on_timed_commit(outcome: Outcome[Run]) -> Lines:
 
 def _on_rejected_input(run: Run) -> Lines:
     """Yield the lines about a service that has refused input from the feed command during an outage."""
-    refusals, strike = refusals_in_outage(run), run.kafka.history.strike
-    assert strike is not None
-    first_s = (refusals[0].t_ns - strike.t_ns) / NS_PER_S
+    refusals, trigger = refusals_in_outage(run), run.kafka.history.strike
+    assert trigger is not None
+    first_s = (refusals[0].t_ns - trigger.t_ns) / NS_PER_S
     yield "feed", f"it failed {plural(len(refusals), 'time')}, first {first_s:.1f} s after the death of a broker"
     for line in refusals[0].output.splitlines():
         yield "feed", line
@@ -184,23 +185,23 @@ def outage_warning(outcome: Outcome[Run]) -> OutageWarning | None:
     else:
         reaction = Reaction.REJECTS_INPUT
     # As in `_on_cause`, a known client bug takes the place of any advice on a setting.
-    setting = "" if outcome.known_bug else next((one.setting for one in advice(outcome)), "")
+    setting = "" if outcome.known_bug else next((suggestion.setting for suggestion in advice(outcome)), "")
     return OutageWarning(reaction, outcome.point.outage_ms, setting)
 
 
 def _on_destination(run: Run) -> Lines:
     """Yield what a fault of the destination has shown: inputs confirmed before their write, or a batch cut short."""
     destination, point = run.destination, run.destination.point
-    if point is None or destination.struck is None:
+    if point is None or destination.trigger is None:
         return
     if records := committed_in_outage(run):
-        done, do = ("committed", "commit") if run.kafka.input.topics else ("accepted", "accept")
+        past_tense, verb = ("committed", "commit") if run.kafka.input.topics else ("accepted", "accept")
         when = "connections were refused" if point.error else "their write was held"
-        yield "early", f"{done} while {when}: {_named(records)}"
-        yield "advice", f"{do} an input only after the destination has confirmed its write"
-    # The probe is fed alone, but the next instalment may be written as one batch. A lost reply (`after`) then closes
+        yield "early", f"{past_tense} while {when}: {_named(records)}"
+        yield "advice", f"{verb} an input only after the destination has confirmed its write"
+    # The probe is fed alone, but the next records may be written as one batch. A lost reply (`after`) then closes
     # the connection in the middle of that batch. `probe` is 0 in a run without a probe.
-    was_in_batch_after_probe = 0 < destination.probe < destination.struck.instalment
+    was_in_batch_after_probe = 0 < destination.probe < destination.trigger.batch_start
     if point.after and was_in_batch_after_probe:
         yield "note", "several inputs were being written; after a reconnect, repeat the whole batch"
 
@@ -212,11 +213,11 @@ def committed_in_outage(run: Run) -> list[TopicRecord]:
     probe.
     """
     destination, kafka = run.destination, run.kafka
-    if not destination.struck or not destination.point or destination.point.after:
+    if not destination.trigger or not destination.point or destination.point.after:
         return []  # a lost reply keeps no data from the destination
-    first = destination.struck.instalment
+    first = destination.trigger.batch_start
     written_ns = destination.replied_before_fault_ns  # a confirmation until then may belong to an earlier write
-    if len(commits_ns := kafka.history.reads.commits_between(written_ns, destination.struck_ns)) > 1:
+    if len(commits_ns := kafka.history.reads.commits_between(written_ns, destination.triggered_ns)) > 1:
         # In the sequence reply, commit, commit, fault, the first commit belongs to the write that the destination had
         # just confirmed. Only the later ones can be early.
         written_ns = commits_ns[0]
@@ -243,8 +244,8 @@ def _crash(run: Run) -> str:
         when = "although the fault did not end its session"
     elif run.point and run.point.request == INPUT:
         when = "at odd input"
-    elif run.kafka.outage.is_planned and (strike := run.kafka.history.strike):
-        when = f"{(crash.t_ns - strike.t_ns) / NS_PER_S:.1f} s after the death of broker {strike.broker}"
+    elif run.kafka.outage.is_planned and (trigger := run.kafka.history.strike):
+        when = f"{(crash.t_ns - trigger.t_ns) / NS_PER_S:.1f} s after the death of broker {trigger.broker}"
     else:
         when = "at a transient fault"
     text = f"with exit code {crash.code}, {when}"
@@ -256,10 +257,10 @@ def _hang(run: Run) -> str:
     if run.timeout:
         is_cut_short = run.timeout.waited_ns < run.plan.within_ns  # a known hang of the client library
         hint = "--strict waits longer" if is_cut_short else "--within allows more time"
-        return f"{run.timeout.what} after {run.timeout.waited_ns / NS_PER_S:.0f} s; {hint}"
+        return f"{run.timeout.reason} after {run.timeout.waited_ns / NS_PER_S:.0f} s; {hint}"
     if run.needed_restart:
         return "it fell idle, and wrote the missing records only after another start"
-    if run.state is State.EXITED:
+    if run.state is RunState.EXITED:
         return "it ended with work left"
     return "it fell idle with work left; --within allows more time"
 
@@ -269,12 +270,12 @@ def _on_cause(outcome: Outcome[Run]) -> Lines:
     if outcome.known_bug:
         yield "cause", outcome.known_bug
     else:
-        for one in advice(outcome):
-            yield "advice", str(one)
+        for suggestion in advice(outcome):
+            yield "advice", str(suggestion)
     yield "cause", outcome.cause
     history = outcome.run.kafka.history
     has_v2 = any(client.would_use_transactions_v2 for client in history.clients.values())
-    # `expire` lets a transaction time out, unless its point is at ZooKeeper, where no Kafka request is struck. The
+    # `expire` lets a transaction time out, unless its point is at ZooKeeper, where no Kafka request triggers it. The
     # client may react differently to that timeout in the other version of the protocol.
     if history.strike and outcome.point.action is Action.EXPIRE and has_v2:
         yield "note", "this is version 1 of the transaction protocol; on Kafka 4 the client uses version 2"
@@ -297,17 +298,17 @@ def _on_reproduction(outcome: Outcome[Run]) -> Lines:
 
 def advice(outcome: Outcome[Run]) -> list[Advice]:
     """Return the advice on a run's symptoms or, if there is none and it has failed in an outage, on its timeouts."""
-    run, kafka, strike = outcome.run, outcome.run.kafka, outcome.run.kafka.history.strike
+    run, kafka, trigger = outcome.run, outcome.run.kafka, outcome.run.kafka.history.strike
     findings, failures = kafka.output.findings, outcome.evidence.failures
-    if not failures or not kafka.outage.is_planned or strike is None:
+    if not failures or not kafka.outage.is_planned or trigger is None:
         return advise_on_symptoms(findings, kafka.history, failures)
     # An exit loses the records in the producer's queue without any timeout. With several instances, the history does
     # not record the exit, so it is checked here.
-    downtimes = [] if run.crashes else [Downtime(strike.broker, strike.t_ns, kafka.outage.ended_ns)]
+    downtimes = [] if run.crashes else [Downtime(trigger.broker, trigger.t_ns, kafka.outage.ended_ns)]
     if on_symptoms := advise_on_symptoms(findings, kafka.history, failures, downtimes):
         return on_symptoms
     outage = ProgramInOutage(
-        history=kafka.history, broker=strike.broker, began_ns=strike.t_ns, ended_ns=kafka.outage.ended_ns,
+        history=kafka.history, broker=trigger.broker, began_ns=trigger.t_ns, ended_ns=kafka.outage.ended_ns,
         exited_ns=run.crashes[0].t_ns if run.crashes else None, output=run.last_output,
     )  # fmt: skip
     return list(filter(None, [advise_on_outage(outage)]))
@@ -330,7 +331,7 @@ def _contrast(name: str, content: bytes | None, clean_content: bytes | None) -> 
     """Return a text such as `the field total is 7, not 5`. Long contents are shown from where they differ."""
     new, old, skipped = content or b"", clean_content or b"", 0
     if max(len(new), len(old)) > VALUE_WIDTH:
-        equal_bytes = sum(takewhile(bool, map(eq, new, old)))  # the length of their common prefix
+        equal_bytes = len(commonprefix([new, old]))  # noqa: RUF071 - they are no paths
         skipped = max(0, equal_bytes - VALUE_WIDTH // 4)  # keep the end of that prefix as context
 
     def shown(data: bytes | None) -> str:
@@ -349,6 +350,8 @@ def _text(data: bytes, width: int = VALUE_WIDTH) -> str:
 
 def _named(records: Sequence[TopicRecord]) -> str:
     """Name the first few records with their values, such as `orders/0 offset 3 key 'anna' (100004)`."""
-    names = (f"{one} ({_text(one.value, VALUE_WIDTH // 2)})" if one.value else str(one) for one in records)
+    names = (
+        f"{record} ({_text(record.value, VALUE_WIDTH // 2)})" if record.value else str(record) for record in records
+    )
     # A record is listed once for each surplus copy or missing output, but is named only once.
     return some(dict.fromkeys(names), RECORDS_NAMED)

@@ -26,7 +26,7 @@ def diagram(outcome: Outcome[Run]) -> list[Message]:
     # The result is a note in the program's column. ZooKeeper diagrams have a column for each instance.
     if run.zookeeper.point:
         program, messages = FIRST, _around_zookeeper_fault(run)
-    elif run.destination.struck:
+    elif run.destination.trigger:
         program, messages = PROGRAM, _around_destination_fault(run)
     else:
         program, messages = PROGRAM, _around_kafka_fault(run)
@@ -53,7 +53,7 @@ def _around_destination_fault(run: Run) -> list[Message]:
     """Return the requests to the destination that lead to its fault, and the Kafka requests until the fault ends."""
     destination = run.destination
     assert destination.point is not None
-    fault_ms = destination.struck_ns / NS_PER_MS
+    fault_ms = destination.triggered_ns / NS_PER_MS
     fault = Message("destination", "", f"FAULT: {destination.point.effect}", Kind.NOTE, fault_ms, marked=True)
     messages = [
         *(Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in run.notes),
@@ -76,10 +76,10 @@ def _exchanges_until_fault(destination: DestinationObservations) -> Iterator[Mes
     """Yield the requests to the destination from the probe to the fault, each with its reply."""
     assert destination.point is not None
     for request in destination.requests:
-        if not request.number or request.sent_ns > destination.struck_ns:
+        if not request.number or request.sent_ns > destination.triggered_ns:
             continue
         # With `after`, the request arrives and only its reply is dropped, which leaves `replied_ns` at 0.
-        is_lost = request is destination.struck and not destination.point.after
+        is_lost = request is destination.trigger and not destination.point.after
         kind = Kind.LOST if is_lost else Kind.REQUEST
         yield Message(PROGRAM, "destination", f"request {request.number}", kind, request.sent_ns / NS_PER_MS)
         if request.replied_ns:

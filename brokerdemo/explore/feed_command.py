@@ -62,7 +62,7 @@ class FeedCommand:
         self._scope.cancel()
 
     async def wait_while_accepted(self) -> None:
-        """Delay the program's start until the first instalment is accepted, unless the feed command needs the program.
+        """Delay the program's start until the first input batch is accepted, unless the feed command needs the program.
 
         A command that writes to a topic or a table succeeds without the program, so its records are in place before the
         start, as with `--feed`. A command that calls the program, such as `curl`, fails or hangs, which ends this wait.

@@ -76,6 +76,6 @@ def _with_our_client_id(request: bytes) -> bytes:
 
 def _with_our_addresses(replacements: dict[bytes, bytes], response: bytes) -> bytes:
     """Replace the brokers' addresses wherever they occur in a response, which is not parsed for that."""
-    for address, ours in replacements.items():
-        response = response.replace(address, ours)
+    for address, proxy_address in replacements.items():
+        response = response.replace(address, proxy_address)
     return response

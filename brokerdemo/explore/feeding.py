@@ -1,6 +1,6 @@
-"""Decides when a program gets the next instalment of its input.
+"""Decides when a program gets the next batch of its input.
 
-Before the fault, an instalment is due when the program is done with the previous one, so that its requests have the
+Before the fault, an input batch is due when the program is done with the previous one, so that its requests have the
 same numbers in every run. After the fault, the rest is due as soon as the program can be expected to work again.
 """
 
@@ -20,7 +20,7 @@ This is the time of two empty fetches, with the default `fetch.max.wait.ms` of 5
 
 
 def wants_input_before_fault(kafka: KafkaObservations, now_ns: int) -> bool:
-    """Return whether the next instalment is due in a clean run, or in a run whose fault has not been triggered.
+    """Return whether the next input batch is due in a clean run, or in a run whose fault has not been triggered.
 
     If it is due although the previous one is not committed, record that for the baseline.
     """
@@ -35,7 +35,7 @@ def wants_input_before_fault(kafka: KafkaObservations, now_ns: int) -> bool:
         # Heartbeats are seconds apart. Without this wait, little input would be left when the fault comes. Half
         # of `pause_ns_max` is long, but ends well before the program would count as stuck.
         return idle_ns > kafka.pause_ns_max // 2
-    # No commit can show that such a program, for example an HTTP service, is done with an instalment.
+    # No commit can show that such a program, for example an HTTP service, is done with an input batch.
     if not kafka.input.topics:
         return idle_ns > reaction_wait_ns(kafka, usual_ns=QUIET_NS)
     if kafka.input.is_committed:
@@ -81,22 +81,22 @@ def _is_fetching(kafka: KafkaObservations, now_ns: int) -> bool:
 
 
 def _lead_before_commit_ns(kafka: KafkaObservations) -> int:
-    """Return how long before the predicted commit the next instalment is due; see `timed_commit.py`.
+    """Return how long before the predicted commit the next input batch is due; see `timed_commit.py`.
 
     The last record has no lead, because it follows the kill. But the commit may fail to come, as when only input causes
     one. So that record is due once the commit is overdue, which is a negative lead.
     """
     leads_ns = timed_commit.leads_ns(kafka.plan, kafka.baseline, kafka.point)
-    return leads_ns.get(kafka.input.next_instalment.stop, -kafka.settling_ns)
+    return leads_ns.get(kafka.input.next_batch.stop, -kafka.settling_ns)
 
 
 def _wait_for_missing_commit_ns(kafka: KafkaObservations) -> float:
-    """Return how long a service that has read an instalment without committing it must be idle to get the next."""
-    expects_commit = kafka.baseline.commits_each_instalment
+    """Return how long a service that has read an input batch without committing it must be idle to get the next."""
+    expects_commit = kafka.baseline.commits_each_batch
     if kafka.point is None:
-        # A clean run finds out whether the service commits each instalment, and cannot rely on `settling_ns` yet.
+        # A clean run finds out whether the service commits each input batch, and cannot rely on `settling_ns` yet.
         return commit_wait_ns(kafka) if expects_commit else FLUSH_NS
-    # A service that has committed each instalment in the clean runs must do so now, or it is stuck.
+    # A service that has committed each input batch in the clean runs must do so now, or it is stuck.
     return inf if expects_commit else kafka.settling_ns
 
 
@@ -105,16 +105,16 @@ def _idle_since_error_ns(kafka: KafkaObservations, now_ns: int) -> int:
 
     Example: at `NOT_ENOUGH_REPLICAS=4s` the input must come after those 4 s. A restart ends the error sooner.
     """
-    point, strike = kafka.point, kafka.history.strike
+    point, trigger = kafka.point, kafka.history.strike
     assert point is not None
     idle_ns = kafka.activity.idle_ns(now_ns)
-    # There is no strike if the fault is not at a Kafka request, but for example at ZooKeeper or the destination.
-    if strike is None or not point.error:
+    # There is no trigger if the fault is not at a Kafka request, but for example at ZooKeeper or the destination.
+    if trigger is None or not point.error:
         return idle_ns
-    was_restarted = kafka.activity.started_ns >= strike.t_ns
+    was_restarted = kafka.activity.started_ns >= trigger.t_ns
     if was_restarted:
         return idle_ns
-    error_ends_ns = strike.t_ns + point.ms * NS_PER_MS
+    error_ends_ns = trigger.t_ns + point.ms * NS_PER_MS
     return min(idle_ns, now_ns - error_ends_ns)
 
 

@@ -105,7 +105,7 @@ def _must_commit(kafka: KafkaObservations) -> bool:
     if not baseline.commits_everything:
         return False
     # 2. The next commit is far off, as with the 30 s of Kafka Streams, and the fault has left its consumer group alone.
-    #    That is known only if it has struck a Kafka request that names no group, such as a Produce.
+    #    That is known only if it was injected at a Kafka request that names no group, such as a Produce.
     if _works_rarely(kafka) and history.strike is not None and not history.strike.group:
         return False
     # 3. Since the last input was fed, it has committed a part of it, or the fault has hit a request. For example, the

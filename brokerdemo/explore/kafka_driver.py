@@ -42,9 +42,9 @@ async def prepare_cluster(cluster: Cluster, options: UpOptions) -> None:
 
     The first run then sends the same requests as the later ones.
     """
-    ours = {name: value for name, value in SETTINGS.items() if name not in options.selected_settings.config}
-    if ours and not options.like_kafka:
-        await cluster.configure("cluster", ours)
+    settings = {name: value for name, value in SETTINGS.items() if name not in options.selected_settings.config}
+    if settings and not options.like_kafka:
+        await cluster.configure("cluster", settings)
     await cluster.refresh()
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
         await admin.create_internal_topics()
@@ -135,7 +135,7 @@ class KafkaDriver:
             # An aborted record gets a value that no input has, so that it is not mistaken for one in the output.
             _, unused_value = self._feed.record(len(plan.inputs))
             await write_odd_input(self._admin, point.action, plan.inputs[first], unused_value)
-        async with self._feeding:  # the instalment of an outage may still be waiting for its leader
+        async with self._feeding:  # the input batch of an outage may still be waiting for its leader
             await write(records=indexes.stop - first, first=first)
 
     @asynccontextmanager
@@ -167,7 +167,7 @@ class KafkaDriver:
             self._tally.release()
 
     def disarm(self) -> None:
-        """Keep the fault from striking any further request."""
+        """Keep the fault from being injected at any further request."""
         if self._tally:
             self._tally.disarm()
 
@@ -187,15 +187,15 @@ class KafkaDriver:
         broker is then restarted after the failover, or after 5 s if that does not complete. Otherwise it stays dead for
         the rest of the run. The timeouts of hours stand for no limit: `armed` cancels this task when its block ends.
         """
-        strike = await self._cluster.struck(fault, within="1h")
+        kill = await self._cluster.struck(fault, within="1h")
         if self._run.kafka.outage.is_planned:
-            await self._cluster.event("registration_ended", broker=strike.target, since=strike.seq, within="2h")
+            await self._cluster.event("registration_ended", broker=kill.target, since=kill.seq, within="2h")
             self._run.kafka.outage.ended_ns = time.monotonic_ns()
-            self._run.note(f"the outage is over: broker {strike.target} is replaced", time.monotonic_ns())
+            self._run.note(f"the outage is over: broker {kill.target} is replaced", time.monotonic_ns())
         topics = (await self._cluster.refresh()).status["topics"]
         if any(len(row["replicas"]) < 3 for topic in topics for row in topic["partitions"]):
             with suppress(NotRecovered):
-                await self._cluster.recovered(strike, within="5s")
+                await self._cluster.recovered(kill, within="5s")
             # The run may end at any moment, and must not leave the next run a broker that is half started.
             with trio.CancelScope(shield=True):
-                await self._cluster.restart(strike.target, within=CLUSTER_WITHIN)
+                await self._cluster.restart(kill.target, within=CLUSTER_WITHIN)

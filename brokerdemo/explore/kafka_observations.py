@@ -3,7 +3,7 @@
     activity       For how long has the program been idle?
     input          How much of the input has been fed, read and committed?
     output         Which records of the clean runs has it written?
-    lingering      Did more output come after it had seemed finished?
+    grace          Did more output come after it had seemed finished?
     outage         Is a killed broker yet to be replaced?
     transactions   Which transactions has a killed process left open?
 
@@ -16,9 +16,9 @@ from collections.abc import Sequence
 from brokerdemo.explore import timed_commit
 from brokerdemo.explore.activity import Activity
 from brokerdemo.explore.broker_outage import BrokerOutage
-from brokerdemo.explore.lingering import Lingering
+from brokerdemo.explore.grace_timer import GraceTimer
 from brokerdemo.explore.open_transactions import OpenTransactions
-from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan
+from brokerdemo.explore.plan import Baseline, GracePeriod, Kind, Plan
 from brokerdemo.explore.run_context import RunContext
 from brokerdemo.explore.run_input import RunInput
 from brokerdemo.explore.run_output import RunOutput
@@ -29,16 +29,16 @@ from brokerdemo.kafka.request_faults import Point
 class KafkaObservations(RunContext):
     """The Kafka side of a run: a `RunContext`, and the parts that read it."""
 
-    __slots__ = ("activity", "awaits_destination", "input", "lingering", "outage", "output", "transactions")
+    __slots__ = ("activity", "awaits_destination", "grace", "input", "outage", "output", "transactions")
 
     def __init__(
-        self, plan: Plan, baseline: Baseline, point: Point | None, instalments: list[int], linger: Linger
+        self, plan: Plan, baseline: Baseline, point: Point | None, batch_ends: list[int], grace_period: GracePeriod
     ) -> None:
         super().__init__(plan, baseline, point)
         self.activity = Activity(self)
-        self.input = RunInput(self, instalments)
+        self.input = RunInput(self, batch_ends)
         self.output = RunOutput(self, self.input)
-        self.lingering = Lingering(self, self.activity, self.output, linger)
+        self.grace = GraceTimer(self, self.activity, self.output, grace_period)
         self.outage = BrokerOutage(self)
         self.transactions = OpenTransactions(self, self.activity)
         self.awaits_destination = False
@@ -53,13 +53,13 @@ class KafkaObservations(RunContext):
             self.input.feed_needs_program = True  # for example, it is a `curl` to the program's port
         self.history.started(now_ns)
         self.activity.started(now_ns)
-        self.lingering.cancel()
+        self.grace.cancel()
 
     def fed(self, indexes: range, now_ns: int) -> None:
         """Record that these records have been written to the input topic, or handed to the feed command."""
-        is_second_instalment = len(self.input.feeds_ns) == 1
-        if is_second_instalment:
-            self.input.first_part_done_ns = self.activity.active_ns + 1  # so that the last request counts as earlier
+        is_second_batch = len(self.input.feeds_ns) == 1
+        if is_second_batch:
+            self.input.first_batch_done_ns = self.activity.active_ns + 1  # so that the last request counts as earlier
         self.input.feeds_ns.append(now_ns)
         self.input.records_fed = indexes.stop
         self._got_input(now_ns)
@@ -86,14 +86,14 @@ class KafkaObservations(RunContext):
 
     def finished(self, now_ns: int) -> Baseline:
         """Return how the program has behaved until it finished. What it does later, at SIGTERM, is left out."""
-        self.lingering.end(now_ns)
+        self.grace.end(now_ns)
         read_back = self.fetched_topics & self.written_topics
         return Baseline(
             feed_needs_program=self.input.feed_needs_program,
             input_topics=self.input.topics,
             followed_topics=frozenset(read_back - self.unread_topics),
             commits=bool(self.history.reads.committed_topics),
-            commits_each_instalment=not self.input.has_missed_a_commit,
+            commits_each_batch=not self.input.has_missed_a_commit,
             commits_everything=self.input.is_all_committed,
             startup_ns=self.activity.startup_ns,
             pause_ns=self.activity.pause_ns,

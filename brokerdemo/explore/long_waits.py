@@ -5,9 +5,9 @@
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.evidence import twice
-from brokerdemo.explore.plan import Linger
+from brokerdemo.explore.plan import GracePeriod
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.time_limits import FLUSH_NS
 from brokerdemo.judge.verdict import Evidence
 
@@ -24,7 +24,7 @@ def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
     This does not apply to a program that uses ZooKeeper, because its results are checked repeatedly while it runs.
     """
     # Only in FINISHED have we ended the run of a program that seemed done, and that might have written more.
-    if run.state is not State.FINISHED or run.zookeeper.is_used:
+    if run.state is not RunState.FINISHED or run.zookeeper.is_used:
         return False
     output = run.kafka.output
     is_beyond_repair = bool(output.findings.lost or output.findings.skipped or twice(run) or output.reordered)
@@ -33,8 +33,8 @@ def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
     return _lacks_records(run) or evidence.check_failed
 
 
-def control_linger(run: Run) -> Linger:
-    """Return how long a control lingers: as long as the program may be idle before it would count as stuck.
+def control_grace(run: Run) -> GracePeriod:
+    """Return the grace period of a control: as long as the program may be idle before it would count as stuck.
 
     A program that does not commit offsets already gets that much time for missing records in an ordinary run. Its
     control therefore waits longer still, so that a lease that the killed process held can expire (`LEASE_NS`).
@@ -43,32 +43,32 @@ def control_linger(run: Run) -> Linger:
     # Four times the default `--within` of 15 s is the whole lease. A shorter `--within` shortens this wait too.
     lease_ns = 0 if run.kafka.finishes_by_commit else min(LEASE_NS, 4 * run.plan.within_ns)
     # Nothing shows when the effects that a check verifies have arrived, so with a check the whole time is spent.
-    return Linger(always_ns=within_ns if run.plan.has_check else 0, for_output_ns=within_ns + lease_ns)
+    return GracePeriod(always_ns=within_ns if run.plan.has_check else 0, for_output_ns=within_ns + lease_ns)
 
 
 def has_waited_long(run: Run) -> bool:
     """Return whether a run that lacks output has waited as long as a control would."""
-    # A run that ends without its records has used up `for_output_ns`, which `longer_linger` may have raised.
+    # A run that ends without its records has used up `for_output_ns`, which `longer_grace` may have raised.
     if _lacks_records(run):
-        return run.kafka.lingering.linger.for_output_ns >= control_linger(run).for_output_ns
+        return run.kafka.grace.period.for_output_ns >= control_grace(run).for_output_ns
     # Only the check has failed, so what counts is how long the program had been idle before it.
-    return run.kafka.lingering.final_idle_ns >= control_linger(run).always_ns
+    return run.kafka.grace.final_idle_ns >= control_grace(run).always_ns
 
 
-def longer_linger(linger: Linger, too_short: Run) -> Linger:
-    """Return the linger time for all further runs, after the run `too_short` has been shown to have ended too soon.
+def longer_grace(grace_period: GracePeriod, too_short: Run) -> GracePeriod:
+    """Return the grace period for all further runs, after the run `too_short` has been shown to have ended too soon.
 
     If records were missing, the wait for them is raised to that of a control at once. This costs little, because the
     wait ends when they arrive. If only the check failed, every run has to spend the whole wait before its check, so
     that wait is only doubled.
     """
-    longest = control_linger(too_short)
+    longest = control_grace(too_short)
     if _lacks_records(too_short):
-        return linger._replace(for_output_ns=longest.for_output_ns)
+        return grace_period._replace(for_output_ns=longest.for_output_ns)
     # A run can end right after a commit, so doubling alone may add almost nothing. And another point may have raised
-    # `linger` since `too_short` began, which must not be undone.
-    doubled_ns = max(FLUSH_NS, 2 * too_short.kafka.lingering.final_idle_ns, linger.always_ns)
-    return linger._replace(always_ns=min(doubled_ns, longest.always_ns))
+    # `grace_period` since `too_short` began, which must not be undone.
+    doubled_ns = max(FLUSH_NS, 2 * too_short.kafka.grace.final_idle_ns, grace_period.always_ns)
+    return grace_period._replace(always_ns=min(doubled_ns, longest.always_ns))
 
 
 def _lacks_records(run: Run) -> bool:

@@ -115,7 +115,7 @@ def _other_deployments(exploration: Exploration) -> Iterator[str]:
 
 
 def _faults_without_points(exploration: Exploration) -> Iterator[str]:
-    """Yield the faults that could strike this program, but for which `explore` derives no point."""
+    """Yield the faults that could affect this program, but for which `explore` derives no point."""
     clean, errors = exploration.clean, {point.error for point in exploration.points}
     if clean.uses_transactions and EXPIRED_ID not in errors:
         yield "an expired transactional id (transactional.id.expiration.ms)"

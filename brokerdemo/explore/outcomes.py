@@ -183,7 +183,8 @@ class Results(Generic[R]):
             if not is_control_due(outcomes):
                 return first.point  # the ordinary run between two controls
             repeats = repeats[::2]  # the controls
-        return point_to_confirm(first.point, first.evidence, [one.point for one in repeats], is_named=self.are_chosen)
+        tried = [repeat.point for repeat in repeats]
+        return point_to_confirm(first.point, first.evidence, tried, is_named=self.are_chosen)
 
     def confirmed(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
         """Return the outcome of a point, given its first run and the runs that tried to reproduce its failure.
@@ -198,12 +199,12 @@ class Results(Generic[R]):
         with_same_cause = [failure for failure in self.failures if failure.cause == first.cause]
         if first.cause and with_same_cause:
             return replace(first, repeats=with_same_cause[0].point)
-        failed = [one for one in outcomes if one.status is Status.FAILED]
+        failed = [outcome for outcome in outcomes if outcome.status is Status.FAILED]
         if last.status is Status.FAILED and any(_confirms(last, earlier) for earlier in failed[:-1]):
             # `last` may have been made at an earlier request, which it keeps in `smallest`.
             return replace(last, point=first.point)
         # If any run has lost records, report that one, because an unconfirmed loss keeps the exploration from passing.
-        worst = next((one for one in failed if one.evidence.shows_loss), first)
+        worst = next((outcome for outcome in failed if outcome.evidence.shows_loss), first)
         return replace(worst, point=first.point, status=Status.NOT_REPEATED)
 
     def is_failure(self, outcome: Outcome[R]) -> bool:
@@ -235,8 +236,8 @@ class Results(Generic[R]):
         for outcome in self.outcomes:
             if self._is_unconfirmed_loss(outcome):
                 # Without lost records, the check has failed, or output was missing at a point of `--at`.
-                what = "records were lost" if outcome.evidence.lost else "a run failed"
-                return f"{what} at {outcome.point}, but not reproducibly"
+                symptom = "records were lost" if outcome.evidence.lost else "a run failed"
+                return f"{symptom} at {outcome.point}, but not reproducibly"
         if self.needs_destination and not any(point.request == DESTINATION for point in self._reached):
             return "no fault of the destination was injected"
         if self.needs_crash and not any(point.action is Action.KILL_CLIENT for point in self._reached):
@@ -274,7 +275,9 @@ class Results(Generic[R]):
         """Return whether `--list` could have printed a point. Its numbers vary a little with the clean runs' timing."""
         fault = _without_numbers(str(point))
         # There is no lower limit, because a program that sends `Fetch#5` has also sent `Fetch#1`.
-        return any(_without_numbers(str(one)) == fault and point.nth <= one.nth + NTH_SLACK for one in self.derived)
+        return any(
+            _without_numbers(str(listed)) == fault and point.nth <= listed.nth + NTH_SLACK for listed in self.derived
+        )
 
     @property
     def verdict(self) -> Verdict:

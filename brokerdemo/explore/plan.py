@@ -12,7 +12,7 @@ from brokerdemo.kafka.request_faults import INPUT, Action, Point
 FIRST = "instance 1"
 """The instance that the faults hit."""
 SPLITS_TRIED = 10
-"""How many sizes around the middle are tried for the first instalment, so that neither instalment becomes tiny."""
+"""How many sizes around the middle are tried for the first input batch, so that neither input batch becomes tiny."""
 _MAY_STAY_EMPTY = re.compile(
     "(?i:dl[qt]|dead|error|fail|invalid|park|poison|quarantin|reject|retry)|changelog|repartition"
 )
@@ -30,7 +30,7 @@ class Kind(StrEnum):
     """It exits when it has done its work, so it gets all input before it starts."""
 
 
-class Linger(NamedTuple):
+class GracePeriod(NamedTuple):
     """How long a program must be idle before its run ends, even if it has finished by the rule of its kind."""
 
     always_ns: int = 0
@@ -84,7 +84,7 @@ class Plan:
 
     @property
     def half(self) -> int:
-        """The size of the first instalment: about half of the input.
+        """The size of the first input batch: about half of the input.
 
         If possible, the input is split so that some key occurs in both parts. A program that keeps state for each key,
         such as a running total, then writes a wrong value if it loses that state at the fault.
@@ -105,7 +105,7 @@ class Plan:
         """
         if point is None or point.request != INPUT or not self.inputs:
             return self
-        # In the middle of the first instalment, the odd record is fed together with ordinary ones.
+        # In the middle of the first input batch, the odd record is fed together with ordinary ones.
         inputs, first = list(self.inputs), self.half // 2
         # An aborted record and its marker take two offsets. Any other odd input is one record, or a marker alone.
         gap = 2 if point.action is Action.ABORTED_TRANSACTION else 1
@@ -139,7 +139,7 @@ class Baseline:
     """True if the program still sends requests to its destination after it has committed its input."""
     commits: bool = True
     """True if the program commits offsets to Kafka at all."""
-    commits_each_instalment: bool = True
+    commits_each_batch: bool = True
     """True if it commits the input that it has without waiting for more."""
     commits_everything: bool = True
     """True if it has committed all of its input by the end of a run."""
@@ -169,13 +169,13 @@ def probe_index(plan: Plan, baseline: Baseline) -> int:
     return max(0, min(plan.half, len(plan.inputs) - 2))
 
 
-def instalments(plan: Plan, baseline: Baseline, sample: int | None, probe: int = 0) -> list[int]:
-    """Return the total number of records that have been fed after each instalment of a run.
+def batch_ends(plan: Plan, baseline: Baseline, sample: int | None, probe: int = 0) -> list[int]:
+    """Return the total number of records that have been fed after each input batch of a run.
 
     `sample` is the number of a clean run, or None for a run with a fault. Each clean run splits the input differently,
     so that outputs which depend on batching do not agree by accident. With 12 records, the clean runs get `[6, 12]`,
     `[11, 12]`, `[12]` and `[1, 12]`. A run with a fault gets `[6, 11, 12]`, which holds back the last record so that
-    some input follows the fault. The record at the index `probe` is an instalment of its own.
+    some input follows the fault. The record at the index `probe` is an input batch of its own.
     """
     records = len(plan.inputs)
     splits = [plan.half, records - 1, records, 1]

@@ -69,7 +69,9 @@ def destination_points(requests: Sequence[Request], pause_ns: int) -> list[Point
     points: list[Point] = [DestinationPoint(DESTINATION, Action.KILL_CLIENT, nth=nth, ms=hold_ms) for nth in numbers]
     # A request that the server does not reply to, as with syslog, has no reply to drop.
     points += [
-        DestinationPoint(DESTINATION, Action.DROP, after=True, nth=one.number) for one in requests if one.replied_ns
+        DestinationPoint(DESTINATION, Action.DROP, after=True, nth=request.number)
+        for request in requests
+        if request.replied_ns
     ]
     points.append(DestinationPoint(DESTINATION, Action.ERROR, error=REFUSED, ms=OUTAGE_MS))
     # A program may commit only once its write has timed out. A longer `hold_ms` already covers that.
@@ -81,7 +83,7 @@ def destination_points(requests: Sequence[Request], pause_ns: int) -> list[Point
 def mid_batch_points(destination: DestinationObservations) -> list[Point]:
     """Return the points that close the connection to the destination while a batch of several records is written.
 
-    The batch is the instalment after the probe. If one record takes three requests, BEGIN, INSERT and COMMIT, then the
+    That batch is the input after the probe. If one record takes three requests, BEGIN, INSERT and COMMIT, then the
     third request for a batch is its second INSERT. The sixth gets a point too, because the program may receive the
     first record alone, and the others as a second batch.
     """
@@ -89,7 +91,9 @@ def mid_batch_points(destination: DestinationObservations) -> list[Point]:
     # A batch job has no probe, and a program that buffers its writes may send nothing for a single record.
     if not destination.probe or not per_record:
         return []
-    of_batch = [one for one in destination.requests if one.instalment > destination.probe and one.replied_ns]
+    of_batch = [
+        request for request in destination.requests if request.batch_start > destination.probe and request.replied_ns
+    ]
     targets = [of_batch[nth - 1] for nth in (per_record, 2 * per_record) if nth <= len(of_batch)]
     return [DestinationPoint(DESTINATION, Action.DROP, after=True, nth=request.number) for request in targets]
 
@@ -126,8 +130,7 @@ def points_of(
     """
     # A second instance is fed new input, which a batch job cannot be: it gets all input before it starts.
     points = _Points(history, until_ns, by_topic, is_service, may_run_twice and is_service, pause_ns, commits_on_timer)
-    every = dict.fromkeys(points.all())
-    return [point for point in every if points.is_possible(point)]
+    return [point for point in dict.fromkeys(points.all()) if points.is_possible(point)]
 
 
 def early_commit_points(history: ProgramHistory, comparisons: Sequence[Comparison]) -> list[Point]:
@@ -208,10 +211,12 @@ class _Points:
         # A short clean run may have no Heartbeat, but every member that has joined a group will send one.
         requests = self._sent("JoinGroup" if point.request == "Heartbeat" else point.request)
         facts = (
-            RequestFacts(one.api, "", acks=one.acks, transactional=bool(one.transactional_id), version=one.version)
-            for one in requests
+            RequestFacts(
+                entry.api, "", acks=entry.acks, transactional=bool(entry.transactional_id), version=entry.version
+            )
+            for entry in requests
         )
-        return any(not unmet_condition(point, one) for one in facts)
+        return any(not unmet_condition(point, request_facts) for request_facts in facts)
 
     def _suits_program(self, point: Point) -> bool:
         """Return whether the program has what a fault needs: a consumer group, or to keep running as a service."""
@@ -233,11 +238,11 @@ class _Points:
 
     def all(self) -> Iterator[Point]:
         """Yield the candidates in the order in which they are tried. Some occur twice."""
-        yield from self._productive()
+        yield from self._likeliest_bugs()
         yield from self._slow()
         yield from self._transient()
 
-    def _productive(self) -> Iterator[Point]:
+    def _likeliest_bugs(self) -> Iterator[Point]:
         """Yield the points that find the most common bugs."""
         # Without acks=all, a write is lost if the leader dies before its followers have fetched it.
         if any(entry.acks != ACKS_ALL for entry in self._sent("Produce")):
@@ -261,9 +266,9 @@ class _Points:
         yield from self._after_input(Action.KILL_CLIENT, MID_BATCH_MS)
         yield Point("OffsetCommit", Action.KILL_CLIENT, after=True, ms=1)  # before other threads finish their work
         if self._commits_on_timer:
-            # The first commit after the first instalment. Input is fed just before it; see `timed_commit.py`.
+            # The first commit after the first input batch. Input is fed just before it; see `timed_commit.py`.
             # Here and above, 1 ms means at once, because 0 would select the default of `KILL_CLIENT_AFTER_MS`.
-            next_commit = len(self._in_first_instalment(self._sent("OffsetCommit"))) + 1
+            next_commit = len(self._in_first_batch(self._sent("OffsetCommit"))) + 1
             yield Point("OffsetCommit", Action.KILL_CLIENT, after=True, nth=next_commit, ms=1)
         yield from self._at("Produce", Action.STOP_CLIENT)
         # With a duration, the same records are rejected again if the program resends them, while others pass.
@@ -272,8 +277,8 @@ class _Points:
     def _slow(self) -> Iterator[Point]:
         """Yield the points whose runs mostly wait, so that the quick ones can run beside them."""
         yield from self._outages()
-        # The first heartbeat after the first instalment, when the member has partitions and more input is to come.
-        next_heartbeat = len(self._in_first_instalment(self._sent(self._heartbeat))) + 1
+        # The first heartbeat after the first input batch, when the member has partitions and more input is to come.
+        next_heartbeat = len(self._in_first_batch(self._sent(self._heartbeat))) + 1
         yield Point(self._heartbeat, Action.SECOND_INSTANCE, nth=next_heartbeat)
         yield Point("Heartbeat", Action.ERROR, nth=next_heartbeat, error="REBALANCE_IN_PROGRESS")
         yield from self._at("Produce", Action.PAUSE_CLIENT)
@@ -283,11 +288,11 @@ class _Points:
         outage = "NOT_ENOUGH_REPLICAS" if has_replicas else "NOT_LEADER_OR_FOLLOWER"
         yield from self._at("Produce", Action.ERROR, error=outage, ms=OUTAGE_MS)
         yield from self._at("OffsetCommit", Action.ERROR, error="COORDINATOR_LOAD_IN_PROGRESS", ms=OUTAGE_MS)
-        # Otherwise the kill at Produce in `_productive` already holds the request for that long.
+        # Otherwise the kill at Produce in `_likeliest_bugs` already holds the request for that long.
         if self._time_to_commit_ms() < LONG_HOLD_MS:
             yield from self._at("Produce", Action.KILL_CLIENT, ms=LONG_HOLD_MS)
-        # This crash comes between two instalments of the input, when all work on the first is done.
-        yield from self._after_first_instalment(Action.KILL_CLIENT, _ms_until_idle(self._pause_ns))
+        # This crash comes between two batches of the input, when all work on the first is done.
+        yield from self._after_first_batch(Action.KILL_CLIENT, _ms_until_idle(self._pause_ns))
         for request in WRITES:
             yield from self._at(request, Action.DELAY, after=True, ms=DELAY_MS)
         for request in WRITES[:2]:
@@ -317,7 +322,7 @@ class _Points:
             yield from self._at(request, Action.DISCONNECT, after=True)
         # Also try the first request: no offset is committed yet, and a program may alternate two kinds of commit.
         for request, after in (("Produce", False), ("OffsetCommit", True)):
-            yield from (replace(one, nth=1) for one in self._at(request, Action.KILL_CLIENT, after=after))
+            yield from (replace(point, nth=1) for point in self._at(request, Action.KILL_CLIENT, after=after))
         for request in OTHERS:
             yield from self._common_faults_at(request)
 
@@ -348,13 +353,13 @@ class _Points:
         if deliveries_ns := self._deliveries_ns():
             yield Point("Fetch", action, nth=self._next_fetch(min(deliveries_ns)), ms=ms)
 
-    def _after_first_instalment(self, action: Action, ms: int) -> Iterator[Point]:
-        """Yield a point at the first Fetch request after the program had received the whole first instalment."""
+    def _after_first_batch(self, action: Action, ms: int) -> Iterator[Point]:
+        """Yield a point at the first Fetch request after the program had received the whole first input batch."""
         if deliveries_ns := self._deliveries_ns():
             yield Point("Fetch", action, nth=self._next_fetch(max(deliveries_ns)), ms=ms)
 
     def _deliveries_ns(self) -> list[int]:
-        """Return the times at which a Fetch request returned records of the first instalment."""
+        """Return the times at which a Fetch request returned records of the first input batch."""
         with_records = (entry for entry in self._sent("Fetch") if any(result.next_offset for result in entry.fetched))
         return [entry.t_ns for entry in with_records if self._until_ns is None or entry.t_ns < self._until_ns]
 
@@ -362,13 +367,17 @@ class _Points:
         """Return the number of the first Fetch request that arrived at this time or later."""
         return sum(entry.arrived_ns < t_ns for entry in self._sent("Fetch")) + 1
 
-    def _in_first_instalment(self, requests: list[LogEntry]) -> list[LogEntry]:
-        """Return the requests that the clean run sent while it was processing the first instalment of its input.
+    def _in_first_batch(self, requests: list[LogEntry]) -> list[LogEntry]:
+        """Return the requests that the clean run sent while it was processing the first batch of its input.
 
         A fault at one of these requests is followed by more input, so the program has to show that it still works. If
         the run got all of its input at once, return all requests but the last, so that at least one follows the fault.
         """
-        return requests[:-1] if self._until_ns is None else [one for one in requests if one.arrived_ns < self._until_ns]
+        return (
+            requests[:-1]
+            if self._until_ns is None
+            else [entry for entry in requests if entry.arrived_ns < self._until_ns]
+        )
 
     def _at(
         self, request: str, action: Action, *, after: bool = False, error: str = "", ms: int = 0
@@ -381,12 +390,14 @@ class _Points:
         topics = self._topics if request == "Produce" else [""]
         for topic in topics:
             if sent := self._sent_to(request, topic):
-                nth = 2 if len(self._in_first_instalment(sent)) > 1 and request != "Fetch" else 1
+                nth = 2 if len(self._in_first_batch(sent)) > 1 and request != "Fetch" else 1
                 yield Point(request, action, after, nth, error, ms, topic)
 
     def _sent_to(self, request: str, topic: str) -> list[LogEntry]:
         """Return the requests of a type that write to a topic, or all of that type if `topic` is empty."""
-        return [one for one in self._sent(request) if not topic or any(batch.topic == topic for batch in one.batches)]
+        return [
+            entry for entry in self._sent(request) if not topic or any(batch.topic == topic for batch in entry.batches)
+        ]
 
     def _time_to_commit_ms(self) -> int:
         """Return how long to hold a Produce request before the kill, or 0 to use the default.

@@ -62,11 +62,11 @@ class ProcessFault:
     _now_ns: int = 0
     """The time of the latest poll. It advances at each `yield` of the generators."""
 
-    def next_step(self, now_ns: int, struck_ns: int) -> Step | None:
-        """Return the next step of the fault that was triggered at `struck_ns`, or None if it has no more."""
+    def next_step(self, now_ns: int, triggered_ns: int) -> Step | None:
+        """Return the next step of the fault that was triggered at `triggered_ns`, or None if it has no more."""
         self._now_ns = now_ns
         if self._steps is None:
-            self._steps = self._all_steps(struck_ns)
+            self._steps = self._all_steps(triggered_ns)
         step = next(self._steps, None)
         if step is None and self.is_in_steps:
             self._kafka.activity.disturbed(now_ns)  # until now the program has been waiting for us
@@ -113,14 +113,14 @@ class ProcessFault:
         return not has_heard_from_coordinator
 
     @property
-    def next_instalment(self) -> range:
+    def next_batch(self) -> range:
         """The indexes of the records that the next `FEED` step writes. The last record is left for after the fault."""
         plan, fed = self._kafka.plan, self._kafka.input.records_fed
         second_half = len(plan.inputs) - plan.half
         if self._kafka.outage.is_planned:
             size = second_half  # as many records as possible wait for the new leader
         elif self._point.action is Action.SECOND_INSTANCE:
-            # A second instance needs two instalments: one is in flight when it joins, and it processes the next itself.
+            # A second instance needs two batches: one is in flight when it joins, and it processes the next itself.
             size = ceil(second_half / 4)
         else:
             # About half of the remaining input arrives during the fault, and the rest after it.
@@ -134,7 +134,7 @@ class ProcessFault:
         assert self._kafka.point is not None
         return self._kafka.point
 
-    def _all_steps(self, struck_ns: int) -> Steps:
+    def _all_steps(self, triggered_ns: int) -> Steps:
         """Yield the steps of this run's fault. Most faults, such as a lost response, have none."""
         kafka, point = self._kafka, self._point
         if point.action in _NEED_A_SECOND_INSTANCE:
@@ -147,7 +147,7 @@ class ProcessFault:
         elif kafka.outage.is_planned:
             yield from self._outage_of_broker()
         elif point.action is Action.KILL_CLIENT:
-            yield from self._kill(struck_ns)
+            yield from self._kill(triggered_ns)
         elif point.action is Action.STOP_CLIENT:
             yield from self._stop()
         elif is_rejected_for_good and kafka.baseline.pause_ns > RARE_COMMIT_NS:
@@ -178,9 +178,9 @@ class ProcessFault:
         while self._kafka.outage.is_in_progress:
             yield Step.WAIT
 
-    def _kill(self, struck_ns: int) -> Steps:
+    def _kill(self, triggered_ns: int) -> Steps:
         """Kill the program when its request has been held for the time of the point. Its exit abandons the steps."""
-        yield from self._wait(self._point.duration_ms * NS_PER_MS, since_ns=struck_ns)
+        yield from self._wait(self._point.duration_ms * NS_PER_MS, since_ns=triggered_ns)
         yield Step.KILL
         if self._kafka.plan.instances > 1:  # no exit has followed, because the request was another instance's
             self.skipped = "instance 1 had finished before the request"

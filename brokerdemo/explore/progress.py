@@ -14,7 +14,7 @@ SECONDS_SHOWN_MAX = 90
 
 
 @dataclass(slots=True)
-class Progress:
+class ProgressEstimator:
     """Follows `results` from `began_s`, when its first point starts. `jobs` points are tried at once."""
 
     results: Results[Any]

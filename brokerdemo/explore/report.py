@@ -127,10 +127,11 @@ def _on_comparison(exploration: Exploration) -> list[str]:
     if exploration.subject.check and exploration.clean.baseline.can_check_fail:
         compared.append("the effects that --check verifies")
     lines += [f"compared   {visible_line(text)}" for text in compared]
-    if (linger := exploration.clean.linger).for_output_ns:
-        lines.append(f"waited     up to {linger.for_output_ns / NS_PER_S:.0f} s for missing records, as some came late")
-    if linger.always_ns:
-        lines.append(f"waited     {linger.always_ns / NS_PER_S:.0f} s before the check, as it failed after less")
+    grace = exploration.clean.grace_period
+    if grace.for_output_ns:
+        lines.append(f"waited     up to {grace.for_output_ns / NS_PER_S:.0f} s for missing records, as some came late")
+    if grace.always_ns:
+        lines.append(f"waited     {grace.always_ns / NS_PER_S:.0f} s before the check, as it failed after less")
     if not exploration.clean.baseline.can_check_fail:
         lines.append(f"warning    {CHECK_CANNOT_FAIL}")
     return lines
@@ -140,7 +141,7 @@ def _verdict_line(exploration: Exploration, paint: Paint) -> str:
     """Return the verdict, with the symptoms of a failure, the reason for a doubt, or the warnings of a pass."""
     label = "FAILED" if exploration.failures else exploration.verdict.value
     verdict = f"verdict    {paint(label, _ROLES.get(label, 'warn'))}"
-    warnings = sum(one.status in (*WARNINGS, Status.WARNING) for one in exploration.outcomes)
+    warnings = sum(outcome.status in (*WARNINGS, Status.WARNING) for outcome in exploration.outcomes)
     if not exploration.clean.baseline.can_check_fail:
         warnings += 1  # the warning that `_on_comparison` prints
     if exploration.failures:
@@ -215,9 +216,13 @@ def page(exploration: Exploration) -> str:
     """Return an HTML page with the diagram and the program's output of each failed run, and the table of all points."""
     # A failure that `repeats` the cause of an earlier one gets only its row in the table.
     # So does one that `--accept` tolerates, which has no `details`.
-    failed = [one for one in exploration.outcomes if one.evidence.failures and one.run.details and not one.repeats]
+    failed = [
+        outcome
+        for outcome in exploration.outcomes
+        if outcome.evidence.failures and outcome.run.details and not outcome.repeats
+    ]
     sections = []
-    for outcome in sorted(failed, key=lambda one: not exploration.is_failure(one)):  # warnings come last
+    for outcome in sorted(failed, key=lambda outcome: not exploration.is_failure(outcome)):  # warnings come last
         heading = f"{outcome.smallest}: {outcome.run.symptoms}"
         sections.append(Section(heading, "\n".join(outcome.run.details), outcome.run.diagram))
         sections += _output_sections(exploration.directory / outcome.run.folder)

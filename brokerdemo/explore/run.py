@@ -14,11 +14,11 @@ from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.destination import DestinationObservations
 from brokerdemo.explore.feeding import wants_input_after_fault, wants_input_before_fault
 from brokerdemo.explore.finishing import is_overdue, seems_finished
+from brokerdemo.explore.grace_timer import GRACE_PERIODS_MAX
 from brokerdemo.explore.kafka_observations import KafkaObservations
-from brokerdemo.explore.lingering import LINGER_PERIODS
 from brokerdemo.explore.plan import FIRST, Baseline, Kind, Plan
 from brokerdemo.explore.process_faults import ProcessFault
-from brokerdemo.explore.run_states import TRANSITIONS, Event, State, Step
+from brokerdemo.explore.run_states import TRANSITIONS, Event, RunState, Step
 from brokerdemo.explore.time_limits import STARTUP_NS
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.judge.records import RETRY_NS
@@ -28,7 +28,7 @@ from brokerdemo.kafka.request_faults import INPUT, SIGNALS_CLIENT, Action, Point
 PAUSES_MAX = 8
 """A run counts as stuck if it lasts this many times `pause_ns_max`, even if the program keeps making progress.
 
-A correct run can have several pauses of that length: after each of three instalments, after a restart, and between the
+A correct run can have several pauses of that length: after each of three batches, after a restart, and between the
 steps of the fault.
 """
 INSPECT_EVERY_NS = NS_PER_S
@@ -71,7 +71,7 @@ class Crash(NamedTuple):
 class Timeout(NamedTuple):
     """Why a run was given up: what did not happen, and how long we waited for it."""
 
-    what: str
+    reason: str
     waited_ns: int
 
 
@@ -83,7 +83,7 @@ class Run:
     zookeeper: ZooKeeperObservations = field(default_factory=ZooKeeperObservations)
     destination: DestinationObservations = field(default_factory=DestinationObservations)
     directory: Path = Path()
-    state: State = State.BEFORE_FAULT
+    state: RunState = RunState.BEFORE_FAULT
     fault: ProcessFault = field(init=False)
     instances: dict[str, Instance] = field(init=False)
     to_start: list[str] = field(init=False)
@@ -152,7 +152,7 @@ class Run:
     def _apply(self, event: Event, now_ns: int) -> None:
         """Enter the state that follows an event. If the program has finished, record how it has behaved."""
         self.state, self._entered_ns = TRANSITIONS[self.state][event], now_ns
-        if self.state in (State.FINISHED, State.EXITED):
+        if self.state in (RunState.FINISHED, RunState.EXITED):
             # `committed_ns` is 0 if the program has never committed.
             writes_after_commit = 0 < self.kafka.history.reads.committed_ns < self.destination.last_request_ns
             self._observed = replace(self.kafka.finished(now_ns), writes_after_commit=writes_after_commit)
@@ -164,7 +164,7 @@ class Run:
         """
         kafka, zookeeper = self.kafka, self.zookeeper
         if zookeeper.is_used:
-            is_held_up = self.state in (State.AWAITING_TAKEOVER, State.RECOVERING) or zookeeper.is_injecting
+            is_held_up = self.state in (RunState.AWAITING_TAKEOVER, RunState.RECOVERING) or zookeeper.is_injecting
             if is_held_up or zookeeper.is_starting(now_ns):
                 kafka.activity.disturbed(now_ns)
             if kafka.history.progress.advanced_ns > zookeeper.progress_ns.get("record", 0):
@@ -181,33 +181,33 @@ class Run:
         """Return the event that changes the current state, or else the step to take in it."""
         if self.is_over:
             return Step.END
-        if self.state is State.AWAITING_TAKEOVER:
+        if self.state is RunState.AWAITING_TAKEOVER:
             return self._await_takeover(now_ns)
         if self.to_start:
             return Step.START
         running_ns = now_ns - self.instances[FIRST].starts_ns[0]
         if running_ns > self._duration_ns_max:
             return self._time_out("it kept working, and had not finished", running_ns)
-        if self.state is State.BEFORE_FAULT and self._has_struck:
+        if self.state is RunState.BEFORE_FAULT and self._has_fault_begun:
             return Event.FAULT_TRIGGERED
-        if self.state is State.IN_FAULT:
+        if self.state is RunState.IN_FAULT:
             return self._inject(now_ns)
-        if self.state is State.RECOVERING:
+        if self.state is RunState.RECOVERING:
             return self._await_recovery(now_ns)
         return self._work(now_ns)
 
     @property
     def _duration_ns_max(self) -> int:
-        """How long a run may last even if the program is never idle: for two starts, its pauses, and the lingering."""
-        lingering_ns = LINGER_PERIODS * max(self.kafka.lingering.linger)
-        return 2 * STARTUP_NS + PAUSES_MAX * self.kafka.pause_ns_max + lingering_ns
+        """How long a run may last even if the program is never idle: two starts, its pauses and its grace period."""
+        grace_ns = GRACE_PERIODS_MAX * max(self.kafka.grace.period)
+        return 2 * STARTUP_NS + PAUSES_MAX * self.kafka.pause_ns_max + grace_ns
 
     def _inject(self, now_ns: int) -> Event | Step:
         """Decide during the fault. The proxy carries out a ZooKeeper fault, and `self.fault` the steps of any other."""
         if self.zookeeper.is_injecting:
             return self._feed_or_wait(now_ns)
         # The time is 0 after a ZooKeeper fault and for odd input, neither of which has any steps.
-        if self._fault_struck_ns and (step := self.fault.next_step(now_ns, self._fault_struck_ns)):
+        if self._fault_triggered_ns and (step := self.fault.next_step(now_ns, self._fault_triggered_ns)):
             self.zookeeper.disturbed(now_ns)
             return step
         return Event.FAULT_ENDED
@@ -235,7 +235,7 @@ class Run:
 
     def _work(self, now_ns: int) -> Event | Step:
         """Decide while no fault is in effect. The program must finish its work in Kafka, and then that in ZooKeeper."""
-        assert self.state in (State.BEFORE_FAULT, State.AFTER_FAULT)
+        assert self.state in (RunState.BEFORE_FAULT, RunState.AFTER_FAULT)
         # A clean run in which the program began at the end of its input, as with `auto.offset.reset=latest`.
         if self.point is None and self.kafka.input.is_skipped:
             return Event.WORK_DONE  # the run is repeated, with the input fed later
@@ -249,19 +249,19 @@ class Run:
         return Event.WORK_DONE
 
     def _await_kafka_work(self, now_ns: int) -> Event | Step | None:
-        """Feed the program and wait for it. Return None once it has finished, and the run has lingered."""
-        kafka, lingering = self.kafka, self.kafka.lingering
+        """Feed the program and wait for it. Return None once it has finished, and its grace period is over."""
+        kafka, grace = self.kafka, self.kafka.grace
         # With ZooKeeper, the run does not end here: `_await_zookeeper_work` goes on to wait for a batch job's exit.
-        awaits_fault = self.point is not None and self.state is State.BEFORE_FAULT and not self.zookeeper.is_used
-        if not lingering.has_begun and seems_finished(kafka, now_ns, awaits_fault=awaits_fault):
-            lingering.begin()
-        if lingering.is_over(now_ns):
+        awaits_fault = self.point is not None and self.state is RunState.BEFORE_FAULT and not self.zookeeper.is_used
+        if not grace.has_begun and seems_finished(kafka, now_ns, awaits_fault=awaits_fault):
+            grace.begin()
+        if grace.is_over(now_ns):
             return None
         if kafka.transactions.are_due_for_abort(now_ns):
             return Step.ABORT
         step = self._feed_or_wait(now_ns)
-        # A program that lingers has finished, so it is expected to be idle.
-        if step is Step.WAIT and not lingering.has_begun and is_overdue(kafka, now_ns):
+        # A program in its grace period has finished, so it is expected to be idle.
+        if step is Step.WAIT and not grace.has_begun and is_overdue(kafka, now_ns):
             return self._time_out("it kept running, and had made no more progress", kafka.activity.idle_ns(now_ns))
         return step
 
@@ -274,30 +274,30 @@ class Run:
         return Step.INSPECT if is_inspection_due and self.zookeeper.may_have_settled(now_ns) else Step.WAIT
 
     def _feed_or_wait(self, now_ns: int) -> Step:
-        """Return `FEED` if the next instalment of input is due, and otherwise `WAIT`."""
+        """Return `FEED` if the next batch of input is due, and otherwise `WAIT`."""
         wants_input = wants_input_after_fault if self.is_triggered else wants_input_before_fault
         if wants_input(self.kafka, now_ns) and not self._is_writing_around_probe(now_ns):
             return Step.FEED
         return Step.WAIT
 
     def _is_writing_around_probe(self, now_ns: int) -> bool:
-        """Return whether the next instalment must wait because the probe, or the input before it, is being written.
+        """Return whether the next input batch must wait because the probe, or the input before it, is being written.
 
         The probe is a record that is fed alone; a point at the destination counts the requests from that record on.
 
-        Normally a commit shows that the program is done with an instalment. A program that commits first is still
+        Normally a commit shows that the program is done with an input batch. A program that commits first is still
         writing to its destination at that time. More input would mix the requests of two writes, so that the request
         number of a point would no longer belong to the write of the probe. The wait ends after 1 s without a request.
         It also has a time limit, because a program that polls its destination never stops sending requests.
         """
         destination, committed_ns = self.destination, self.kafka.history.reads.committed_ns
         # The run has no probe, the request numbers no longer matter after the fault, or no commit has come first.
-        if not destination.probe or destination.struck or not committed_ns:
+        if not destination.probe or destination.trigger or not committed_ns:
             return False
         records_fed = self.kafka.input.records_fed
         if records_fed == destination.probe:  # the probe comes next
             commits_first = self.baseline.writes_after_commit
-        elif records_fed == destination.probe + 1:  # the probe was the latest instalment
+        elif records_fed == destination.probe + 1:  # the probe was the latest input batch
             # This is also true if the write of the probe has not even begun.
             commits_first = all(request.sent_ns > committed_ns for request in destination.probe_requests)
         else:
@@ -307,9 +307,9 @@ class Run:
         has_had_its_time = self.kafka.activity.idle_ns(now_ns) >= self.kafka.retry_wait_ns
         return commits_first and not has_written_and_stopped and not has_had_its_time
 
-    def _time_out(self, what: str, waited_ns: int) -> Event:
+    def _time_out(self, reason: str, waited_ns: int) -> Event:
         """Record what did not happen in time, for the report, and return the event that ends the run."""
-        self.timeout = Timeout(what, waited_ns)
+        self.timeout = Timeout(reason, waited_ns)
         return Event.TIMED_OUT
 
     # --- what the execution reports
@@ -337,13 +337,13 @@ class Run:
         instance.exit_codes.append(code)
         self.note("killed with SIGKILL" if code == -signal.SIGKILL else f"ends with exit code {code}", now_ns, name)
         # The fault may have been triggered, and have ended the process, since the last call of `next_step`.
-        if self.state is State.BEFORE_FAULT and self._has_struck:
+        if self.state is RunState.BEFORE_FAULT and self._has_fault_begun:
             self._apply(Event.FAULT_TRIGGERED, now_ns)
-        if name == FIRST and self._fault_struck_ns:  # otherwise the fault may still come after the restart
+        if name == FIRST and self._fault_triggered_ns:  # otherwise the fault may still come after the restart
             self.fault.abandon()
         self._react_to_exit(name, code, now_ns)
         self.zookeeper.ended(name, now_ns, has_finished=instance.has_finished)
-        if all(one.has_finished for one in self.instances.values()):
+        if all(instance.has_finished for instance in self.instances.values()):
             self._apply(Event.ALL_EXITED, now_ns)
 
     def _react_to_exit(self, name: str, code: int, now_ns: int) -> None:
@@ -369,7 +369,7 @@ class Run:
         """
         is_kill = self.point is not None and self.point.action is Action.KILL_CLIENT
         # A ZooKeeper fault holds only requests of instance 1, and the proxy kills that instance itself.
-        return is_kill and self.plan.instances > 1 and self.state is State.IN_FAULT and not self.zookeeper.point
+        return is_kill and self.plan.instances > 1 and self.state is RunState.IN_FAULT and not self.zookeeper.point
 
     def _may_finish(self, name: str) -> bool:
         """Return whether an exit with 0 means that an instance has done its work. Otherwise it has given up."""
@@ -389,7 +389,8 @@ class Run:
         """
         if self.point is None or not self.plan.inputs or not self.baseline.commits_everything:
             return False
-        return not self.kafka.input.is_all_committed and not any(one.is_running for one in self.instances.values())
+        is_any_running = any(instance.is_running for instance in self.instances.values())
+        return not self.kafka.input.is_all_committed and not is_any_running
 
     def _crashed(self, name: str, code: int, now_ns: int) -> None:
         """Record an exit before the work was done. Restart the instance once, if the run can still show something."""
@@ -413,14 +414,14 @@ class Run:
         if self.point is None:
             return False
         if self.zookeeper.point:
-            return name == FIRST and self._has_struck and self.point.is_lasting  # it hits only the first instance
+            return name == FIRST and self._has_fault_begun and self.point.is_lasting  # it hits only the first instance
         # Any instance may have sent the Kafka request, but only the first gets signals.
         return self.point.is_lasting or (name == FIRST and self.point.action in SIGNALS_CLIENT)
 
     def _restart(self, name: str, now_ns: int) -> None:
         """Start an instance again: at once, or when others have taken over the ephemeral znodes of instance 1."""
         # A takeover is required only after the fault. An exit before it is followed by a restart at once.
-        if name == FIRST and self.state is not State.BEFORE_FAULT and (vacant := self._awaited_znodes):
+        if name == FIRST and self.state is not RunState.BEFORE_FAULT and (vacant := self._awaited_znodes):
             self.note(f"is kept down until another instance owns {vacant[0]}", now_ns)
             self._apply(Event.OWNER_EXITED, now_ns)
         else:
@@ -442,24 +443,24 @@ class Run:
     # --- queries
 
     @property
-    def _has_struck(self) -> bool:
+    def _has_fault_begun(self) -> bool:
         """True if the request of the point has come. The fault may still be in effect."""
         if self.zookeeper.point:
-            return self.zookeeper.struck is not None
+            return self.zookeeper.trigger is not None
         if self.point and self.point.request == INPUT:
-            return self.kafka.input.records_fed > 0  # the odd record is in the first instalment
-        return bool(self._fault_struck_ns)
+            return self.kafka.input.records_fed > 0  # the odd record is in the first input batch
+        return bool(self._fault_triggered_ns)
 
     @property
-    def _fault_struck_ns(self) -> int:
+    def _fault_triggered_ns(self) -> int:
         """When a request to Kafka or to the destination triggered the fault, or 0."""
-        strike = self.kafka.history.strike
-        return strike.t_ns if strike else self.destination.struck_ns
+        trigger = self.kafka.history.strike
+        return trigger.t_ns if trigger else self.destination.triggered_ns
 
     @property
     def is_triggered(self) -> bool:
         """True if the fault has taken effect."""
-        return self._has_struck and not self.zookeeper.is_injecting
+        return self._has_fault_begun and not self.zookeeper.is_injecting
 
     @property
     def _awaited_znodes(self) -> list[str]:
@@ -468,11 +469,11 @@ class Run:
         return self.zookeeper.ownership.awaited(running, self.zookeeper.baseline.ownership)
 
     @property
-    def next_instalment(self) -> range:
+    def next_batch(self) -> range:
         """The indexes of the records that the next `FEED` step writes."""
         if self.fault.is_in_steps:
-            return self.fault.next_instalment
-        return self.kafka.input.rest if self.is_triggered else self.kafka.input.next_instalment
+            return self.fault.next_batch
+        return self.kafka.input.rest if self.is_triggered else self.kafka.input.next_batch
 
     def is_starting(self, now_ns: int) -> bool:
         """Return whether a process is still starting, and so needs a core to itself."""
@@ -487,12 +488,12 @@ class Run:
 
     @property
     def is_stuck(self) -> bool:
-        return self.state in (State.STUCK, State.NOT_TAKEN_OVER)
+        return self.state in (RunState.STUCK, RunState.NOT_TAKEN_OVER)
 
     @property
     def gave_up(self) -> bool:
         """True if the run has ended with a crash after which the program was not restarted."""
-        return self.state is State.CRASHED
+        return self.state is RunState.CRASHED
 
     @property
     def may_be_batch_job(self) -> bool:
@@ -515,7 +516,7 @@ class Run:
         A program without an input topic commits no offsets, so we cannot tell whether it has finished or has stalled.
         For example, the missing records may still be in its outbox table, from which a new process would send them.
         """
-        if self.point is None or self.state is not State.FINISHED or not self.kafka.ends_when_idle:
+        if self.point is None or self.state is not RunState.FINISHED or not self.kafka.ends_when_idle:
             return False
         is_missing = any(difference.missing for difference in self.kafka.output.findings.differences)
         # If the program has been restarted, as after a kill, a new process has already had that chance.
@@ -538,7 +539,7 @@ class Run:
         """Return the known baseline, updated with what this clean run has shown."""
         observed = self._observed
         # A client may skip a commit if it has nothing new, so the shortest interval is that of its timer.
-        commit_intervals_ns = [one for one in (known.commit_interval_ns, observed.commit_interval_ns) if one]
+        commit_intervals_ns = filter(None, [known.commit_interval_ns, observed.commit_interval_ns])
         return replace(
             known,
             starts_at_end=known.starts_at_end or self.kafka.input.is_skipped,
@@ -550,7 +551,7 @@ class Run:
             exiting=known.exiting | {name for name, instance in self.instances.items() if instance.has_finished},
             # The latest clean run decides. `or` would always give True, which is the default before the first run.
             commits=observed.commits,
-            commits_each_instalment=known.commits_each_instalment and observed.commits_each_instalment,
+            commits_each_batch=known.commits_each_batch and observed.commits_each_batch,
             commits_everything=known.commits_everything and observed.commits_everything,
             startup_ns=max(known.startup_ns, observed.startup_ns),
             pause_ns=max(known.pause_ns, observed.pause_ns),
@@ -560,7 +561,7 @@ class Run:
 
     def _learned_kind(self, known: Baseline) -> Kind | None:
         """Return the kind of the program after this clean run. One exit is enough to show that it is a batch job."""
-        if known.kind is Kind.BATCH_JOB or self.state is State.EXITED:
+        if known.kind is Kind.BATCH_JOB or self.state is RunState.EXITED:
             return Kind.BATCH_JOB
         if self.zookeeper.is_used and not self.plan.inputs:
             return None  # it gets its work from ZooKeeper

@@ -86,7 +86,7 @@ class RunFiles:
         Example: the feed command appends to `data/notes.txt`, and the program reads that file or lists `./data`.
         """
         data_files = (mention.path for mention in self._of_programs if not mention.is_code)
-        return {path for path in data_files if any(_overlap(path, other.path) for other in self._of_helpers)}
+        return {path for path in data_files if any(_overlap(path, mention.path) for mention in self._of_helpers)}
 
     def _files_to_copy(self) -> set[Path]:
         """Return the existing files that are shared, or that a helper may read."""
@@ -169,8 +169,8 @@ class RunFiles:
     def _path_for_helper(self, path: str, before: str) -> str:
         """Return what a helper gets for a path. A path that stays relative names a file in the working directory."""
         original = self._original(path)
-        if own := self._own_path(path):
-            return own
+        if path_in_run := self._own_path(path):
+            return path_in_run
         if self._is_code(original, before):
             return absolute_path(path, self._origin)
         if not os.path.exists(original):
@@ -198,7 +198,7 @@ class RunFiles:
 
         Example: the setup `sqlite3 ./shop.db` gets a copy, but the program `cd . && ./app shop.db` opens the original.
         """
-        names = {os.path.relpath(one.path, self._origin) for one in self._of_helpers}
+        names = {os.path.relpath(mention.path, self._origin) for mention in self._of_helpers}
         words = {os.path.normpath(word) for command in self._in_project for word in re.findall(r"[\w./-]+", command)}
         return sorted(names & words)
 
@@ -281,13 +281,13 @@ class RunFiles:
         """
         changed_copies = self._changed_copies()
         for original in {mention.path for mention in self._of_programs}:
-            own = self._in_working_directory(original)
+            work_path = self._in_working_directory(original)
             if any(copy.is_relative_to(self._copy_of(original)) for copy in changed_copies):
                 self.shared.add(original)  # for example, a copied script has emptied the `app.cfg` beside it
-            elif own and os.path.lexists(own) and not _is_within(original, self.shared):
+            elif work_path and os.path.lexists(work_path) and not _is_within(original, self.shared):
                 self._written_by_setup.add(original)  # for example, with `> $name.cfg`
-        for copy, own in self._links():
-            _replace_with_link(own, copy)
+        for copy, work_path in self._links():
+            _replace_with_link(work_path, copy)
         self.move_changes()
 
     def _changed_copies(self) -> list[Path]:
@@ -300,8 +300,8 @@ class RunFiles:
     def _links(self) -> Iterator[tuple[Path, Path]]:
         """Yield each shared copy that is not part of another one, with its path in the working directory."""
         for original in self.shared:
-            if (own := self._in_working_directory(original)) and not _is_within(original.parent, self.shared):
-                yield self._copy_of(original), own
+            if (work_path := self._in_working_directory(original)) and not _is_within(original.parent, self.shared):
+                yield self._copy_of(original), work_path
 
     def move_changes(self) -> None:
         """Move what a command has written to its unshared copies to the working directory, where the program looks.
@@ -329,11 +329,11 @@ class RunFiles:
 
     def remove(self) -> None:
         """Delete the copies. The shared ones are results of the run, so they move to the working directory."""
-        for copy, own in self._links():
-            # The program may have replaced the link with a file of its own, or have deleted the link or the copy.
-            if own.is_symlink() and copy.exists():
-                own.unlink()
-                copy.replace(own)
+        for copy, work_path in self._links():
+            # The program may have replaced the link with a file of its work_path, or have deleted the link or the copy.
+            if work_path.is_symlink() and copy.exists():
+                work_path.unlink()
+                copy.replace(work_path)
         shutil.rmtree(self._root, ignore_errors=True)
 
 
@@ -347,16 +347,16 @@ def _needs_whole_project(helper: str) -> bool:
     return not _runs_in_project(helper) and bool(_LEAVES_ITS_DIRECTORY.search(helper))
 
 
-def _replace_with_link(own: Path, copy: Path) -> None:
-    """Move what the setup has written at `own` in the working directory into a shared copy, and link to the copy."""
-    if own.is_dir():
-        shutil.copytree(own, copy, symlinks=True, dirs_exist_ok=True)
-        shutil.rmtree(own)
-    elif os.path.lexists(own):
-        own.replace(copy)
+def _replace_with_link(work_path: Path, copy: Path) -> None:
+    """Move what the setup has written at `work_path` into a shared copy, and link to the copy."""
+    if work_path.is_dir():
+        shutil.copytree(work_path, copy, symlinks=True, dirs_exist_ok=True)
+        shutil.rmtree(work_path)
+    elif os.path.lexists(work_path):
+        work_path.replace(copy)
     if copy.exists():  # the setup may have deleted it
-        own.parent.mkdir(parents=True, exist_ok=True)
-        own.symlink_to(copy)
+        work_path.parent.mkdir(parents=True, exist_ok=True)
+        work_path.symlink_to(copy)
 
 
 def _without_sqlite_suffix(path: Path) -> Path:
@@ -368,6 +368,6 @@ def _is_within(path: Path, places: Iterable[Path]) -> bool:
     return any(path.is_relative_to(place) for place in places)
 
 
-def _overlap(one: Path, other: Path) -> bool:
+def _overlap(first: Path, second: Path) -> bool:
     """Return whether two paths are equal, or one contains the other."""
-    return one.is_relative_to(other) or other.is_relative_to(one)
+    return first.is_relative_to(second) or second.is_relative_to(first)

@@ -1,6 +1,6 @@
 """The input of one run: how much of it has been fed, and how much of that the program has read and committed.
 
-Every run gets the same input, in instalments. The last one is written when the fault is over, so that the program has
+Every run gets the same input, in batches. The last one is written when the fault is over, so that the program has
 to show that it still works. `feeding.py` decides when the next one is due.
 """
 
@@ -19,22 +19,22 @@ class RunInput:
     """The progress of one run through `plan.inputs`."""
 
     _context: RunContext
-    instalments: list[int]
-    """The total number of records that have been fed after each instalment.
+    batch_ends: list[int]
+    """The total number of records that have been fed after each input batch.
 
     For example, `[6, 11, 12]` feeds six records, then five, and then the last one.
     """
     records_fed: int = 0
     """The number of records that have been written to the input topic, or handed to the feed command."""
     feeds_ns: list[int] = field(default_factory=list)
-    """When each instalment was fed."""
-    first_part_done_ns: int | None = None
-    """When the program last made progress before its second instalment, if there was one."""
+    """When each input batch was fed."""
+    first_batch_done_ns: int | None = None
+    """When the program last made progress before its second input batch, if there was one."""
     offers: Offers = field(default_factory=Offers)
     feed_needs_program: bool = False
     """True if the feed command had not delivered a record by the time the program was started."""
     has_missed_a_commit: bool = False
-    """True if an instalment was fed although the program had not committed the previous one."""
+    """True if an input batch was fed although the program had not committed the previous one."""
 
     # --- where it is
 
@@ -68,7 +68,7 @@ class RunInput:
     # --- how much has been fed
 
     @property
-    def next_instalment(self) -> range:
+    def next_batch(self) -> range:
         """The indexes of the records to feed next while the fault has not been triggered."""
         ends = self._remaining_ends
         return range(self.records_fed, ends[0]) if ends else range(0)
@@ -81,11 +81,11 @@ class RunInput:
 
     @property
     def _remaining_ends(self) -> list[int]:
-        return [end for end in self.instalments if end > self.records_fed]
+        return [end for end in self.batch_ends if end > self.records_fed]
 
     @property
     def last_feed_ns(self) -> int:
-        """When the latest instalment was fed, or 0."""
+        """When the latest input batch was fed, or 0."""
         return max(self.feeds_ns, default=0)
 
     @property

@@ -14,7 +14,7 @@ from enum import Enum, auto
 from typing import Final
 
 
-class State(Enum):
+class RunState(Enum):
     BEFORE_FAULT = auto()
     IN_FAULT = auto()
     AWAITING_TAKEOVER = auto()
@@ -45,35 +45,35 @@ class Event(Enum):
     CRASHED = auto()
 
 
-_EXITS: Final = {Event.ALL_EXITED: State.EXITED, Event.CRASHED: State.CRASHED}
-TRANSITIONS: Final[Mapping[State, Mapping[Event, State]]] = {
-    State.BEFORE_FAULT: {
-        Event.FAULT_TRIGGERED: State.IN_FAULT,
-        Event.WORK_DONE: State.FINISHED,
-        Event.TIMED_OUT: State.STUCK,
+_EXITS: Final = {Event.ALL_EXITED: RunState.EXITED, Event.CRASHED: RunState.CRASHED}
+TRANSITIONS: Final[Mapping[RunState, Mapping[Event, RunState]]] = {
+    RunState.BEFORE_FAULT: {
+        Event.FAULT_TRIGGERED: RunState.IN_FAULT,
+        Event.WORK_DONE: RunState.FINISHED,
+        Event.TIMED_OUT: RunState.STUCK,
         **_EXITS,
     },
-    State.IN_FAULT: {
-        Event.FAULT_ENDED: State.RECOVERING,
-        Event.OWNER_EXITED: State.AWAITING_TAKEOVER,
-        Event.TIMED_OUT: State.STUCK,
+    RunState.IN_FAULT: {
+        Event.FAULT_ENDED: RunState.RECOVERING,
+        Event.OWNER_EXITED: RunState.AWAITING_TAKEOVER,
+        Event.TIMED_OUT: RunState.STUCK,
         **_EXITS,
     },
-    State.AWAITING_TAKEOVER: {
-        Event.TAKEN_OVER: State.RECOVERING,
-        Event.TIMED_OUT: State.NOT_TAKEN_OVER,
-        Event.CRASHED: State.CRASHED,
+    RunState.AWAITING_TAKEOVER: {
+        Event.TAKEN_OVER: RunState.RECOVERING,
+        Event.TIMED_OUT: RunState.NOT_TAKEN_OVER,
+        Event.CRASHED: RunState.CRASHED,
     },
-    State.RECOVERING: {
-        Event.RECOVERED: State.AFTER_FAULT,
-        Event.OWNER_EXITED: State.AWAITING_TAKEOVER,
-        Event.TIMED_OUT: State.STUCK,
+    RunState.RECOVERING: {
+        Event.RECOVERED: RunState.AFTER_FAULT,
+        Event.OWNER_EXITED: RunState.AWAITING_TAKEOVER,
+        Event.TIMED_OUT: RunState.STUCK,
         **_EXITS,
     },
-    State.AFTER_FAULT: {
-        Event.WORK_DONE: State.FINISHED,
-        Event.OWNER_EXITED: State.AWAITING_TAKEOVER,
-        Event.TIMED_OUT: State.STUCK,
+    RunState.AFTER_FAULT: {
+        Event.WORK_DONE: RunState.FINISHED,
+        Event.OWNER_EXITED: RunState.AWAITING_TAKEOVER,
+        Event.TIMED_OUT: RunState.STUCK,
         **_EXITS,
     },
 }

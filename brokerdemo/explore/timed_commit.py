@@ -48,14 +48,14 @@ def is_quick_kill_at_later_commit(point: Point | None) -> bool:
 
 
 def leads_ns(plan: Plan, baseline: Baseline, point: Point | None) -> dict[int, int]:
-    """Return the lead of each instalment that precedes the commit of `point`, by the number of records fed after it.
+    """Return the lead of each input batch that precedes the commit of `point`, by the number of records fed after it.
 
     With 12 records, the result has the keys 7 to 11, because the last record follows the fault. It is empty unless the
     program is a service that commits on a timer.
     """
     if not baseline.is_service_with_timed_commits or not is_quick_kill_at_later_commit(point):
         return {}
-    # The first half is fed as usual. Of the later records, at most one for each lead gets its own instalment.
+    # The first half is fed as usual. Of the later records, at most one for each lead gets its own input batch.
     sizes = range(plan.half + 1, len(plan.inputs))[-len(LEADS_NS) :]
     unused_leads = len(LEADS_NS) - len(sizes)  # with fewer records, the middle leads are used
     return dict(zip(sizes, LEADS_NS[unused_leads // 2 :], strict=False))
@@ -92,4 +92,5 @@ def records_fetched_before_commit(history: ProgramHistory) -> int:
     commit_ns = history.strike.t_ns
     fetches = (entry for entry in history.requests if commit_ns - LEADS_NS[0] < entry.t_ns < commit_ns)
     # `next_offset` is 0 for a partition from which the fetch got no records.
-    return sum(one.next_offset - one.offset for entry in fetches for one in entry.fetched if one.next_offset)
+    results = (result for entry in fetches for result in entry.fetched if result.next_offset)
+    return sum(result.next_offset - result.offset for result in results)

@@ -64,5 +64,5 @@ def files_open_outside(process_group: int, directory: Path) -> list[str]:
                 if is_open_for_writing and descriptor.is_file():
                     files.add(os.readlink(descriptor))
     return sorted(
-        one for one in files if not Path(one).is_relative_to(directory.resolve()) and not _NOT_STATE.search(one)
+        file for file in files if not Path(file).is_relative_to(directory.resolve()) and not _NOT_STATE.search(file)
     )

@@ -61,7 +61,7 @@ class _Options:
 
 
 @dataclass(slots=True)
-class _Run:
+class _TestRun:
     point: "Point | None"
     options: _Options
     history: "ProgramHistory"
@@ -82,7 +82,7 @@ class _Run:
         return sum(report.duration for report in self.reports)
 
 
-_RUN = pytest.StashKey[_Run]()
+_RUN = pytest.StashKey[_TestRun]()
 
 
 class _Interrupted(KeyboardInterrupt):
@@ -214,7 +214,7 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
         whose = f"no client with the id {options.client!r}" if options.client else "no client"
         call.outcome, call.longrepr = "failed", mistake or f"nothing to explore: {whose} sent a request in this test"
     elif points:
-        results = Results[_Run](
+        results = Results[_TestRun](
             points=points, are_chosen=is_chosen, accept=_texts(options.accept), strict=options.strict,
             needs_destination=bool(options.destination) and not is_chosen,
         )  # fmt: skip
@@ -239,7 +239,7 @@ def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[_Options, l
     return options, [(DestinationPoint if text.startswith(DESTINATION) else Point).parse(text) for text in texts]
 
 
-def _say(item: pytest.Item, text: str) -> None:
+def _print_progress(item: pytest.Item, text: str) -> None:
     """Print the progress of an exploration at once. The terminal reporter of an xdist worker prints nothing."""
     reporter: Any = item.config.pluginmanager.get_plugin("terminalreporter")
     if reporter is None or hasattr(item.config, "workerinput"):
@@ -249,13 +249,13 @@ def _say(item: pytest.Item, text: str) -> None:
         reporter.flush()
 
 
-def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, call: pytest.TestReport) -> None:
+def _try_points(item: pytest.Item, results: "Results[_TestRun]", options: _Options, call: pytest.TestReport) -> None:
     """Run the test once per fault point, and add the time that this takes to the report `call`."""
     from brokerdemo.durations import NS_PER_S
-    from brokerdemo.explore.progress import Progress
+    from brokerdemo.explore.progress import ProgressEstimator
 
-    progress = Progress(results, time.monotonic_ns() / NS_PER_S)
-    _say(item, progress.opening())
+    progress = ProgressEstimator(results, time.monotonic_ns() / NS_PER_S)
+    _print_progress(item, progress.opening())
     for point in results.points:
         for tries in count(1):
             runs = [_attempt(item, point, options, results)]
@@ -263,24 +263,27 @@ def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, 
                 break
         while not options.strict and (again := results.to_repeat(runs)) is not None:
             runs.append(_attempt(item, again, options, results))
-        call.duration += sum(one.run.seconds for one in runs)
+        call.duration += sum(attempt.run.seconds for attempt in runs)
         results.outcomes.append(results.confirmed(runs))
         if results.failures and options.first:
             break
         if line := progress.line_for_log(time.monotonic_ns() / NS_PER_S):
-            _say(item, line)
+            _print_progress(item, line)
 
 
-def _add_outcomes(call: pytest.TestReport, results: "Results[_Run]", options: _Options) -> None:
+def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options: _Options) -> None:
     """Add the outcomes to the report of the clean run, and let it fail unless the exploration has passed."""
-    rows = ["  ".join(results.row(one)) + (one.known_bug and f": {one.known_bug}") for one in results.outcomes]
+    rows = []
+    for outcome in results.outcomes:
+        row = "  ".join(results.row(outcome))
+        rows.append(f"{row}: {outcome.known_bug}" if outcome.known_bug else row)
     call.sections.append(("explore", displayed(rows)))
     call.user_properties += [("explored", row) for row in rows]
     if results.failures:
         point, failure = results.failures[0].smallest, results.failures[0].run.failure
         assert failure is not None
         lines = [
-            f"the test fails at {', '.join(str(one.point) for one in results.failures)}",
+            f"the test fails at {', '.join(str(outcome.point) for outcome in results.failures)}",
             f"    again:     pytest --brokers-explore-at {shlex.quote(str(point))}",
         ]
         if python := point.as_python(client=options.client):
@@ -291,7 +294,7 @@ def _add_outcomes(call: pytest.TestReport, results: "Results[_Run]", options: _O
         call.outcome, call.longrepr = "failed", displayed([f"not judged: {results.doubt}", *rows])
 
 
-def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Results[_Run]") -> "Outcome[_Run]":
+def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Results[_TestRun]") -> "Outcome[_TestRun]":
     from brokerdemo.judge.known_bugs import known_bug
     from brokerdemo.judge.verdict import Evidence
 
@@ -305,10 +308,10 @@ def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Res
     return results.outcome(point, evidence, run, bug)
 
 
-def _run(item: pytest.Item, point: "Point | None", options: _Options) -> _Run:
+def _run(item: pytest.Item, point: "Point | None", options: _Options) -> _TestRun:
     from brokerdemo.judge.history import ProgramHistory
 
-    run = item.stash[_RUN] = _Run(point, options, ProgramHistory(time.time_ns() - time.monotonic_ns()))
+    run = item.stash[_RUN] = _TestRun(point, options, ProgramHistory(time.time_ns() - time.monotonic_ns()))
     item.stash[VARIANT] = f"[{point}]" if point else ""
     try:
         # With its parent as the next item, only the fixtures of the test itself are torn down.
@@ -320,7 +323,7 @@ def _run(item: pytest.Item, point: "Point | None", options: _Options) -> _Run:
 
 
 @contextmanager
-def _collecting_reports(item: pytest.Item, run: _Run) -> Iterator[None]:
+def _collecting_reports(item: pytest.Item, run: _TestRun) -> Iterator[None]:
     """Collect the reports of a run instead of logging them. Only the subtests of the clean run are logged at once."""
     hooks_of = item.session.gethookproxy
 

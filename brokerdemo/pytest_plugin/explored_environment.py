@@ -36,7 +36,7 @@ class ProxiedDestination:
 
     @property
     def struck(self) -> bool:
-        return self.observations.struck is not None
+        return self.observations.trigger is not None
 
     def arm(self) -> None:
         self.observations.feeding(self.observations.probe)

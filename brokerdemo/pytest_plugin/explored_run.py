@@ -79,7 +79,7 @@ def explored_run(
     destination: ProxiedDestination | None = None,
 ) -> Iterator[None]:
     """Arm a fault for the block, and add the requests of `client`, or of all clients, to `history`."""
-    run = _Run(brokers, client, history)
+    run = _FaultDriver(brokers, client, history)
     with ExitStack() as stack:
         stack.callback(run.record_requests)
         if destination:
@@ -107,7 +107,7 @@ def _request_fault(brokers: Brokers, point: Point, client: str) -> RequestFault:
     return RequestFault(Rule(point, client=client), None, brokers.aio, brokers._run, must_strike=False)
 
 
-class _Run:
+class _FaultDriver:
     """One run of a test: its requests, and the steps of its fault, which a thread takes while the body is running."""
 
     def __init__(self, brokers: Brokers, client: str, history: ProgramHistory) -> None:

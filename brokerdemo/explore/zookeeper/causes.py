@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.repeated_writes import harm_of_repeat
 from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern
@@ -28,7 +28,7 @@ class _Failure:
     run: Run
     evidence: Evidence
     point: ZooKeeperPoint
-    struck: Call
+    trigger: Call
     """The request that triggered the fault."""
 
     @property
@@ -40,8 +40,8 @@ class _Failure:
 
     @property
     def retries(self) -> list[Call]:
-        """The `later_calls` that are of the same kind as `struck`."""
-        return [call for call in self.later_calls if _kind(call) == _kind(self.struck)]
+        """The `later_calls` that are of the same kind as `trigger`."""
+        return [call for call in self.later_calls if _kind(call) == _kind(self.trigger)]
 
     @property
     def is_back_at_work(self) -> bool:
@@ -54,11 +54,11 @@ class _Failure:
 
 def classic_cause(run: Run, evidence: Evidence) -> str:
     """Return a sentence that explains a failed run, or an empty string."""
-    if run.state is State.NOT_TAKEN_OVER:
+    if run.state is RunState.NOT_TAKEN_OVER:
         return "no other instance takes over when the owner of an ephemeral znode dies; watch the znode, and try again"
-    if run.zookeeper.point is None or run.zookeeper.struck is None:
+    if run.zookeeper.point is None or run.zookeeper.trigger is None:
         return ""
-    failure = _Failure(run, evidence, run.zookeeper.point, run.zookeeper.struck)
+    failure = _Failure(run, evidence, run.zookeeper.point, run.zookeeper.trigger)
     for rule in _rules_for(failure):
         if cause := rule(failure):
             return cause
@@ -115,13 +115,13 @@ def _did_not_retry_a_write(failure: _Failure) -> str:
 
     Example: `set /n` is lost with its connection. The program reconnects, and continues with `set /other`.
     """
-    point, struck = failure.point, failure.struck
-    was_write_lost = struck.is_write and not point.after
+    point, trigger = failure.point, failure.trigger
+    was_write_lost = trigger.is_write and not point.after
     # A program that has crashed did not go on as if the write had succeeded.
     if not was_write_lost or failure.retries or failure.evidence.has_crashed:
         return ""
     # An earlier request, or that of another instance, may have done the same work.
-    if any(_kind(call) == _kind(struck) and call.error == "" for call in failure.run.zookeeper.calls):
+    if any(_kind(call) == _kind(trigger) and call.error == "" for call in failure.run.zookeeper.calls):
         return ""
     return f"{point.request} {point.path} was lost with its connection, and was not retried"
 
@@ -171,8 +171,8 @@ def _did_not_register_again(failure: _Failure) -> str:
     requested = (operation for call in failure.later_calls for operation in call.requested)
     registered_under = {parent_pattern(operation.path) for operation in requested if operation.ephemeral}
     present = {znode.path for znode in zookeeper.tree}
-    gone = [path for path in zookeeper.ephemerals if path not in present]
-    forgotten = [path for path in gone if parent_pattern(path) not in registered_under]
+    deleted = [path for path in zookeeper.ephemerals if path not in present]
+    forgotten = [path for path in deleted if parent_pattern(path) not in registered_under]
     if not forgotten:
         return ""
     return (

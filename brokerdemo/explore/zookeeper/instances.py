@@ -9,7 +9,7 @@ import trio
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.zookeeper.interference import Interference
 from brokerdemo.explore.zookeeper.server import LazyProxy, Server
 from brokerdemo.harness.programs.program import Program
@@ -73,7 +73,7 @@ class Instances:
         """Expire each session that has had no connection for `ABANDONED_NS`, as its timeout would."""
         run, now_ns = self._run, time.monotonic_ns()
         connected = {connection.session for connection in self._proxy.connections}
-        may_reconnect = run.state in (State.IN_FAULT, State.RECOVERING) and not run.zookeeper.has_reconnected
+        may_reconnect = run.state in (RunState.IN_FAULT, RunState.RECOVERING) and not run.zookeeper.has_reconnected
         for session_id, session in list(self._history.sessions.items()):
             if session_id in connected or may_reconnect:
                 self._connected_ns[session_id] = now_ns

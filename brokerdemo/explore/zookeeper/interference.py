@@ -26,7 +26,7 @@ from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.tree import parent_pattern
 from brokerdemo.harness.programs.program import Program
 from brokerdemo.harness.zookeeper.history import SERVER, Call, Step
-from brokerdemo.harness.zookeeper.points import Trigger, ZooKeeperPoint, name_and_path
+from brokerdemo.harness.zookeeper.points import RequestCounter, ZooKeeperPoint, name_and_path
 from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
 from brokerdemo.kafka.request_faults import Action
 
@@ -59,7 +59,7 @@ class Interference:
         self._first = first
         self._nursery = nursery
         self._evict = evict
-        self._trigger = Trigger(run.point) if run.point else None
+        self._counter = RequestCounter(run.point) if run.point else None
         self._claims = defaultdict[str, set[object]](set)
         """The kinds of claim that each instance has made."""
         self._first_sent_ns = defaultdict[str, dict[object, int]](dict)
@@ -88,13 +88,13 @@ class Interference:
 
         In the clean run with a long head start, they wait until the winner has nothing new to do.
         """
-        if self._run.struck:
+        if self._run.trigger:
             return True
         return bool(self._claims[winner]) and not self._run.is_first_slow
 
     def _has_had_turn_to_claim(self, claim: Call, name: str) -> bool:
         """Return whether an instance has made the same claim. From the fault on, no order is enforced."""
-        return self._run.struck is not None or _kind(claim) in self._claims[name]
+        return self._run.trigger is not None or _kind(claim) in self._claims[name]
 
     async def _before_reply(self, call: Call) -> None:
         """Hold the reply to the winner's claim until the others have lost, and inject a fault that hits a reply."""
@@ -112,7 +112,7 @@ class Interference:
 
     async def _after_reply(self, call: Call) -> None:
         """Begin a pause, once the reply to the request that has triggered it is on its way."""
-        if call is self._run.struck and (point := self._run.point) and point.action is Action.PAUSE_CLIENT:
+        if call is self._run.trigger and (point := self._run.point) and point.action is Action.PAUSE_CLIENT:
             self._nursery.start_soon(self._pause, point)
 
     def _is_new_claim(self, call: Call) -> bool:
@@ -133,8 +133,7 @@ class Interference:
                 return False
             if name in run.starting_ns and run.is_starting(now_ns):
                 return True  # its turn begins with its first request
-            # The 0 only gives `max` a second argument if the instance has sent no request.
-            last_new_request_ns = max(began_ns, *self._first_sent_ns[name].values(), 0)
+            last_new_request_ns = max([began_ns, *self._first_sent_ns[name].values()])
             return now_ns < last_new_request_ns + turn_ns
 
         await _wait_while(lambda now_ns: any(is_busy(name, now_ns) for name in names), run.plan.within_ns)
@@ -144,7 +143,8 @@ class Interference:
         if call.program != FIRST:
             return False
         self._run.times_ns[call] = time.monotonic_ns()
-        return self._trigger is not None and self._trigger.fires(call, after=after)
+        counter = self._counter
+        return counter is not None and counter.point.after == after and counter.count(call) == counter.point.nth
 
     async def _inject(self, call: Call) -> None:
         """Carry out the fault at a request. Raises Lose if the request or its reply is not to be delivered."""

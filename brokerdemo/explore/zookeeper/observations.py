@@ -75,7 +75,7 @@ class ZooKeeperObservations:
     ended_by_us: set[int] = field(default_factory=set)
     """The sessions that a fault or a crash has ended."""
 
-    struck: Call | None = None
+    trigger: Call | None = None
     """The request that has triggered the fault."""
     fault_ns: int = 0
     """When the fault took effect."""
@@ -126,7 +126,7 @@ class ZooKeeperObservations:
     @property
     def has_missed_point(self) -> bool:
         """True if the request of the point never came, or if its pause began too late."""
-        return self.point is not None and (self.struck is None or self.is_mistimed)
+        return self.point is not None and (self.trigger is None or self.is_mistimed)
 
     # --- events
 
@@ -156,7 +156,7 @@ class ZooKeeperObservations:
         # ZooKeeper faults hit only instance 1, so only its recovery is tracked.
         if name != FIRST:
             return
-        is_first_since_fault = self.struck is not None and not self.has_reconnected
+        is_first_since_fault = self.trigger is not None and not self.has_reconnected
         if is_first_since_fault:
             self.disturbed(now_ns)  # it could not work until now
         self._connected_ns = now_ns
@@ -169,7 +169,7 @@ class ZooKeeperObservations:
         if call.program != FIRST:
             return
         is_first_on_connection = self._requested_ns < self._connected_ns
-        if self.struck and is_first_on_connection:
+        if self.trigger and is_first_on_connection:
             self.disturbed(now_ns)  # Curator, for example, backs off between its reconnection and its retry
         self._requested_ns = now_ns
 
@@ -184,8 +184,7 @@ class ZooKeeperObservations:
 
     def progressed(self, kind: str, now_ns: int) -> None:
         """Record progress. Its `kind` is a write such as `create /jobs/`, or `file`, `record`, `exit` or `expiry`."""
-        # The 0 only gives `max` a second argument before the first progress.
-        last_active_ns = max(self._since_ns, *self.progress_ns.values(), 0)
+        last_active_ns = max([self._since_ns, *self.progress_ns.values()])
         self._pause_ns = max(self._pause_ns, now_ns - last_active_ns)
         self.progress_ns[kind] = now_ns
         is_outside_zookeeper = kind in ("file", "record")
@@ -197,7 +196,7 @@ class ZooKeeperObservations:
 
     def triggered(self, call: Call, now_ns: int) -> None:
         """Record that a request has triggered the fault, and mark it for the diagram."""
-        self.struck, self.is_injecting, self._since_ns = call, True, now_ns
+        self.trigger, self.is_injecting, self._since_ns = call, True, now_ns
         self.note_ephemerals(now_ns)
         self.history.begin_excerpt(FIRST)
         call.step.is_fault = True
@@ -275,7 +274,7 @@ class ZooKeeperObservations:
     def _idle_ns(self, now_ns: int) -> int:
         """Return the time since the program was last given work, or made progress that is not periodic."""
         work_ns = (t_ns for kind, t_ns in self.progress_ns.items() if kind not in self.baseline.periodic)
-        return now_ns - max(self._since_ns, *work_ns, 0)
+        return now_ns - max([self._since_ns, *work_ns])
 
     def _is_overdue(self, now_ns: int, limit_ns: int) -> bool:
         """Return whether the program has been idle for `limit_ns` beyond its usual pause, or has worked too long."""
@@ -371,14 +370,14 @@ class ZooKeeperObservations:
         last_work_ns = max((t_ns for kind, t_ns in self.progress_ns.items() if kind not in periodic), default=0)
         # `lacks_session` can fail a run, so a session is required only if every clean run has ended with one.
         earlier_runs_kept_session = known.keeps_session or not known.is_known
-        operations = (one for calls in self.history.calls.values() for call in calls for one in call.operations)
+        all_calls = (call for calls in self.history.calls.values() for call in calls)
         return replace(
             known,
             is_known=True,
             exits=exits,
             keeps_session=self._has_session and earlier_runs_kept_session,
             # This replaces the known value, which before the first run is only the assumption True.
-            has_ephemerals=any(operation.ephemeral for operation in operations),
+            has_ephemerals=any(operation.ephemeral for call in all_calls for operation in call.operations),
             ownership=self.ownership.learned(known.ownership),
             periodic=periodic,
             changing=changing,
@@ -414,10 +413,10 @@ class ZooKeeperObservations:
 
         Example: the reply to `create /m (ephemeral)` is lost, so the program may not know that it owns `/m`.
         """
-        struck = self.struck
+        trigger = self.trigger
         # The error is None if the fault dropped the request. Neither that nor a failed request has created a znode.
-        if struck is None or struck.error != "":
+        if trigger is None or trigger.error != "":
             return []
-        if struck.session in self.ended_by_us:
+        if trigger.session in self.ended_by_us:
             return []  # its znodes were deleted, so one with the same path belongs to another session
-        return [znode.path for znode in self.tree if znode.is_ephemeral and znode.path in struck.paths("create")]
+        return [znode.path for znode in self.tree if znode.is_ephemeral and znode.path in trigger.paths("create")]

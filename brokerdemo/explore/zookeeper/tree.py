@@ -124,13 +124,13 @@ class TreeReference:
         """Return a group under the strictest mask that makes it equal in all clean runs, or None if no mask does."""
         for mask in self._masks:
             first, *others = (mask.apply(sample) for sample in samples)
-            if all(other == first for other in others):
+            if all(znodes == first for znodes in others):
                 return _Group(mask, first)
         return None
 
     def _ephemerals(self, tree: Iterable[Znode]) -> Counter[str]:
         """Count the ephemeral znodes by the pattern of their parent, except those that a service keeps writing."""
-        paths = (one.path for one in tree if one.is_ephemeral)
+        paths = (znode.path for znode in tree if znode.is_ephemeral)
         return Counter(parent_pattern(path) for path in paths if pattern(path) not in self._changing)
 
     def differences(self, tree: Sequence[Znode]) -> Differences:

@@ -24,7 +24,7 @@ from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.zookeeper.closed_connections import reasons_in, size_of
 from brokerdemo.harness.zookeeper.history import Call, History
 from brokerdemo.harness.zookeeper.members import Members
-from brokerdemo.harness.zookeeper.points import ZooKeeperPoint, name_and_path
+from brokerdemo.harness.zookeeper.points import RequestCounter, ZooKeeperPoint, name_and_path
 from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
 from brokerdemo.harness.zookeeper.recent_traffic import RecentTraffic
 from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action
@@ -100,12 +100,17 @@ class Injector:
 
     def describe_sessions(self) -> list[str]:
         """Return a line for each session of the current test that the proxy has not seen end."""
-        ports = {one.session: one.server_port for one in set(self._proxy.connections) if one.server_port}
+        ports = {
+            connection.session: connection.server_port
+            for connection in set(self._proxy.connections)
+            if connection.server_port
+        }
         lines = []
         for session_id, session in dict(self._proxy.history.sessions).items():
             if session_id not in self._earlier_sessions:
-                member = self.members and self.members.at_port(ports.get(session_id))
-                state = "no connection" if session_id not in ports else f"at member {member}" if member else "connected"
+                state = "connected" if session_id in ports else "no connection"
+                if self.members and (member := self.members.at_port(ports.get(session_id))):
+                    state = f"at member {member}"
                 cut = ", cut off" if self._proxy.is_cut(session_id) else ""
                 name = f"{self.recent.name(session_id)} (0x{session_id:x})"
                 lines.append(f"{name}: timeout {session.timeout_ms} ms, {state}{cut}")
@@ -134,7 +139,10 @@ class Injector:
     def interrupt(self, client: object, *, expire: bool) -> None:
         """Expire or disconnect the session of a client, or all sessions of the current test."""
         sessions = set(self._proxy.history.sessions)
-        sessions &= sessions - self._earlier_sessions if client is None else {_session_id(client)}
+        if client is None:
+            sessions -= self._earlier_sessions
+        else:
+            sessions &= {_session_id(client)}
         if not sessions:
             raise ValueError(self._explain_missing_session(client))
 
@@ -162,7 +170,11 @@ class Injector:
 
     def server_port_of(self, client: object) -> int | None:
         """Return the port of the member that a client is connected to, or None while it has no connection."""
-        ports = (one.server_port for one in set(self._proxy.connections) if one.session == _session_id(client))
+        ports = (
+            connection.server_port
+            for connection in set(self._proxy.connections)
+            if connection.session == _session_id(client)
+        )
         return next(filter(None, ports), None)
 
     def cut(self, client: object) -> int | None:
@@ -243,7 +255,8 @@ class Injector:
                 elif fault.pid is not None:
                     await trio.sleep((point.ms or KILL_CLIENT_AFTER_MS) / 1000)
                     with suppress(ProcessLookupError):
-                        (os.killpg if os.getpgid(fault.pid) == fault.pid else os.kill)(fault.pid, signal.SIGKILL)
+                        kill = os.killpg if os.getpgid(fault.pid) == fault.pid else os.kill
+                        kill(fault.pid, signal.SIGKILL)
         raise Lose
 
 
@@ -299,8 +312,9 @@ class ZooKeeperFault:
         self._reset()
 
     def _reset(self) -> None:
-        self.struck = self._matches = 0
+        self.struck = 0
         self._chroot = self._injector.chroot
+        self._counter = RequestCounter(self.point, self._chroot)
         self._received = Counter[tuple[str, str, str]]()  # by name, path, and the reason why they did not count
         self._unanswered: set[Call] = set()
 
@@ -312,13 +326,13 @@ class ZooKeeperFault:
 
     def count_request(self, call: Call) -> bool:
         """Take note of a request. Return whether the fault is due at it or, should it succeed, at its reply."""
-        if not self._is_in_chroot(call):
+        if not self._counter.is_in_chroot(call):
             self._received[*name_and_path(call), _OUTSIDE_CHROOT] += 1
             return False
         if not self.point.after:
             return self._count(call)
         self._unanswered.add(call)
-        return self.point.selects(call, self._chroot) and self._is_due(self._matches + 1)
+        return self.point.selects(call, self._chroot) and self._is_due(self._counter.matches + 1)
 
     def count_reply(self, call: Call) -> bool:
         """Take note of a reply, and return whether the fault is due at it."""
@@ -330,16 +344,10 @@ class ZooKeeperFault:
     def _count(self, call: Call) -> bool:
         reason = f"it failed with {call.error}" if call.is_write and call.error else ""
         self._received[*self._name_and_path(call), reason] += 1
-        if not self.point.selects(call, self._chroot):
-            return False
-        self._matches += 1
-        return self._is_due(self._matches)
+        return self._is_due(self._counter.count(call))
 
-    def _is_due(self, matches: int) -> bool:
-        return matches >= self.point.nth and self.struck < self._times
-
-    def _is_in_chroot(self, call: Call) -> bool:
-        return f"{name_and_path(call)[1]}/".startswith(f"{self._chroot}/")
+    def _is_due(self, number: int) -> bool:
+        return number >= self.point.nth and self.struck < self._times
 
     def _name_and_path(self, call: Call) -> tuple[str, str]:
         name, path = name_and_path(call)
@@ -374,7 +382,7 @@ class ZooKeeperFault:
             f"{count:>6}  {name} {path}" + (f" (not counted: {reason})" if reason else "")
             for (name, path, reason), count in requests[:REQUESTS_SHOWN]
         ]
-        if self._matches >= self.point.nth:
+        if self._counter.matches >= self.point.nth:
             lines.append("An older fault took the matching request, and no further one arrived.")
         if any(reason == _OUTSIDE_CHROOT for _name, _path, reason in self._received):
             lines.append(f"A client without chroot support must begin its paths with {self._chroot}.")

@@ -54,11 +54,14 @@ class Step:
     is_lost: bool = False
 
     def message(self) -> Message:
-        kind = Kind.NOTE if self.receiver is None else Kind.RESPONSE if self.sender == SERVER else Kind.REQUEST
+        if self.is_lost:
+            kind = Kind.LOST
+        elif self.receiver is None:
+            kind = Kind.NOTE
+        else:
+            kind = Kind.RESPONSE if self.sender == SERVER else Kind.REQUEST
         text = f"{self.text} -> {self.result}" if self.result else self.text
-        return Message(
-            self.sender, self.receiver or "", text, Kind.LOST if self.is_lost else kind, marked=self.is_fault
-        )
+        return Message(self.sender, self.receiver or "", text, kind, marked=self.is_fault)
 
 
 @dataclass(eq=False)
@@ -225,11 +228,11 @@ class History:
 
     def begin_excerpt(self, victim: str = "") -> None:
         """Start the excerpt at the next step or, if `victim` is given, at the last few steps of that program."""
-        own = [index for index, step in enumerate(self.steps) if step.sender == victim][-STEPS_BEFORE_FAULT:]
+        victim_steps = [index for index, step in enumerate(self.steps) if step.sender == victim][-STEPS_BEFORE_FAULT:]
         # An earlier fault in the excerpt would displace the steps that lead to this one.
         previous_fault = max((index for index, step in enumerate(self.steps) if step.is_fault), default=-1)
-        own = [index for index in own if index > previous_fault] or own
-        self._excerpt_start = own[0] if own else len(self.steps)
+        victim_steps = [index for index in victim_steps if index > previous_fault] or victim_steps
+        self._excerpt_start = victim_steps[0] if victim_steps else len(self.steps)
 
     def excerpt(self, steps_max: int, programs: Collection[str] = ()) -> list[Message]:
         """Return about `steps_max` steps that led to the verdict, restricted to `programs` if any are given.

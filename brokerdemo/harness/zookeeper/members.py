@@ -40,7 +40,9 @@ class Members:
 
     def states(self) -> dict[int, str]:
         """Return each member's role, or else `dead`, `paused`, `looking` or `read-only`."""
-        return {member: self._fault_of(member) or one.mode() or "looking" for member, one in self._processes.items()}
+        return {
+            member: self._fault_of(member) or process.mode() or "looking" for member, process in self._processes.items()
+        }
 
     def _fault_of(self, member: int) -> str:
         if not self._processes[member].is_running:
@@ -57,7 +59,10 @@ class Members:
 
     def at_port(self, port: int | None) -> int | None:
         """Return the member that has this client port, unless it is dead."""
-        return next((member for member, one in self._processes.items() if one.port == port and one.is_running), None)
+        for member, process in self._processes.items():
+            if process.port == port and process.is_running:
+                return member
+        return None
 
     def responsive_hosts(self) -> str:
         """Return the connect string of all members, with the dead and paused ones last."""

@@ -5,9 +5,8 @@ A point is written as for Kafka, with a path in place of the topic: `create#1:af
 
 import json
 import re
-from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from brokerdemo.durations import format_ms
@@ -82,9 +81,9 @@ class ZooKeeperPoint(Point):
             return False
         pattern = ".*".join(map(re.escape, self.path.split("*")))
         return any(
-            (self.request == REQUESTS.get(one.verb) or (self.request == "multi" and call.is_multi))
-            and re.fullmatch(pattern, one.path.removeprefix(chroot) or "/")
-            for one in call.requested
+            (self.request == REQUESTS.get(operation.verb) or (self.request == "multi" and call.is_multi))
+            and re.fullmatch(pattern, operation.path.removeprefix(chroot) or "/")
+            for operation in call.requested
         )
 
     def as_python(self, client: str = "") -> str:
@@ -104,38 +103,31 @@ class ZooKeeperPoint(Point):
 
 
 @dataclass(slots=True, eq=False)
-class Trigger:
-    """Counts the requests that a point selects, and fires at `times` consecutive ones from the `nth`."""
+class RequestCounter:
+    """Counts the requests that a point selects within a chroot."""
 
     point: ZooKeeperPoint
-    times: int = 1
     chroot: str = ""
-    struck: int = 0
-    seen: Counter[tuple[str, str, str]] = field(default_factory=Counter)
-    """The number of all requests, by name, path, and the error if it was a write that failed."""
-    _selected: int = 0
+    matches: int = 0
 
-    def __post_init__(self) -> None:
-        if self.times < 1:
-            raise ValueError(f"times={self.times!r} is not valid: a fault strikes at least once")
+    def count(self, call: Call) -> int:
+        """Count a request, and return its number for comparison with `point.nth`, or 0 if it does not match.
 
-    def fires(self, call: Call, *, after: bool) -> bool:
-        """Count a request before it is forwarded or `after` its reply, and return whether the fault applies to it."""
-        name, path = name_and_path(call)
-        if after != self.point.after or not f"{path}/".startswith(f"{self.chroot}/"):
-            return False
-        self.seen[name, path.removeprefix(self.chroot) or "/", (call.error or "") * call.is_write] += 1
-        if not self.point.selects(call, self.chroot):
-            return False
-        self._selected += 1
-        fires = self.point.nth <= self._selected < self.point.nth + self.times
-        self.struck += fires
-        return fires
+        For a point with `after`, call this when the reply has arrived, because a failed write does not match.
+        """
+        if not self.is_in_chroot(call) or not self.point.selects(call, self.chroot):
+            return 0
+        self.matches += 1
+        return self.matches
+
+    def is_in_chroot(self, call: Call) -> bool:
+        _name, path = name_and_path(call)
+        return f"{path}/".startswith(f"{self.chroot}/")
 
 
 def name_and_path(call: Call) -> tuple[str, str]:
     """Return ZooKeeper's name of a request, and its path. A multi has the path of its first write."""
-    operation = next((one for one in call.requested if one.verb != "check"), call.requested[0])
+    operation = next((operation for operation in call.requested if operation.verb != "check"), call.requested[0])
     return "multi" if call.is_multi else REQUESTS[operation.verb], operation.path
 
 

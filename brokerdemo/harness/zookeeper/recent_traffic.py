@@ -6,7 +6,7 @@ Most tests pass, so frames are only kept, and decoded when a report needs them. 
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 
 from brokerdemo.client import real_time as time
@@ -88,31 +88,30 @@ class RecentTraffic:
         else:
             # Search from the end, because a new connection reuses the xids. Copy, because the test's thread adds notes.
             entries = reversed(list(self._entries))
-            if entry := next((one for one in entries if one.session == session and one.request[_XID] == xid), None):
-                entry.reply = kept
-                self._fold(entry, islice(entries, _POLLED_REQUESTS_MAX))
+            for entry in entries:
+                if entry.session == session and entry.request[_XID] == xid:
+                    entry.reply = kept
+                    self._fold(entry, islice(entries, _POLLED_REQUESTS_MAX))
+                    break
 
     def _fold(self, entry: _Entry, earlier: Iterator[_Entry]) -> None:
         """Count an answered request in the row of an equal one with the same result, so that polling fills no diagram.
 
         A loop may poll several znodes, so other reads may lie between two equal reads. Anything else starts a new row.
         """
-        for other in earlier:
-            if other.session == entry.session and other.request[_XID.stop :] == entry.request[_XID.stop :]:
-                if other.outcome == entry.outcome:
-                    other.count, other.last_s = other.count + 1, entry.t_s
+        for previous in earlier:
+            if previous.session == entry.session and previous.request[_XID.stop :] == entry.request[_XID.stop :]:
+                if previous.outcome == entry.outcome:
+                    previous.count, previous.last_s = previous.count + 1, entry.t_s
                     with suppress(ValueError):  # the test's thread has just called `clear`
                         self._entries.remove(entry)
                 return
-            if entry.opcode not in _READS or other.opcode not in _READS:
+            if entry.opcode not in _READS or previous.opcode not in _READS:
                 return
 
     def messages(self, chroot: str) -> list[Message]:
         """Return the rows of a sequence diagram, in which each request has its result. Paths omit `chroot`."""
-        return [
-            Message(one.sender, one.receiver, _without(chroot, one.text), one.kind, one.ms, one.marked)
-            for one in self._messages(list(self._entries))
-        ]
+        return [replace(row, text=_without(chroot, row.text)) for row in self._messages(list(self._entries))]
 
     def _messages(self, entries: list[_Entry]) -> Iterator[Message]:
         for entry in entries:

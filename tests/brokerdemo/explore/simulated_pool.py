@@ -21,16 +21,16 @@ class SimulatedPool:
         service.join()
         self._work(service)
         service.compare()
-        self.lingered.append(round(run.kafka.lingering.linger.always_ns / NS_PER_S))
+        self.lingered.append(round(run.kafka.grace.period.always_ns / NS_PER_S))
 
     async def check_without_program(self, runner, run):
         self.controls += 1
-        run.check_failure = "no rows" * self._control_fails
+        run.check_failure = "no rows" if self._control_fails else ""
 
 
 async def calibrated(work, *, command="app", control_fails=True, **options):
     plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, **options)
-    subject, clean = Subject(command=command, plan=plan, check="check" * plan.has_check), CleanRuns(plan)
+    subject, clean = Subject(command=command, plan=plan, check="check" if plan.has_check else ""), CleanRuns(plan)
     exploration = Exploration(subject=subject, clean=clean, cluster=UpOptions(), directory=None)
     pool = SimulatedPool(subject, clean, work, control_fails)
     await Controls(pool, clean, exploration.notes).establish_baseline()

@@ -33,7 +33,7 @@ class Service(Clients):
         self.start()
 
     def feed_next(self):
-        if indexes := self.run.next_instalment:
+        if indexes := self.run.next_batch:
             self.feed(*(100_001 + index for index in indexes))
             self.run.kafka.fed(indexes, self.now_ns)
             self.fed = indexes.stop
@@ -118,11 +118,11 @@ def faulty(point, clean=None, **plan):
     return service
 
 
-def with_baseline(point, *, strikes=True, **baseline):
+def with_baseline(point, *, triggers=True, **baseline):
     """Return a service with these baseline that has joined its group, in a clean run if there is no point."""
     service = Service(replace(healthy(), baseline=replace(Baseline(), **baseline)), point, None if point else 0)
     service.join()
-    if point and strikes:
+    if point and triggers:
         service.strike(point)
     return service
 

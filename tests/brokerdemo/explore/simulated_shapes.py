@@ -38,7 +38,7 @@ class Api(Service):
     sequence = 0
 
     def feed_next(self):
-        if indexes := self.run.next_instalment:
+        if indexes := self.run.next_batch:
             self.run.kafka.fed(indexes, self.now_ns)
 
     def store(self, index):
@@ -66,7 +66,7 @@ def api(point, program=Api, **plan):
 class Sink(Service):
     """Writes each batch of orders with BEGIN, one INSERT for each order, and COMMIT."""
 
-    done = 0
+    records_done = 0
 
     def __init__(self, clean, point=None, sample=None):
         super().__init__(clean, run=clean.new_run(point and parse_point(point), sample))
@@ -80,13 +80,13 @@ class Sink(Service):
         return not destination.is_injecting and destination.replied(request, self.now_ns)
 
     def batch(self, *, commits_first=False, commits=True):
-        self.read(self.done, self.fed, connection=f"process {len(self.starts_ns)}")
+        self.read(self.records_done, self.fed, connection=f"process {len(self.starts_ns)}")
         if commits_first:
             self.commit(self.fed)
-        if all(self.request() for _ in range(self.fed - self.done + 2)):
+        if all(self.request() for _ in range(self.fed - self.records_done + 2)):
             if commits:
                 self.commit(self.fed)
-            self.done = self.fed
+            self.records_done = self.fed
 
     def work(self, until=Step.END, **how):
         while True:

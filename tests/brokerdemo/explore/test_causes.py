@@ -16,8 +16,9 @@ TWO_STEPS, KILL = "1 create /a; 1 create /b", "1 fault; 1 exits -9; wait 1"
 def assert_cause(clean_script, point, script, cause, **evidence):
     """Play a run that fails its check. Assert that its cause contains `cause`, or that it has none if that is empty."""
     played = Script(clean_runs(clean_script), point).play(script).end()
-    found = classic_cause(played.run, replace(played.evidence, check_failed=True, **evidence))
-    assert cause in found if cause else found == ""
+    explanation = classic_cause(played.run, replace(played.evidence, check_failed=True, **evidence))
+    assert cause in explanation
+    assert bool(explanation) is bool(cause)
 
 
 @pytest.mark.parametrize(

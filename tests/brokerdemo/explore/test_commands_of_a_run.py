@@ -86,7 +86,8 @@ async def test_the_setup_and_the_feed_command_get_copies_of_the_files_that_they_
         (tmp_path / name).write_text(f"{name}\n")
     options = {"setup": "mv first.txt log", "feed_command": "cat second.txt >> log; rm second.txt", "origin": tmp_path}
     assert await execute("true", OFFERED[:1], **options) == ["first.txt", "second.txt"]
-    assert ((tmp_path / "first.txt").exists(), (tmp_path / "second.txt").exists()) == (True, True)
+    assert (tmp_path / "first.txt").exists()
+    assert (tmp_path / "second.txt").exists()
 
 
 @pytest.mark.processes
@@ -111,7 +112,9 @@ async def test_a_record_is_offered_until_it_is_accepted(execute):
     offer = "cat >> log; test -e up"
     program = "touch up; until grep -q 100002 log; do sleep 0.02; done"
     lines = await execute(program, OFFERED[:2], feed_command=offer, feed=feed, key_delimiter=":")
-    assert (set(lines[:-1]), len(lines) > 2, lines[-1]) == ({"anna:order 100001"}, True, "anna:order 100002")
+    assert set(lines[:-1]) == {"anna:order 100001"}
+    assert len(lines) > 2
+    assert lines[-1] == "anna:order 100002"
 
 
 @pytest.mark.processes
@@ -131,7 +134,8 @@ async def test_a_command_that_cannot_do_its_work_is_an_error(execute, monkeypatc
         monkeypatch.setattr(execution, "CHECK_WITHIN_S", 600)
     with pytest.raises(ExceptionGroup) as raised:
         await execute("sleep 600", **options)
-    assert (cause(raised.value).code, text in str(cause(raised.value))) == (code, True)
+    assert cause(raised.value).code == code
+    assert text in str(cause(raised.value))
 
 
 @pytest.mark.processes
@@ -205,7 +209,7 @@ class PoolWithDatabase:
 async def test_runs_with_a_setup_are_parallel_only_if_they_share_no_state(autojump_clock, state, reason):
     clean, notes = healthy(has_check=True, has_setup=True), []
     assert await Controls(PoolWithDatabase(clean, state), clean, notes).are_runs_isolated() == (not reason)
-    assert [reason in note for note in notes] == [True] * bool(reason)
+    assert [reason in note for note in notes] == ([True] if reason else [])
 
 
 async def test_the_time_for_the_setups_of_other_runs_does_not_count_against_the_test_of_isolation(

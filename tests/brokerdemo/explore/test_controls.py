@@ -22,7 +22,7 @@ def delaying(seconds, *, heartbeat=False):
 
     def work(service):
         service.bill(0, skip=[10, 11])
-        while service.run.next_instalment:
+        while service.run.next_batch:
             begin = service.fed
             service.feed_next()
             service.bill(begin, skip=[10, 11])
@@ -59,7 +59,7 @@ async def test_a_check_is_evidence_only_if_it_fails_without_the_program(work, co
     exploration, pool = await calibrated(work, control_fails=control_fails, has_check=True)
     conclusion = "\n".join(report.conclusion(exploration))
     assert pool.controls == 1
-    assert exploration.clean.doubt == CHECK_CANNOT_FAIL * (work is sink and not control_fails)
+    assert exploration.clean.doubt == (CHECK_CANNOT_FAIL if work is sink and not control_fails else "")
     assert ("--check verifies" in conclusion) == control_fails
     assert ("showed nothing" in conclusion) == (not control_fails)
 
@@ -67,7 +67,7 @@ async def test_a_check_is_evidence_only_if_it_fails_without_the_program(work, co
 def stores_after(seconds):
     def work(service):
         sink(service)
-        service.run.check_failure = "no rows" * (service.waited_s < seconds)
+        service.run.check_failure = "no rows" if service.waited_s < seconds else ""
 
     return work
 

@@ -13,7 +13,7 @@ from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.execution import Execution, Subject
 from brokerdemo.explore.plan import FIRST, Baseline, Kind, Plan
-from brokerdemo.explore.run_states import State
+from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.zookeeper import interference
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.explore.zookeeper.server import Server
@@ -86,10 +86,10 @@ def log_of(run):
 async def test_only_an_expiry_ends_the_session_and_the_check_decides(execute, zookeeper_program, point, log, failures):
     clean, command = zookeeper_program
     run, _ = await execute(clean, point, command, check="grep 'with znode' log || { echo it is gone; exit 1; }")
-    assert run.state is State.EXITED
+    assert run.state is RunState.EXITED
     assert log_of(run) == log
     assert evidence_of(run, is_compared=True).failures == failures
-    assert run.check_failure == "it is gone" * len(failures)
+    assert run.check_failure == ("it is gone" if failures else "")
 
 
 async def test_a_paused_program_does_nothing_until_its_session_has_expired(execute, zookeeper_program):
@@ -106,7 +106,7 @@ async def test_the_check_of_a_running_service_decides(execute, zookeeper_program
     clean.plan = Plan(within_ns=NS_PER_S * 3 // 2, has_check=True)
     clean.baseline, clean.zookeeper.baseline = Baseline(), ZooKeeperBaseline(is_known=True, startup_ns=20 * NS_PER_S)
     run, _ = await execute(clean, "exists:before:drop", f"{command}; sleep 600", check="echo wrong; exit 1")
-    assert run.state is State.FINISHED
+    assert run.state is RunState.FINISHED
     assert run.check_failure == "wrong"
 
 
@@ -151,7 +151,7 @@ async def test_a_program_is_stopped_and_out_of_its_group_while_the_second_instan
         yield from bill(kafka)
 
     run, kafka = await execute(healthy(), "Produce:before:pause_client", IDLE, program)
-    assert run.state is State.FINISHED
+    assert run.state is RunState.FINISHED
     assert kafka.actions[:3] == ["remove members", "state T", "release"]
     assert "explore empties the group billing, as the session timeout would" in notes_of(run)
 
@@ -176,7 +176,7 @@ async def test_an_open_transaction_is_aborted_only_if_the_restarted_program_leav
 
     run, kafka = await execute(healthy(), "EndTxn:before:kill_client=1ms", IDLE, program)
     aborts = [] if is_resumed else ["abort old"]
-    assert run.state is State.FINISHED
+    assert run.state is RunState.FINISHED
     assert kafka.actions == ["remove members", "restarted", *aborts]
     assert sum("aborts the open transaction of old" in note for note in notes_of(run)) == len(aborts)
 

@@ -10,6 +10,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+from brokerdemo.errors import Code
 from tests.brokerdemo.explore.billing import BILLING, FIXED
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
@@ -36,23 +37,27 @@ def test_the_bug_of_the_manual_is_found_and_drawn(monkeypatch):
     Path("greeting.txt").write_text("billing has started")
     check = "test -e billing.py; # PGPASSWORD=a1 --token b2 pg://me:c3@db:5432"
     options = ["--at", POINT, "--setup", "mv greeting.txt greeting", "--check", check, "--json"]
-    done = subprocess.run([*COMMAND, *options], capture_output=True, text=True, check=False)
-    result = json.loads(done.stdout)
+    completed = subprocess.run([*COMMAND, *options], capture_output=True, text=True, check=False)
+    result = json.loads(completed.stdout)
     (point,) = result["points"]
     assert Path("greeting.txt").exists()
-    assert (done.returncode, result["survived"], point["exit_codes"][0]) == (10, False, -signal.SIGKILL)
+    assert completed.returncode == Code.THRESHOLD
+    assert result["survived"] is False
+    assert point["exit_codes"][0] == -signal.SIGKILL
     assert point["lost"] == len(point["records"]["lost"]) > 0
-    assert "FAULT: the request is held" in done.stderr
+    assert "FAULT: the request is held" in completed.stderr
     assert ElementTree.parse("new/junit.xml").find("*/testcase/failure").get("message").endswith("lost")
     page = Path(result["directory"], "report.html").read_text()
-    assert ("data:image/svg+xml" in page, "<pre>billing has started" in page) == (True, True)
-    assert (result["inputs"], result["inputs_with_output"], point["records"]["lost"][0]["value"][:4]) == (
-        12,
-        12,
-        "1000",
+    assert "data:image/svg+xml" in page
+    assert "<pre>billing has started" in page
+    assert result["inputs"] == 12
+    assert result["inputs_with_output"] == 12
+    assert point["records"]["lost"][0]["value"][:4] == "1000"
+    assert "explore empties the group" in completed.stderr
+    assert (
+        f"runs as: test -e {Path.cwd()}/billing.py; # PGPASSWORD=*** --token *** pg://me:***@db:5432"
+        in completed.stderr
     )
-    assert "explore empties the group" in done.stderr
-    assert f"runs as: test -e {Path.cwd()}/billing.py; # PGPASSWORD=*** --token *** pg://me:***@db:5432" in done.stderr
 
 
 def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_nothing_running():
@@ -62,7 +67,8 @@ def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_n
         process.send_signal(signal.SIGINT)
         assert "not judged: not all points were tried" in process.stdout.read()
     assert row.split()[0] in [case.get("name") for case in ElementTree.parse("new/junit.xml").iter("testcase")]
-    assert (row.split()[-1], process.returncode) == ("survived", 130)
+    assert row.split()[-1] == "survived"
+    assert process.returncode == Code.INTERRUPTED
     assert list(Path("home/clusters").iterdir()) == []
     for pid in Path("pids").read_text().split():
         with pytest.raises(ProcessLookupError):
@@ -72,7 +78,7 @@ def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_n
 @pytest.mark.long
 def test_a_clean_run_that_fails_is_an_error_in_the_junit_file():
     Path("billing.py").write_text("raise SystemExit('no \\x1b settings')")
-    assert subprocess.run(COMMAND, capture_output=True, check=False).returncode == 11
+    assert subprocess.run(COMMAND, capture_output=True, check=False).returncode == Code.SCENARIO_BROKEN
     assert "no \\u001b settings" in ElementTree.parse("new/junit.xml").find("*/testcase/error").text
 
 
@@ -100,7 +106,8 @@ def test_an_explored_test_fails_once_and_names_the_point(tmp_path, context):
     Path("pytest.ini").write_text("")
     Path("test_shop.py").write_text(TEST.replace("CONTEXT", context))
     code, out = run(tmp_path, *PLAIN)
-    assert (code, "\n1 failed" in out) == (1, True), out
+    assert code == pytest.ExitCode.TESTS_FAILED, out
+    assert "\n1 failed" in out
     assert "the test fails at Produce#1:after:drop" in out
     assert 'in a test: with brokers.on("Produce").drop_reply():' in out
     assert "FAULT: it takes effect, and the response is lost" in out
@@ -130,8 +137,11 @@ def test_a_skipped_test_has_no_setup_and_a_crashed_service_is_a_warning_even_if_
     Path("pytest.ini").write_text("[pytest]\nfilterwarnings = error::pytest.PytestWarning")
     Path("test_shop.py").write_text(SKIPS_AND_CRASHES)
     code, out = run(tmp_path, *PLAIN)
-    assert (code, "1 passed, 1 skipped, 1 warning" in out, Path("witness").exists()) == (0, True, False), out
-    assert ("had ended with exit code 3" in out, "| no 2nd order" in out) == (True, True)
+    assert code == pytest.ExitCode.OK, out
+    assert "1 passed, 1 skipped, 1 warning" in out
+    assert not Path("witness").exists()
+    assert "had ended with exit code 3" in out
+    assert "| no 2nd order" in out
 
 
 PROCESS_POINTS = [
@@ -173,7 +183,8 @@ def test_the_marker_kills_a_service_and_starts_it_again(tmp_path, is_fixed, poin
     Path("billing.py").write_text(FIXED if is_fixed else BILLING)
     Path("test_shop.py").write_text(SERVICE_TEST.replace("POINTS", points))
     code, out = run(tmp_path, *PLAIN)
-    assert (code, text in out) == (int(not is_fixed), True), out
+    assert code == (pytest.ExitCode.OK if is_fixed else pytest.ExitCode.TESTS_FAILED), out
+    assert text in out
 
 
 @pytest.mark.long
@@ -182,7 +193,7 @@ def test_runs_with_a_check_take_turns(tmp_path):
     command = [word for word in COMMAND if word not in ("--jobs", "1")]
     check = f"echo $KAFKA_BOOTSTRAP_SERVERS >> {tmp_path}/clusters"
     options = ["--check", check, "--at", "Produce:after:drop", "--at", "OffsetCommit:after:drop"]
-    assert subprocess.run([*command, *options], capture_output=True, check=False).returncode == 0
+    assert subprocess.run([*command, *options], capture_output=True, check=False).returncode == Code.OK
     assert len(set(Path("clusters").read_text().split())) == 1
 
 
@@ -208,9 +219,11 @@ consumer.close()
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("timeout_s", "point", "code"), [(3, "Fetch#2:after:delay=6s", 0), (600, "OffsetCommit#2:before:expel", 10)]
+    ("timeout_s", "point", "code"),
+    [(3, "Fetch#2:after:delay=6s", Code.OK), (600, "OffsetCommit#2:before:expel", Code.THRESHOLD)],
 )
 def test_an_exit_with_0_is_a_crash_unless_the_program_also_exits_when_it_is_idle(timeout_s, point, code):
     Path("billing.py").write_text(JOB.replace("TIMEOUT_S", str(timeout_s)))
-    done = subprocess.run([*COMMAND, "--at", point], capture_output=True, text=True, check=False)
-    assert (done.returncode, "crashed" in done.stdout) == (code, bool(code)), done.stdout
+    completed = subprocess.run([*COMMAND, "--at", point], capture_output=True, text=True, check=False)
+    assert completed.returncode == code, completed.stdout
+    assert ("crashed" in completed.stdout) is (code is Code.THRESHOLD)

@@ -13,7 +13,7 @@ from brokerdemo.explore import report
 from brokerdemo.explore.description import described
 from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.outcomes import Results
-from brokerdemo.explore.progress import Progress
+from brokerdemo.explore.progress import ProgressEstimator
 from brokerdemo.judge.verdict import Evidence
 from tests.brokerdemo.explore.simulated_pool import calibrated, sink
 from tests.brokerdemo.explore.simulated_shapes import failed_at_held_write
@@ -46,7 +46,8 @@ def _project(tmp_path, monkeypatch):
 def test_a_wrong_option_is_a_usage_error(changes, text):
     with pytest.raises(ClusterError, match=text) as raised:
         new_exploration(replace(OPTIONS, **changes))
-    assert (raised.value.code, "secret" in str(raised.value)) == (Code.USAGE, False)
+    assert raised.value.code == Code.USAGE
+    assert "secret" not in str(raised.value)
 
 
 @pytest.mark.parametrize("has_destination", [True, False])
@@ -72,8 +73,10 @@ def test_a_resumed_exploration_has_its_options_and_finished_points(interrupted, 
     if not given.command:
         monkeypatch.chdir("home")
     resumed, options = resumed_exploration(given, str(interrupted.directory))
-    assert (options, resumed.subject) == (replace(OPTIONS, jobs=given.jobs), interrupted.subject)
-    assert (resumed.outcomes, resumed.remaining) == (interrupted.outcomes, interrupted.points[1:])
+    assert options == replace(OPTIONS, jobs=given.jobs)
+    assert resumed.subject == interrupted.subject
+    assert resumed.outcomes == interrupted.outcomes
+    assert resumed.remaining == interrupted.points[1:]
     assert report.page(resumed) == report.page(interrupted)
     assert (interrupted.directory / "progress.json").stat().st_mode & 0o077 == 0
 
@@ -127,7 +130,7 @@ def test_the_estimate_counts_only_the_points_since_the_start_and_a_log_gets_few_
         results.outcomes += [results.outcome(point, survived, None, "") for point in results.remaining[:points]]
 
     finish(10)
-    progress = Progress(results, began_s=100, jobs=2)
+    progress = ProgressEstimator(results, began_s=100, jobs=2)
     assert progress.opening() == "40 points, of which 30 are left to try"
     finish(1)
     assert progress.line_for_log(120) == "11 of 40 points, 0 failed, about 5 min left"

@@ -52,7 +52,7 @@ async def explored(tmp_path, program, delays_s, *, are_chosen=False):
         clean, simulation = api(None).clean, Api
     else:
         skip = range(12) if program is sink else ()
-        clean, simulation = clean_runs(lambda one: one.work(skip=skip), has_check=program is sink), Service
+        clean, simulation = clean_runs(lambda service: service.work(skip=skip), has_check=program is sink), Service
     subject, delays_s, waits_s = Subject(command="app", plan=clean.plan), chain(delays_s, repeat(delays_s[-1])), []
     exploration = Exploration(
         subject=subject, clean=clean, cluster=UpOptions(), directory=tmp_path, are_chosen=are_chosen
@@ -65,7 +65,7 @@ async def explored(tmp_path, program, delays_s, *, are_chosen=False):
         service.strike(str(POINT))
         program(service, next(delays_s))
         service.compare()
-        waits_s.append(round(run.kafka.lingering.final_idle_ns / 1e9))
+        waits_s.append(round(run.kafka.grace.final_idle_ns / 1e9))
 
     explorer.pool.execute = execute
     return await explorer._try_point(None, POINT), waits_s

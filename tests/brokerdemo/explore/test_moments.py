@@ -27,7 +27,7 @@ def test_a_sink_with_its_own_offsets_is_not_awaited_to_commit_and_its_points_pre
     assert service.wait() is Step.FEED
     assert service.waited_s == 6
     service.feed_next()
-    assert service.run.kafka.input.first_part_done_ns == done_ns + 1
+    assert service.run.kafka.input.first_batch_done_ns == done_ns + 1
 
 
 @pytest.mark.parametrize("late_ms", [300, 1])
@@ -50,7 +50,7 @@ def test_an_early_commit_gets_a_crash_even_if_the_outputs_do_not_name_their_inpu
         service.feed_next()
         service.read(0, 12)
         for offset in range(12):
-            service.commit(offset + (offset == 7))
+            service.commit(8 if offset == 7 else offset)
             service.write("invoices", "done", key=None)
             service.commit(offset + 1)
         service.wait()

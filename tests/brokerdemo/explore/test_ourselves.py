@@ -16,7 +16,7 @@ from brokerdemo.client.admin import connected
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.errors import ClusterError
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.zookeeper.interference import UNAWARE_S
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
@@ -27,7 +27,7 @@ from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.harness.observation.convergence import converged, observe
 from brokerdemo.harness.observation.waiting import NotInTime
 from brokerdemo.harness.zookeeper.history import History
-from brokerdemo.harness.zookeeper.points import Trigger
+from brokerdemo.harness.zookeeper.points import RequestCounter
 from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
 from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
 from brokerdemo.kafka.errors import KafkaError
@@ -48,8 +48,8 @@ def _home(tmp_path, monkeypatch):
 def test_a_recipe_survives_every_point(recipe):
     program = f"{sys.executable} {Path(__file__).with_name('recipes_program.py')} {recipe}"
     command = [sys.executable, "-m", "brokerdemo", "explore", program, "--instances", "2", "--strict"]
-    done = subprocess.run([*command, "--check", f"{program} check"], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    completed = subprocess.run([*command, "--check", f"{program} check"], capture_output=True, text=True, check=False)
+    assert completed.returncode == Code.OK, completed.stdout + completed.stderr
 
 
 class Brokers:
@@ -59,7 +59,7 @@ class Brokers:
         self.proxy = Proxy(hosts, History(), nursery)
         self.proxy.before_request = partial(self._inject, after=False)
         self.proxy.before_reply = partial(self._inject, after=True)
-        self.cluster = self.trigger = self.nursery = None
+        self.cluster = self.counter = self.nursery = None
         self.run = ZooKeeperObservations()
         self._broker_of = {}
 
@@ -72,9 +72,10 @@ class Brokers:
         if not after:
             self.run.history.calls[FIRST].append(call)
         self.run.times_ns[call] = time.monotonic_ns()
-        if self.trigger is None or not self.trigger.fires(call, after=after):
+        counter = self.counter
+        if counter is None or counter.point.after != after or counter.count(call) != counter.point.nth:
             return
-        action, nursery = self.trigger.point.action, self.nursery
+        action, nursery = counter.point.action, self.nursery
         with trio.CancelScope(shield=True):
             if action is Action.PAUSE_CLIENT:
                 await self.cluster.pause(broker)
@@ -104,7 +105,9 @@ async def election(cluster, _number):
 async def topic_creation(cluster, number):
     topic = CreatableTopic(name=f"new-{number}", num_partitions=2, replication_factor=2, assignments=[], configs=[])
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
-        await admin.ask(CREATE_TOPICS, CreateTopicsRequest(topics=[topic], timeout_ms=5000), lambda one: one.topics)
+        await admin.ask(
+            CREATE_TOPICS, CreateTopicsRequest(topics=[topic], timeout_ms=5000), lambda response: response.topics
+        )
     return lambda view: {f"new-{number}/0", f"new-{number}/1"} <= dict(view.partitions()).keys()
 
 
@@ -145,11 +148,11 @@ async def try_every_point(brokers, cluster, operation):
     before, numbers = await observe(cluster), count()
 
     async def run(point):
-        """Carry out the operation, and check its effect if it was acknowledged. Return whether the fault struck."""
+        """Carry out the operation, and check its effect if it was acknowledged. Return if the fault was injected."""
         if point and point.action is Action.EXPIRE:  # a known fault in between, or `status` reports a fencing loop
             await cluster.pause(1)
             await cluster.resume(1)
-        brokers.run, brokers.trigger, has_effect = ZooKeeperObservations(), point and Trigger(point), None
+        brokers.run, brokers.counter, has_effect = ZooKeeperObservations(), point and RequestCounter(point), None
         async with trio.open_nursery() as brokers.nursery:
             try:
                 has_effect = await operation(cluster, next(numbers))
@@ -159,12 +162,12 @@ async def try_every_point(brokers, cluster, operation):
             with suppress(NotInTime):
                 await cluster.until(has_effect or bool, within="1s")
             await observe(cluster)  # the requests that follow the acknowledgement
-            trigger, requests = brokers.trigger, brokers.run
-            brokers.trigger, brokers.run = None, ZooKeeperObservations()
+            counter, requests = brokers.counter, brokers.run
+            brokers.counter, brokers.run = None, ZooKeeperObservations()
         await cluster.heal()
         await converged(cluster, before, emptied=(1, 2, 3), within_s=60)
         assert has_effect is None or has_effect(await cluster.refresh()), "an acknowledged operation had no effect"
-        return trigger.struck if point else requests
+        return counter.matches >= point.nth if point else requests
 
     points = [point for point in zookeeper_points([await run(None)]) if not point.ms]
     reached = 0

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration, save_progress
+from brokerdemo.errors import Code
 from brokerdemo.explore import report
 from brokerdemo.explore.description import described
 from brokerdemo.explore.evidence import evidence_of, refusals_in_outage
@@ -121,7 +122,7 @@ def test_outputs_that_are_not_sent_in_an_outage_have_expired_unless_the_program_
     service.work(11)
     assert "lost" in service.failures()
     outcome = Results().outcome(service.run.point, evidence_of(service.run, is_compared=True), service.run, "")
-    assert [one.setting for one in advice(outcome)] == settings
+    assert [suggestion.setting for suggestion in advice(outcome)] == settings
 
 
 def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption(project):
@@ -174,21 +175,21 @@ LIKE_KAFKA = ["--like-kafka", "--session-timeout", "4s", "--set", "group.initial
 @pytest.mark.parametrize(
     ("style", "options", "code", "status"),
     [
-        ("exits", ["--at", "Produce:before:kill_broker=4s"], 0, "warning"),
-        ("exits", ["--at", "Produce:before:kill_broker", *LIKE_KAFKA], 10, "failed"),
-        pytest.param("ignores", ["--at", OUTAGE], 10, "failed", marks=pytest.mark.long),
+        ("exits", ["--at", "Produce:before:kill_broker=4s"], Code.OK, "warning"),
+        ("exits", ["--at", "Produce:before:kill_broker", *LIKE_KAFKA], Code.THRESHOLD, "failed"),
+        pytest.param("ignores", ["--at", OUTAGE], Code.THRESHOLD, "failed", marks=pytest.mark.long),
     ],
 )
 def test_a_short_delivery_timeout_is_named(style, options, code, status, project):
     Path("relay.py").write_text(RELAY)
-    done = subprocess.run(
+    completed = subprocess.run(
         [sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} relay.py {{bootstrap}} {style}", "--json",
          "--topic", "orders:1", "--topic", "invoices:1", "--feed", "12", "--jobs", "1", *options],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
-    assert done.returncode == code, done.stderr
-    (point,) = json.loads(done.stdout)["points"]
+    assert completed.returncode == code, completed.stderr
+    (point,) = json.loads(completed.stdout)["points"]
     assert point["status"] == status
     assert bool(point["lost"]) is (style == "ignores")
     assert point["advice"][0]["setting"] == "delivery.timeout.ms"
-    assert ('relay.py", line 17' in done.stderr) is (style == "exits")
+    assert ('relay.py", line 17' in completed.stderr) is (style == "exits")

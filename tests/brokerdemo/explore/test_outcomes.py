@@ -51,7 +51,7 @@ def test_a_failure_is_confirmed_at_the_earliest_request_that_repeats_it(runs, tr
     while point := results.to_repeat(outcomes):
         outcomes.append(outcome(results, point, repeats.pop(0)))
     confirmed = results.confirmed(outcomes)
-    assert [one.point.nth for one in outcomes[1:]] == tried
+    assert [repeat.point.nth for repeat in outcomes[1:]] == tried
     assert confirmed.status == status
     assert confirmed.point == CRASH
     assert confirmed.smallest.nth == (tried[-1] if tried and status != "not repeated" else 2)
@@ -78,7 +78,9 @@ def test_a_point_that_the_user_chose_or_that_selects_a_moment_is_repeated_as_it_
 def test_a_chosen_point_that_races_with_the_program_gets_several_runs(point, are_chosen, runs):
     results, point = Results(are_chosen=are_chosen), Point.parse(f"{point}:before:kill_client")
     evidence = [outcome(results, point, run).evidence for run in runs.split()]
-    *earlier, last = (results.needs_another_run(point, one, count, 10) for count, one in enumerate(evidence, 1))
+    *earlier, last = (
+        results.needs_another_run(point, run_evidence, count, 10) for count, run_evidence in enumerate(evidence, 1)
+    )
     assert all(earlier)
     assert last is False
 
@@ -144,7 +146,7 @@ def test_the_verdict_on_an_exploration(runs, options, verdict):
 @pytest.mark.parametrize(("cause", "repeats"), [("an orphan", DROP), ("another", None), ("", None)])
 def test_a_failure_with_the_cause_of_a_confirmed_one_needs_no_repetition(cause, repeats):
     results = Results()
-    results.outcomes = [replace(outcome(results, DROP, "lost"), cause=one) for one in ("", "an orphan")]
+    results.outcomes = [replace(outcome(results, DROP, "lost"), cause=cause) for cause in ("", "an orphan")]
     confirmed = results.confirmed([replace(outcome(results, CRASH, "lost"), cause=cause)])
     assert confirmed.status == ("failed" if repeats else "not repeated")
     assert confirmed.repeats == repeats
@@ -210,10 +212,10 @@ def test_a_chosen_point_that_survives_is_repeated_while_that_is_cheap(are_chosen
         (False, "bug", "known client bug"),
         (True, "ok ok", "survived"),
         (True, "ok lost", "failed"),
-        (True, "lost,crowded", "failed"),
+        (True, "lost,oversubscribed", "failed"),
         (True, "stuck,timeout", "failed"),
-        (True, "stuck,timeout,crowded stuck", "failed"),
-        (True, "stuck,timeout,crowded" + " ok" * 10, "not repeated"),
+        (True, "stuck,timeout,oversubscribed stuck", "failed"),
+        (True, "stuck,timeout,oversubscribed" + " ok" * 10, "not repeated"),
     ],
 )
 def test_a_point_is_run_until_its_result_is_established(are_chosen, runs, status):
@@ -223,7 +225,7 @@ def test_a_point_is_run_until_its_result_is_established(are_chosen, runs, status
         facts = {
             "is_void": "void" in flags,
             "rests_on_timeout": "timeout" in flags,
-            "was_alone": "crowded" not in flags,
+            "was_alone": "oversubscribed" not in flags,
         }
         outcomes.append(replace(outcome(results, point, run), seconds=10, **facts))
         point = results.next_point(outcomes)

@@ -43,7 +43,7 @@ def test_each_output_topic_gets_its_own_points(clients):
     assert {point.topic for point in points_of(clients.history, by_topic=False)} == {""}
 
 
-def test_a_fault_comes_before_the_last_instalment_of_the_input(clients):
+def test_a_fault_comes_before_the_last_batch_of_the_input(clients):
     clients.commit(1)
     until_ns = clients.now_ns
     clients.commit(2)
@@ -113,8 +113,8 @@ AT_EVERY_WRITE = "before:kill_client after:kill_client before:drop after:drop af
 )
 def test_the_faults_that_a_service_meets_at_each_request(clients, program, request_name, tried, left_out):
     until_ns = service(clients, **program)
-    found = points(clients, until_ns=until_ns, is_service=True, may_run_twice=True, pause_ns=5 * NS_PER_S)
-    faults = {point.removeprefix(f"{request_name}:") for point in found}
+    derived = points(clients, until_ns=until_ns, is_service=True, may_run_twice=True, pause_ns=5 * NS_PER_S)
+    faults = {point.removeprefix(f"{request_name}:") for point in derived}
     assert set(tried.split()) - faults == set()
     assert set(left_out.split()) & faults == set()
 
@@ -129,17 +129,17 @@ def test_the_faults_that_a_service_meets_at_each_request(clients, program, reque
 )
 def test_signals_need_a_service_and_a_second_instance_needs_a_group(clients, options, has_group, kinds):
     service(clients) if has_group else clients.write("invoices", "a")
-    found = " ".join(points(clients, **options))
+    derived = " ".join(points(clients, **options))
     special = ("stop_client", "disconnect", "Heartbeat", "pause_client", "second_instance")
-    assert [kind for kind in special if kind in found] == kinds.split()
+    assert [kind for kind in special if kind in derived] == kinds.split()
 
 
 def test_a_crash_and_a_lost_response_are_tried_first_and_heartbeats_need_not_have_been_seen(clients):
     clients.ask("JoinGroup")
     clients.write("invoices", "a")
-    found = points(clients, is_service=True)
-    assert found[:2] == ["Produce#1:before:kill_client", "Produce#1:after:drop"]
-    assert "Heartbeat#1:before:REBALANCE_IN_PROGRESS" in found
+    derived = points(clients, is_service=True)
+    assert derived[:2] == ["Produce#1:before:kill_client", "Produce#1:after:drop"]
+    assert "Heartbeat#1:before:REBALANCE_IN_PROGRESS" in derived
 
 
 @pytest.mark.parametrize(

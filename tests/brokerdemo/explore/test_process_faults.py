@@ -1,5 +1,6 @@
 """The faults that take several steps: SIGTERM, a second instance, a pause, and errors that are held back."""
 
+import signal
 from dataclasses import replace
 
 import pytest
@@ -88,7 +89,7 @@ def test_the_delay_of_a_kill_counts_from_its_request():
 def test_a_held_request_is_released_once_new_input_was_fetched_and_more_input_follows():
     service = faulty("Produce:before:hold")
     assert service.wait() is Step.FEED
-    assert service.run.next_instalment == range(6, 9)
+    assert service.run.next_batch == range(6, 9)
     assert service.run.fault.second_members == {}
     service.feed_next()
     service.read(0, 9)
@@ -96,7 +97,7 @@ def test_a_held_request_is_released_once_new_input_was_fetched_and_more_input_fo
     assert service.fed == 12
 
 
-@pytest.mark.parametrize("code", [0, 1, -9, -15])
+@pytest.mark.parametrize("code", [0, 1, -signal.SIGKILL, -signal.SIGTERM])
 @pytest.mark.parametrize(("skip", "verdict"), [((), "passed"), ([5], ["lost"])])
 def test_any_exit_after_sigterm_is_allowed_but_a_dropped_buffer_is_not(skip, verdict, code):
     service = faulty(STOPPED)
@@ -105,12 +106,12 @@ def test_any_exit_after_sigterm_is_allowed_but_a_dropped_buffer_is_not(skip, ver
     assert service.run.next_step(service.now_ns) is Step.WAIT
     assert service.exit(code) is Step.START
     restart(service, 6)
-    assert service.run.next_instalment == range(6, 12)
+    assert service.run.next_batch == range(6, 12)
     service.feed_next()
     service.work(6)
     assert service.failures() == verdict
     assert service.run.crashes == []
-    ending = "killed with SIGKILL" if code == -9 else f"ends with exit code {code}"
+    ending = "killed with SIGKILL" if code == -signal.SIGKILL else f"ends with exit code {code}"
     assert [note for _, note in service.run.notes] == ["its process group gets SIGTERM", ending, "started again"]
 
 
@@ -246,7 +247,7 @@ def test_a_second_instance_gets_a_quarter_of_the_later_input_but_never_the_last_
     service.run.kafka.plan = replace(service.run.plan, inputs=[TopicRecord("orders", 0, at) for at in range(records)])
     service.run.kafka.fed(range(fed), service.now_ns)
     assert service.wait() is Step.START_SECOND
-    assert service.run.next_instalment == share
+    assert service.run.next_batch == share
 
 
 def test_a_held_request_waits_until_the_program_has_been_handed_the_new_input():

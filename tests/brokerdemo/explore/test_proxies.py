@@ -51,10 +51,11 @@ async def test_a_lost_reply_closes_the_connection_after_the_write(proxied):
     proxy, _, stored = await proxied("Destination#2:after:drop")
     async with await connect(proxy.address) as first, await connect(proxy.address) as other:
         replies = [await ask(first, b"1"), await ask(first, b"2"), await ask(other, b"3")]
-    assert (replies, stored) == ([b"ok", b"", b"ok"], [b"1", b"2", b"3"])
+    assert replies == [b"ok", b"", b"ok"]
+    assert stored == [b"1", b"2", b"3"]
 
 
-async def test_a_server_that_never_replies_gets_a_request_for_each_instalment(nursery):
+async def test_a_server_that_never_replies_gets_a_request_for_each_batch(nursery):
     stored, has_stored = trio.open_memory_channel(9)
 
     async def store(stream):
@@ -84,7 +85,8 @@ async def test_held_data_of_every_connection_never_arrives(proxied):
         proxy.end_fault()
         assert [await first.receive_some(), await other.receive_some()] == [b"", b""]
     async with await connect(proxy.address) as restarted:
-        assert (await ask(restarted, b"4"), stored) == (b"ok", [b"1", b"4"])
+        assert await ask(restarted, b"4") == b"ok"
+        assert stored == [b"1", b"4"]
 
 
 async def test_connections_are_closed_and_refused_until_the_fault_ends(proxied):
@@ -96,7 +98,9 @@ async def test_connections_are_closed_and_refused_until_the_fault_ends(proxied):
         await connect(proxy.address)
     proxy.end_fault()
     async with await connect(proxy.address) as again:
-        assert (await ask(again, b"3"), stored, bool(observations.recovered_ns)) == (b"ok", [b"1", b"3"], True)
+        assert await ask(again, b"3") == b"ok"
+        assert stored == [b"1", b"3"]
+        assert observations.recovered_ns
 
 
 async def test_a_destination_that_cannot_be_reached_ends_the_exploration():
@@ -108,7 +112,8 @@ async def test_a_destination_that_cannot_be_reached_ends_the_exploration():
 
     with pytest.raises(ExceptionGroup) as raised:
         await use_proxy()
-    assert (cause(raised.value).code, "cannot be reached" in cause(raised.value).what) == (Code.ENVIRONMENT, True)
+    assert cause(raised.value).code == Code.ENVIRONMENT
+    assert "cannot be reached" in cause(raised.value).what
 
 
 def framed(data):

@@ -9,7 +9,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_run_problems import problem_of
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import may_depend_on_timing, surplus, twice
-from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, instalments
+from brokerdemo.explore.plan import Baseline, GracePeriod, Kind, Plan, batch_ends
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
@@ -36,7 +36,7 @@ from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE
 
 def test_every_run_gets_the_same_input_and_each_clean_run_another_split():
     def sizes(inputs, sample=None, **baseline):
-        return instalments(Plan(inputs=inputs, within_ns=0), Baseline(**baseline), sample)
+        return batch_ends(Plan(inputs=inputs, within_ns=0), Baseline(**baseline), sample)
 
     assert [sizes(ORDERS, sample) for sample in (0, 1, 2, 3, None)] == [[6, 12], [11, 12], [12], [1, 12], [6, 11, 12]]
     assert sizes(ORDERS, kind=Kind.BATCH_JOB) == [12]
@@ -44,12 +44,12 @@ def test_every_run_gets_the_same_input_and_each_clean_run_another_split():
     assert sizes([]) == []
     sorted_by_key = [order._replace(key=b"%d" % (order.offset // 3)) for order in ORDERS]
     assert sizes([order._replace(key=b"%d" % max(1, order.offset)) for order in ORDERS[:6]])[0] == 1
-    assert sizes(sorted_by_key)[0] == 5, "a key must occur in both instalments"
+    assert sizes(sorted_by_key)[0] == 5, "a key must occur in both input batches"
 
 
 @pytest.mark.parametrize(("records", "repeated_at", "half"), [(40, 15, 15), (40, 25, 20), (11, 10, 10)])
 def test_the_input_is_split_at_a_repeated_key_only_near_its_middle(records, repeated_at, half):
-    inputs = [TopicRecord("orders", 0, at, b"%d" % (at - (at == repeated_at))) for at in range(records)]
+    inputs = [TopicRecord("orders", 0, at, b"%d" % (at - 1 if at == repeated_at else at)) for at in range(records)]
     assert Plan(inputs=inputs, within_ns=0).half == half
 
 
@@ -58,9 +58,9 @@ def test_the_last_record_is_held_back_until_the_fault_was_triggered():
     service.join()
     service.bill(0)
     assert service.wait() is Step.FEED
-    assert service.run.next_instalment == range(6, 11)
+    assert service.run.next_batch == range(6, 11)
     service.strike(DROPPED)
-    assert service.run.next_instalment == range(6, 12)
+    assert service.run.next_batch == range(6, 12)
 
 
 def test_a_program_that_starts_at_the_end_is_run_again_and_fed_once_it_fetches():
@@ -75,7 +75,7 @@ def test_a_program_that_starts_at_the_end_is_run_again_and_fed_once_it_fetches()
     assert service.run.next_step(service.now_ns) is Step.WAIT
     service.read(6, 6)
     assert service.wait() is Step.FEED
-    assert service.run.next_instalment == range(6)
+    assert service.run.next_batch == range(6)
 
 
 def test_a_batch_job_is_run_again_with_all_input_at_once():
@@ -107,9 +107,9 @@ def test_a_program_without_input_is_not_taken_for_a_batch_job():
     assert service.run.may_be_batch_job is False
 
 
-def test_a_clean_run_may_linger_to_see_whether_the_program_exits():
+def test_a_clean_run_gets_a_grace_period_to_see_whether_the_program_exits():
     service = Service(healthy(), sample=2)
-    service.run.kafka.lingering.linger = Linger(3 * NS_PER_S)
+    service.run.kafka.grace.period = GracePeriod(3 * NS_PER_S)
     service.work()
     assert service.waited_ms == 3000
 
@@ -325,7 +325,7 @@ def test_a_service_may_exit_only_at_a_fault_that_retries_do_not_overcome(point, 
 
 
 def test_a_program_that_exits_before_its_fault_is_killed_after_the_restart():
-    service = with_baseline(KILLED, strikes=False, kind=Kind.BATCH_JOB)
+    service = with_baseline(KILLED, triggers=False, kind=Kind.BATCH_JOB)
     assert service.exit(0) is Step.START
     restart(service, 0)
     service.strike(KILLED)
@@ -412,7 +412,7 @@ def test_a_topic_that_the_program_reads_back_is_no_substitute_for_an_output(topi
 )
 def test_a_doubt_names_all_of_its_topics(outputs, declared, doubt):
     clean = CleanRuns(Plan(topics=declared, within_ns=0))
-    clean.add(*(run_that_wrote(clean, one) for one in outputs))
+    clean.add(*(run_that_wrote(clean, records) for records in outputs))
     assert clean.doubt == doubt
 
 
@@ -498,8 +498,10 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
         elif event == "check":
             assert problem_of(service.run) is None
             service.run.check_failure = "one is missing"
+        elif event == "exit":
+            service.exit(3)
         else:
-            getattr(service, event)(*[3] * (event == "exit"))
+            getattr(service, event)()
     assert clean.learn(service.run)
     assert clean.baseline.commits is ("work" in events), "nothing is learned from a crash or a hang"
     error = problem_of(service.run)

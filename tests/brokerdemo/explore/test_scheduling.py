@@ -55,11 +55,13 @@ class SimulatedPool(runner_pool.RunnerPool):
 
         async def check():
             assert not (run.point and self.head_start), "this check could erase what the test of isolation looks for"
-            run.check_failure = "no rows" * (run.plan.has_check and not self.tables[table])
+            run.check_failure = "no rows" if run.plan.has_check and not self.tables[table] else ""
 
         async def execute(before_end=trio.lowlevel.checkpoint, around_check=None):
             if self.head_start and not run.point:
-                assert self.tables.keys() >= {self.has_one_table or one for one in self.turns.active}, "a late setup"
+                assert self.tables.keys() >= {self.has_one_table or active for active in self.turns.active}, (
+                    "a late setup"
+                )
             service = Service(self.clean, run=run)
             service.join()
             if run.point:
@@ -74,7 +76,7 @@ class SimulatedPool(runner_pool.RunnerPool):
                 await trio.sleep(RUN_S)
                 self.attempts[run.point] += 1
                 is_lost = run.point in self.loses_once_at and self.attempts[run.point] == 1
-                service.work(skip=[3] * is_lost)
+                service.work(skip=[3] if is_lost else [])
                 self.tables[table] = True
                 await before_end()
             finally:
@@ -98,7 +100,7 @@ def explored(monkeypatch, tmp_path):
     def explore(*, has_setup, options=(), **database):
         plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, has_check=has_setup, has_setup=has_setup)
         result = Exploration(
-            subject=Subject(command="app", plan=plan, setup="setup" * has_setup), clean=CleanRuns(plan),
+            subject=Subject(command="app", plan=plan, setup="setup" if has_setup else ""), clean=CleanRuns(plan),
             cluster=UpOptions(), directory=tmp_path, cores=2, **{"jobs": USUAL_JOBS, **dict(options)},
         )  # fmt: skip
         explorer = exploration._Explorer(result, lambda _: None)
@@ -138,12 +140,12 @@ def test_a_program_passes_if_its_database_has_room_for_only_the_usual_runs(explo
     assert result.verdict == Verdict.PASSED
     assert result.jobs == USUAL_JOBS
     assert result.notes == []
-    for outcome in (one for one in result.outcomes if one.status is not Status.SURVIVED):
+    for outcome in (outcome for outcome in result.outcomes if outcome.status is not Status.SURVIVED):
         assert has_setup is False
         assert "--jobs helps" in "".join(outcome.run.details)
 
 
-def test_a_loss_in_a_crowded_run_is_not_dismissed(explored):
+def test_a_loss_in_an_oversubscribed_run_is_not_dismissed(explored):
     result, _ = explored(has_setup=True, loses_once_at=[POINTS[20]])
     statuses = Counter(outcome.status for outcome in result.outcomes)
     assert result.verdict == Verdict.NOT_JUDGED

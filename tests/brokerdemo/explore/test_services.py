@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from bench import postgres
+from brokerdemo.errors import Code
 from tests.brokerdemo.explore.billing import BILLING, FIXED
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
@@ -41,15 +42,17 @@ def explore(source, arguments, *options):
     """Explore a Python program, and return the exit code, the JSON result and the printed text."""
     Path("program.py").write_text(source)
     command = [*EXPLORE, f"{PYTHON} program.py {arguments}", *options, "--json"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    return done.returncode, json.loads(done.stdout), done.stderr
+    completed = subprocess.run(command, capture_output=True, text=True, check=False)
+    return completed.returncode, json.loads(completed.stdout), completed.stderr
 
 
 def test_the_postgresql_example_survives_every_point(database):
     options = [*postgres.example_options(database), "--jobs", "3"]
     code, result, text = explore(ARCHIVE, "{bootstrap} {destination} $BROKERDEMO_RUN", *options)
     statuses = {point["at"]: point["status"] for point in result["points"] if point["at"].startswith("Destination")}
-    assert (code, list(statuses.values()), "take turns" in text) == (0, ["survived"] * 10, False), text
+    assert code == Code.OK, text
+    assert list(statuses.values()) == ["survived"] * 10
+    assert "take turns" not in text
     assert {"Destination#6:after:drop", "Destination#9:after:drop"} <= statuses.keys(), "no fault hit a batch"
 
 
@@ -57,7 +60,8 @@ def test_a_postgresql_sink_that_commits_first_loses_what_was_held(database):
     options = [*postgres.example_options(database), "--first", "--jobs", "1"]
     code, result, text = explore(COMMITS_FIRST, "{bootstrap} {destination} $BROKERDEMO_RUN", *options)
     (point,) = result["points"]
-    assert (code, [record["value"] for record in point["committed_in_outage"]]) == (10, ["100007"]), text
+    assert code == Code.THRESHOLD, text
+    assert [record["value"] for record in point["committed_in_outage"]] == ["100007"]
 
 
 MARKED_SINK = """
@@ -94,7 +98,8 @@ def test_the_marker_has_a_setup_and_a_destination(tmp_path, database, monkeypatc
     Path("program.py").write_text(source)
     Path("pytest.ini").write_text("")
     code, out = run(tmp_path, *PLAIN)
-    assert (code, text in out) == (int(source is not ARCHIVE), True), out
+    assert code == (pytest.ExitCode.OK if source is ARCHIVE else pytest.ExitCode.TESTS_FAILED), out
+    assert text in out
 
 
 API = """
@@ -122,12 +127,13 @@ sys.exit(api.getresponse().status != 202)
 """
 
 
-@pytest.mark.parametrize(("flush_s", "code"), [(60, 0), (0, 10)])
+@pytest.mark.parametrize(("flush_s", "code"), [(60, Code.OK), (0, Code.THRESHOLD)])
 def test_an_http_service_must_not_lose_what_it_has_accepted(flush_s, code):
     Path("post.py").write_text(POST)
     options = ["--topic", "orders:2", "--feed-command", f"{PYTHON} post.py", "--at", "Produce:before:kill_client=2s"]
     exit_code, result, text = explore(API, flush_s, *options)
-    assert (exit_code, bool(result["points"][0]["lost"])) == (code, bool(code)), text
+    assert exit_code == code, text
+    assert bool(result["points"][0]["lost"]) is (code is Code.THRESHOLD)
 
 
 PRODUCE = """
@@ -157,7 +163,9 @@ def test_faults_miss_the_requests_of_the_setup_and_of_the_feed_command(produce):
     options += ["--at", "Produce:before:kill_client=2s", "--at", "Produce#1:after:drop@orders"]
     code, result, text = explore(BILLING, "{bootstrap}", *options)
     crash, at_feed = result["points"]
-    assert (code, list(result["compared"]), at_feed["status"]) == (10, ["invoices"], "not reached"), text
+    assert code == Code.THRESHOLD, text
+    assert list(result["compared"]) == ["invoices"]
+    assert at_feed["status"] == "not reached"
     assert crash["records"]["lost"][0]["topic"] == "orders"
 
 
@@ -175,11 +183,12 @@ time.sleep(600)
 """
 
 
-@pytest.mark.parametrize(("flush_s", "code"), [(60, 0), (0, 10)])
+@pytest.mark.parametrize(("flush_s", "code"), [(60, Code.OK), (0, Code.THRESHOLD)])
 def test_a_source_is_compared_with_its_clean_runs(flush_s, code):
     options = ["--topic", "lines", "--setup", "seq 100001 100012 > queue", "--at", "Produce:before:kill_client=2s"]
     exit_code, result, text = explore(SHIPPER, flush_s, *options)
-    assert (exit_code, bool(result["points"][0]["lost"])) == (code, bool(code)), text
+    assert exit_code == code, text
+    assert bool(result["points"][0]["lost"]) is (code is Code.THRESHOLD)
 
 
 def test_listed_points_are_tried_and_an_interrupted_exploration_continues():
@@ -193,9 +202,10 @@ def test_listed_points_are_tried_and_an_interrupted_exploration_continues():
         process.send_signal(signal.SIGINT)
         resume = shlex.split(process.stdout.read().rpartition("To continue: ")[2])
     assert progress.startswith("progress: 1 of 3 points, 0 failed, about")
-    done = subprocess.run([*EXPLORE, *resume[2:], "--json"], capture_output=True, text=True, check=False)
-    assert (done.returncode, "of which 2 are left" in done.stderr) == (0, True), done.stderr
-    assert [point["at"] for point in json.loads(done.stdout)["points"]] == points
+    completed = subprocess.run([*EXPLORE, *resume[2:], "--json"], capture_output=True, text=True, check=False)
+    assert completed.returncode == Code.OK, completed.stderr
+    assert "of which 2 are left" in completed.stderr
+    assert [point["at"] for point in json.loads(completed.stdout)["points"]] == points
 
 
 INTERRUPTED_TEST = """
@@ -230,4 +240,6 @@ def test_a_program_that_uses_only_zookeeper_starts_no_brokers_after_its_clean_ru
     source = (postgres.EXAMPLE.parent / "master.py").read_text()
     note = f"import os; print(os.environ['KAFKA_BOOTSTRAP_SERVERS'], file=open({os.getcwd() + '/clusters'!r}, 'a'))"
     code, result, text = explore(f"{note}\n{source}", "{zookeeper}", "--jobs", "4", "--accept", "*")
-    assert (code, result["runs"] > 8, len(set(Path("clusters").read_text().split()))) == (0, True, 2), text
+    assert code == Code.OK, text
+    assert result["runs"] > 8
+    assert len(set(Path("clusters").read_text().split())) == 2

@@ -13,7 +13,7 @@ from brokerdemo.explore.failure_diagram import diagram
 from brokerdemo.explore.feeding import reaction_wait_ns, wants_input_before_fault
 from brokerdemo.explore.plan import Baseline, Kind, Plan
 from brokerdemo.explore.points import destination_points, early_commit_points_at_destination, mid_batch_points
-from brokerdemo.explore.run_states import State, Step
+from brokerdemo.explore.run_states import RunState, Step
 from tests.brokerdemo.explore.simulated_service import DROPPED, KILLED, Service, clean_runs
 from tests.brokerdemo.explore.simulated_shapes import (
     NUMBERS,
@@ -182,7 +182,7 @@ def test_a_service_that_accepts_nothing_more_is_stuck_and_has_lost_nothing():
     service.strike(DROPPED)
     service.run.kafka.input.offers.refuse("503")
     assert service.wait() is Step.END
-    assert service.run.state is State.STUCK
+    assert service.run.state is RunState.STUCK
     assert service.failures() == ["stuck"]
 
 
@@ -271,7 +271,7 @@ def test_each_request_of_the_write_of_one_record_gets_points():
 
 @pytest.mark.parametrize("batches", [[4], [2, 2], [3, 1], [1, 3], [1, 2, 1]])
 def test_a_connection_is_lost_after_the_second_row_of_a_batch_however_the_input_is_split(batches):
-    statements = [one for rows in (1, *batches) for one in ("BEGIN", *range(1, rows + 1), "COMMIT")]
+    statements = [statement for rows in (1, *batches) for statement in ("BEGIN", *range(1, rows + 1), "COMMIT")]
     points = mid_batch_points(sink_runs().probed_destination)
     assert [str(point) for point in points] == ["Destination#6:after:drop", "Destination#9:after:drop"]
     assert 2 in [statements[point.nth - 1] for point in points]
@@ -282,7 +282,7 @@ def test_a_failure_names_the_inputs_that_were_committed_while_their_write_was_he
     outcome = failed_at_held_write(commits_first=commits_first)
     assert [record.offset for record in failure_details.committed_in_outage(outcome.run)] == offsets
     assert any("while their write was held" in line for line in failure_details.details(outcome)) is commits_first
-    assert [one.sender for one in diagram(outcome) if "FAULT" in one.text] == ["destination"]
+    assert [message.sender for message in diagram(outcome) if "FAULT" in message.text] == ["destination"]
 
 
 def test_a_program_may_exit_once_at_a_fault_of_its_destination():
@@ -293,18 +293,18 @@ def test_a_program_may_exit_once_at_a_fault_of_its_destination():
     sink.batch()
     assert sink.exit(1) is Step.START
     sink.start()
-    sink.join(offset=sink.done)
+    sink.join(offset=sink.records_done)
     sink.work()
     assert sink.failures() == "passed"
 
 
 def test_a_sink_that_never_commits_gets_time_to_reconnect():
     sink = Sink(sink_runs(commits=False), "Destination#1:after:drop")
-    while not sink.run.destination.struck:
+    while not sink.run.destination.trigger:
         sink.batch(commits=False)
         assert sink.wait() is Step.FEED
         sink.feed_next()
-    sink.read(sink.done, 12)
+    sink.read(sink.records_done, 12)
     assert sink.wait() is Step.END
     assert sink.waited_s >= 14
 
@@ -331,8 +331,8 @@ def test_the_probe_stays_alone_while_a_sink_that_commits_first_has_yet_to_write(
     assert sink.run.next_step(sink.now_ns) is Step.WAIT
     assert all(sink.request() for _ in range(8))
     assert sink.wait() is Step.FEED
-    assert sink.run.next_instalment == range(6, 7)
-    assert sink.run.destination.struck is None
+    assert sink.run.next_batch == range(6, 7)
+    assert sink.run.destination.trigger is None
     sink.feed_next()
     sink.read(6, 7)
     sink.commit(7)

@@ -6,7 +6,7 @@ import pytest
 
 from brokerdemo.explore.evidence import rests_on_timeout
 from brokerdemo.explore.plan import FIRST
-from brokerdemo.explore.run_states import TRANSITIONS, Event, State
+from brokerdemo.explore.run_states import TRANSITIONS, Event, RunState
 from tests.brokerdemo.explore.scripted_instances import Script, clean_runs
 
 REGISTERS = "1 create /members/m- ephemeral sequence"
@@ -15,8 +15,8 @@ LOST_REPLY, KILLED = "create:after:drop", "create:after:kill_client"
 
 
 def test_only_a_run_without_a_fault_or_after_its_recovery_can_finish():
-    finishing = {state for state, row in TRANSITIONS.items() if State.FINISHED in row.values()}
-    assert finishing == {State.BEFORE_FAULT, State.AFTER_FAULT}
+    finishing = {state for state, row in TRANSITIONS.items() if RunState.FINISHED in row.values()}
+    assert finishing == {RunState.BEFORE_FAULT, RunState.AFTER_FAULT}
     assert all({Event.TIMED_OUT, Event.CRASHED} <= row.keys() for row in TRANSITIONS.values()), "no state is a trap"
 
 
@@ -26,11 +26,11 @@ def test_only_a_run_without_a_fault_or_after_its_recovery_can_finish():
 @pytest.mark.parametrize(
     ("after_fault", "state", "failures"),
     [
-        (f"wait 9; 1 connects; {REGISTERS}", State.FINISHED, ["changed"]),
-        (f"wait 2; 1 connects; wait 4; {REGISTERS}", State.FINISHED, ["changed"]),
-        ("wait 9; 1 connects; 1 children /members", State.FINISHED, []),
-        ("wait 2; 1 connects", State.FINISHED, []),
-        ("", State.STUCK, ["stuck"]),
+        (f"wait 9; 1 connects; {REGISTERS}", RunState.FINISHED, ["changed"]),
+        (f"wait 2; 1 connects; wait 4; {REGISTERS}", RunState.FINISHED, ["changed"]),
+        ("wait 9; 1 connects; 1 children /members", RunState.FINISHED, []),
+        ("wait 2; 1 connects", RunState.FINISHED, []),
+        ("", RunState.STUCK, ["stuck"]),
     ],
 )
 def test_a_run_is_not_judged_before_the_program_has_reconnected_and_retried(after_fault, state, failures):
@@ -46,17 +46,17 @@ def test_a_program_that_closes_its_session_in_the_clean_runs_need_not_reconnect(
     clean.zookeeper.baseline = replace(clean.zookeeper.baseline, keeps_session=False)
     script = Script(clean, LOST_REPLY).play("1 create /config; 1 fault")
     assert script.wait() == 5
-    assert script.run.state is State.FINISHED
+    assert script.run.state is RunState.FINISHED
 
 
 @pytest.mark.parametrize(
     ("point", "exits", "state", "crashed"),
     [
-        ("exists:before:drop", "1 exits 1", State.CRASHED, FIRST),
-        ("exists:before:drop", "1 exits 0", State.CRASHED, FIRST),  # it is a service
-        ("exists:before:expire", "1 exits 0; wait 1; 1 exists /a", State.FINISHED, None),
-        ("exists:after:pause_client", "1 exits 1; wait 1; 1 exits 1", State.CRASHED, FIRST),
-        ("exists:before:expire", "2 exits 1", State.CRASHED, "instance 2"),
+        ("exists:before:drop", "1 exits 1", RunState.CRASHED, FIRST),
+        ("exists:before:drop", "1 exits 0", RunState.CRASHED, FIRST),  # it is a service
+        ("exists:before:expire", "1 exits 0; wait 1; 1 exists /a", RunState.FINISHED, None),
+        ("exists:after:pause_client", "1 exits 1; wait 1; 1 exits 1", RunState.CRASHED, FIRST),
+        ("exists:before:expire", "2 exits 1", RunState.CRASHED, "instance 2"),
     ],
 )
 def test_only_the_instance_that_lost_its_session_may_exit(point, exits, state, crashed):
@@ -65,11 +65,11 @@ def test_only_the_instance_that_lost_its_session_may_exit(point, exits, state, c
     )
     culprits = [crash.instance for crash in script.end().run.crashes if not crash.is_allowed]
     assert script.run.state == state
-    assert culprits == [crashed] * bool(crashed)
+    assert culprits == ([crashed] if crashed else [])
     assert script.evidence.has_crashed == bool(crashed)
 
 
-@pytest.mark.parametrize(("ending", "state"), [("2 exits", State.FINISHED), ("", State.STUCK)])
+@pytest.mark.parametrize(("ending", "state"), [("2 exits", RunState.FINISHED), ("", RunState.STUCK)])
 def test_an_instance_must_exit_if_one_does_in_the_clean_runs(ending, state):
     script = Script(clean_runs("1 exists /a; 2 exists /a; 2 exits", 2), "exists:before:drop")
     script.play(f"2 exists /a; 1 exists /a; 1 fault; 1 connects; 1 exists /a; {ending}")
@@ -87,10 +87,10 @@ def killed_owner(clean_script, script=None):
 
 def test_a_killed_master_is_kept_down_until_the_backup_has_taken_over_and_is_then_restarted():
     script = killed_owner(ELECTION)
-    assert script.run.state is State.AWAITING_TAKEOVER
+    assert script.run.state is RunState.AWAITING_TAKEOVER
     assert script.run.instances[FIRST].is_running is False
     script.play("2 create /master ephemeral; wait 0.1; 1 create /master ephemeral -> NodeExists").end()
-    assert script.run.state is State.FINISHED
+    assert script.run.state is RunState.FINISHED
     assert script.evidence.failures == []
     assert [note for _, note in script.run.notes] == [
         "killed with SIGKILL",
@@ -102,9 +102,9 @@ def test_a_killed_master_is_kept_down_until_the_backup_has_taken_over_and_is_the
 @pytest.mark.parametrize("election", [ELECTION, "1 create /master ephemeral; 2 exists /master"])
 def test_a_backup_that_never_takes_over_fails(election):
     script = killed_owner(election).end()
-    assert script.run.state is State.NOT_TAKEN_OVER
+    assert script.run.state is RunState.NOT_TAKEN_OVER
     assert script.evidence.failures == ["stuck"]
-    assert "/master" in script.run.timeout.what
+    assert "/master" in script.run.timeout.reason
     assert round(script.run.timeout.waited_ns / 1e9) == 15
 
 
@@ -157,5 +157,5 @@ def test_a_use_of_ephemeral_znodes_that_no_clean_run_has_fails_even_if_the_check
     played = (
         Script(clean_runs(clean_script, 2, has_check=True), "exists:before:drop").play(f"{ONE_FAULT}; {script}").end()
     )
-    assert [text[: len(misuse)] for text in played.run.wrong_znodes] == [misuse] * bool(misuse)
-    assert played.evidence.failures == ["changed"] * bool(misuse)
+    assert [text[: len(misuse)] for text in played.run.wrong_znodes] == ([misuse] if misuse else [])
+    assert played.evidence.failures == (["changed"] if misuse else [])

@@ -42,7 +42,9 @@ def test_only_a_program_that_commits_on_a_timer_has_an_interval_and_the_point(on
     assert round(on_timer.baseline.commit_interval_ns / NS_PER_S, 1) == 5
     assert healthy().baseline.commit_interval_ns == 0
     kafka = on_timer.runs[0].kafka
-    assert Point.parse(KILL) in points_of(kafka.history, until_ns=kafka.input.first_part_done_ns, commits_on_timer=True)
+    assert Point.parse(KILL) in points_of(
+        kafka.history, until_ns=kafka.input.first_batch_done_ns, commits_on_timer=True
+    )
 
 
 def test_single_records_arrive_ever_closer_to_the_commit_and_the_last_one_follows_the_kill(on_timer):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.explore.long_waits import control_linger
+from brokerdemo.explore.long_waits import control_grace
 from brokerdemo.explore.run_states import Step
 from tests.brokerdemo.explore.simulated_service import ORDERS, Service, clean_runs, idle_for
 from tests.brokerdemo.explore.simulated_shapes import NUMBERS, Api, api, learned, ship
@@ -48,7 +48,7 @@ class Transcript:
             simulation, clean = PROGRAMS[words[0]]()
             self.program = simulation(clean, words[2])
             if verb == "control":
-                self.program.run.kafka.lingering.linger = control_linger(self.program.run)
+                self.program.run.kafka.grace.period = control_grace(self.program.run)
             self.began_ms = self.program.now_ms
             yield self._line(f"starts {clean.baseline.kind}, with {self.program.run.kafka.input.records_fed} inputs")
             return
@@ -83,7 +83,7 @@ class Transcript:
         program, kafka = self.program, self.program.run.kafka
         match program.wait():
             case Step.FEED:
-                indexes = program.run.next_instalment
+                indexes = program.run.next_batch
                 yield self._line(f"feeds inputs {indexes.start + 1}-{indexes.stop}")
                 program.feed_next()
             case Step.KILL:
@@ -92,13 +92,13 @@ class Transcript:
                 yield self._line("kills the program, and starts it again")
             case Step.END:
                 result = program.failures()
-                facts = [
-                    f"idle for {kafka.activity.idle_ns(program.now_ns) / 1e9:.1f} s",
-                    *["input committed" if kafka.input.is_all_committed else "input not committed"]
-                    * bool(kafka.input.topics),
-                    f"{sum(len(one.missing) for one in kafka.output.findings.differences)} records missing",
-                    *["some came late"] * kafka.lingering.was_late,
-                ]
+                facts = [f"idle for {kafka.activity.idle_ns(program.now_ns) / 1e9:.1f} s"]
+                if kafka.input.topics:
+                    facts.append("input committed" if kafka.input.is_all_committed else "input not committed")
+                missing = sum(len(difference.missing) for difference in kafka.output.findings.differences)
+                facts.append(f"{missing} records missing")
+                if kafka.grace.was_late:
+                    facts.append("some came late")
                 yield self._line(f"ends as {program.run.state.name}: {', '.join(facts)}")
                 yield self._line(f"verdict: {result if isinstance(result, str) else ', '.join(result)}")
 

@@ -8,13 +8,13 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore import failure_details
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.finishing import needs_comparison
-from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan
+from brokerdemo.explore.plan import Baseline, GracePeriod, Kind, Plan
 from brokerdemo.explore.run_states import Step
 from tests.brokerdemo.explore.simulated_service import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, with_baseline
 
 EXPELLED = "OffsetCommit:before:expel"
 PAUSES, SLOW = {"pause_ns": 2 * NS_PER_S}, {"pause_ns": 20 * NS_PER_S}
-NO_COMMITS = {"commits": False, "commits_each_instalment": False, "commits_everything": False}
+NO_COMMITS = {"commits": False, "commits_each_batch": False, "commits_everything": False}
 EVENTS = {
     "feed": lambda service: service.feed_next(),
     "read": lambda service: service.read(0, service.fed),
@@ -33,7 +33,7 @@ EVENTS = {
 
 
 def after(events, point=None, **baseline):
-    service = with_baseline(point, strikes=False, **baseline)
+    service = with_baseline(point, triggers=False, **baseline)
     service.group = "billing" if point == EXPELLED else ""
     for event in events.split():
         EVENTS[event](service)
@@ -163,7 +163,7 @@ def test_a_known_hang_is_not_waited_for_unless_it_counts_as_a_failure(software, 
 
 @pytest.mark.parametrize(
     ("events", "seconds", "is_starting"),
-    [("", 7, True), ("", 8, False), *((one, 0, False) for one in ("read", "retry", "strike"))],
+    [("", 7, True), ("", 8, False), *((event, 0, False) for event in ("read", "retry", "strike"))],
 )
 def test_a_program_is_starting_until_it_works_or_has_had_twice_its_usual_time(events, seconds, is_starting):
     service = after(events, KILLED, startup_ns=4 * NS_PER_S)
@@ -184,9 +184,12 @@ def test_a_clean_run_shows_the_baseline_of_the_program(events, baseline):
     assert service.wait() is Step.END
     learned = service.run.learned(Baseline())
     for name in Baseline.__slots__:
-        found = getattr(learned, name)
+        value = getattr(learned, name)
         expected = baseline.get(name, getattr(Baseline(kind=Kind.SERVICE, input_topics=frozenset({"orders"})), name))
-        assert found / NS_PER_MS == pytest.approx(expected, abs=20) if name.endswith("_ns") else found == expected
+        if name.endswith("_ns"):
+            assert value / NS_PER_MS == pytest.approx(expected, abs=20)
+        else:
+            assert value == expected
 
 
 def test_a_clean_run_waits_only_once_for_a_commit_that_does_not_come():
@@ -196,11 +199,11 @@ def test_a_clean_run_waits_only_once_for_a_commit_that_does_not_come():
     service.bill(6, commits=False)
     assert service.wait() is Step.END
     assert service.waited_s == 6
-    assert not service.run.learned(Baseline()).commits_each_instalment
+    assert not service.run.learned(Baseline()).commits_each_batch
 
 
 def test_what_one_clean_run_has_shown_is_not_forgotten():
-    known = Baseline(kind=Kind.SERVICE, runs_alone="a port", commits_each_instalment=False, commits_everything=False)
+    known = Baseline(kind=Kind.SERVICE, runs_alone="a port", commits_each_batch=False, commits_everything=False)
     service = after("feed write commit")
     service.wait()
     assert replace(service.run.learned(known), startup_ns=0, input_topics=frozenset()) == known
@@ -227,12 +230,12 @@ def test_the_logs_are_read_only_while_a_run_that_may_be_over_lacks_outputs(point
 def test_the_first_part_of_the_input_is_done_with_the_last_progress_before_the_second():
     service = after("write commit poll", DROPPED)
     committed_ns = service.history.progress.advanced_ns
-    assert service.run.kafka.input.first_part_done_ns is None
+    assert service.run.kafka.input.first_batch_done_ns is None
     for event in ("1s", "feed", "strike"):
         EVENTS[event](service)
-    assert service.run.next_instalment == range(11, 12)
+    assert service.run.next_batch == range(11, 12)
     service.feed_next()
-    assert committed_ns < service.run.kafka.input.first_part_done_ns < committed_ns + NS_PER_MS
+    assert committed_ns < service.run.kafka.input.first_batch_done_ns < committed_ns + NS_PER_MS
 
 
 @pytest.mark.parametrize(("begin", "step"), [(None, Step.WAIT), (0, Step.WAIT), (1, Step.END)])
@@ -266,10 +269,10 @@ def test_a_write_after_the_logs_were_read_is_not_lost_in_a_later_comparison():
 @pytest.mark.parametrize(("idle_s", "delay_s"), [(4, 2), (1, 0)])
 def test_a_write_after_the_finish_is_a_late_output_unless_the_topic_is_written_until_the_end(idle_s, delay_s):
     service = after("write commit poll")
-    lingering = service.run.kafka.lingering
-    lingering.linger = Linger(always_ns=3 * NS_PER_S)
-    lingering.begin()
+    grace = service.run.kafka.grace
+    grace.period = GracePeriod(always_ns=3 * NS_PER_S)
+    grace.begin()
     service.now_ms += 2000
     service.write("audit", "late")
-    lingering.end(service.now_ns + idle_s * NS_PER_S)
-    assert round(lingering.output_delay_ns / NS_PER_S) == delay_s
+    grace.end(service.now_ns + idle_s * NS_PER_S)
+    assert round(grace.output_delay_ns / NS_PER_S) == delay_s

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.errors import Code
 from brokerdemo.explore.outcomes import Results
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.zookeeper.causes import may_be_harmless
@@ -54,7 +55,7 @@ def test_only_a_few_of_many_siblings_get_points():
 
 
 @pytest.mark.parametrize(
-    ("clean", "other", "found", "unjudged", "differences"),
+    ("clean", "other", "final", "unjudged", "differences"),
     [
         (["/n=6"], ["/n=6"], ["/n=7"], [], ["/n is '7', not '6'"]),
         (["/n=2"], ["/n=2"], ["/n=1"], [], ["/n is '1', not '2'"]),
@@ -69,10 +70,10 @@ def test_only_a_few_of_many_siblings_get_points():
         (["~/w/ann"], ["~/w/bob"], [], [], ["the number of ephemeral znodes in /w/ is 0, not 1"]),
     ],
 )  # fmt: skip
-def test_trees_are_compared_where_the_clean_runs_agree(clean, other, found, unjudged, differences):
+def test_trees_are_compared_where_the_clean_runs_agree(clean, other, final, unjudged, differences):
     reference = TreeReference([tree(*clean), tree(*other)], instances=2)
     assert reference.unjudged == unjudged
-    assert [text for texts in reference.differences(tree(*found)) for text in texts] == differences
+    assert [text for texts in reference.differences(tree(*final)) for text in texts] == differences
 
 
 def end_of(run, progress_s):
@@ -90,7 +91,8 @@ def test_a_service_must_resume_its_periodic_work_and_regain_its_ephemeral_znodes
     clean = observations()
     assert end_of(clean, {"create /": [1], "set /beat/": range(100)}) == (11, False)
     baseline = clean.learned(ZooKeeperBaseline())
-    assert (baseline.periodic, baseline.exits) == ({"set /beat/"}, 0)
+    assert baseline.periodic == {"set /beat/"}
+    assert baseline.exits == 0
     reference = TreeReference([tree("~/master")], instances=1)
     cases = [(range(100), "~/master", 3, False), (range(9, 100), "~/master", 9, False), ([1], "~/master", 17, True)]
     for beats_s, znode, end_s, is_stuck in [*cases, (range(100), "/other", 17, True)]:
@@ -110,7 +112,7 @@ def test_a_finite_program_that_keeps_writing_is_stuck():
 
 
 @pytest.mark.parametrize(
-    ("fault", "found", "is_harmless"),
+    ("fault", "final", "is_harmless"),
     [
         ("kill_client", ["/n=7"], True),
         ("expire", ["/n=7"], True),
@@ -118,8 +120,8 @@ def test_a_finite_program_that_keeps_writing_is_stuck():
         ("drop", ["/n=7"], False),
     ],
 )
-def test_another_value_after_a_crash_is_only_a_warning(fault, found, is_harmless):
-    run = ZooKeeperObservations(reference=TreeReference([tree("/n=6")], instances=1), tree=tree(*found))
+def test_another_value_after_a_crash_is_only_a_warning(fault, final, is_harmless):
+    run = ZooKeeperObservations(reference=TreeReference([tree("/n=6")], instances=1), tree=tree(*final))
     assert may_be_harmless(parse_point(f"setData:after:{fault}"), run, CHANGED) == is_harmless
 
 
@@ -128,7 +130,8 @@ def test_a_failure_with_a_confirmed_cause_is_not_run_again():
     first, second = (replace(results.outcome(point, STUCK, None, ""), cause="it sleeps") for point in points)
     assert results.to_repeat([first]) == points[0]
     results.outcomes.append(results.confirmed([first, first]))
-    assert (results.to_repeat([second]), results.confirmed([second]).repeats) == (None, points[0])
+    assert results.to_repeat([second]) is None
+    assert results.confirmed([second]).repeats == points[0]
 
 
 # --- the command
@@ -151,8 +154,8 @@ def explore(tmp_path):
             "--json",
         ]
         environment = {**os.environ, "BROKERDEMO_HOME": str(tmp_path / "home"), **variables}
-        done = subprocess.run([*command, *options], cwd=tmp_path, env=environment, capture_output=True, text=True)
-        return done.returncode, json.loads(done.stdout), done.stderr
+        completed = subprocess.run([*command, *options], cwd=tmp_path, env=environment, capture_output=True, text=True)
+        return completed.returncode, json.loads(completed.stdout), completed.stderr
 
     return explore
 
@@ -163,7 +166,8 @@ def test_the_bug_of_the_manual_is_found_and_a_users_own_address_is_kept(explore)
     source = f"import os\nassert os.environ['ZOOKEEPER_CONNECT'] == 'mine'\n{MASTER}"
     options = ["--instances", "2", "--at", LOST_REPLY, "--within", "3s", "--jobs", "1"]
     code, result, text = explore(source, *options, ZOOKEEPER_CONNECT="mine")
-    assert (code, result["points"][0]["stuck"]) == (10, True), text
+    assert code == Code.THRESHOLD, text
+    assert result["points"][0]["stuck"] is True
     assert "was repeated after its reply was lost" in result["points"][0]["cause"]
     assert "instance 1  instance 2    server" in text
     assert "$ZOOKEEPER_CONNECT is set" in text
@@ -221,14 +225,19 @@ ABANDONS = f"{sys.executable} -c 'from kazoo.client import KazooClient; KazooCli
 @pytest.mark.parametrize(
     ("source", "options", "code"),
     [
-        pytest.param(MASTER.replace("return False", FIX), [], 0, id="fixed master"),
-        pytest.param(SERVICE.replace("PERIOD", "0.2"), [], 0, id="service that registers again"),
-        pytest.param(SERVICE.replace("PERIOD", "3600"), ["--first"], 10, id="service that registers once"),
-        pytest.param(PRODUCER, KILL, 0, id="only Kafka"),
-        pytest.param(SECOND_FIRST, KILL, 0, id="only Kafka, and the request of the instance that is not killed"),
-        pytest.param(SERVICE.replace("PERIOD", "0.2"), [*UNREACHED, "--check", ABANDONS], 11, id="check without close"),
-        pytest.param(SCHEDULER, PAUSE, 0, id="scheduler that may repeat"),
-        pytest.param(SCHEDULER, [*PAUSE, "--once"], 10, id="scheduler that must not repeat"),
+        pytest.param(MASTER.replace("return False", FIX), [], Code.OK, id="fixed master"),
+        pytest.param(SERVICE.replace("PERIOD", "0.2"), [], Code.OK, id="service that registers again"),
+        pytest.param(SERVICE.replace("PERIOD", "3600"), ["--first"], Code.THRESHOLD, id="service that registers once"),
+        pytest.param(PRODUCER, KILL, Code.OK, id="only Kafka"),
+        pytest.param(SECOND_FIRST, KILL, Code.OK, id="only Kafka, and the request of the instance that is not killed"),
+        pytest.param(
+            SERVICE.replace("PERIOD", "0.2"),
+            [*UNREACHED, "--check", ABANDONS],
+            Code.SCENARIO_BROKEN,
+            id="check without close",
+        ),
+        pytest.param(SCHEDULER, PAUSE, Code.OK, id="scheduler that may repeat"),
+        pytest.param(SCHEDULER, [*PAUSE, "--once"], Code.THRESHOLD, id="scheduler that must not repeat"),
     ],
 )
 def test_a_program_gets_its_verdict(explore, source, options, code):

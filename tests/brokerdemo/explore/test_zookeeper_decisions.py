@@ -217,7 +217,7 @@ def test_an_ephemeral_znode_that_was_created_at_the_fault_may_be_an_orphan(error
     assert run.ephemerals == ([] if error_code else ["/m"])
     assert run.fault_ns == S
     assert [message.marked for message in run.history.excerpt(9)] == [False, True]
-    assert [text[: len(explained)] for text in run.explain_ephemerals()] == [explained] * bool(explained)
+    assert [text[: len(explained)] for text in run.explain_ephemerals()] == ([explained] if explained else [])
 
 
 # --- points
@@ -251,7 +251,10 @@ def test_a_printed_point_is_accepted_by_at_and_by_accept(path):
     assert str(point).isprintable()
     assert parse_point(str(point)) == point
     assert point.selects(call) is True
-    assert [results.outcome(one, STUCK, None, "").status for one in (point, other)] == ["accepted", "failed"]
+    assert [results.outcome(candidate, STUCK, None, "").status for candidate in (point, other)] == [
+        "accepted",
+        "failed",
+    ]
     assert results.outcome(replace(point, topic="/a=x"), STUCK, None, "").status == "failed"
 
 
@@ -273,7 +276,7 @@ def test_the_reads_of_a_program_without_writes_get_every_fault():
     ],
 )
 def test_a_request_with_other_flags_gets_points_unless_it_comes_too_late(requests, numbers):
-    assert [parse_point(one).nth for one in points_of(run_of(*requests), fault="expire")] == numbers
+    assert [parse_point(text).nth for text in points_of(run_of(*requests), fault="expire")] == numbers
 
 
 def test_the_first_winner_decides_the_number_of_a_request_and_one_without_a_reply_gets_no_point():
@@ -295,7 +298,7 @@ def test_a_second_pause_begins_halfway_to_the_next_request(gap_ms, pauses_ms):
 
 
 @pytest.mark.parametrize(
-    ("clean", "found", "differences"),
+    ("clean", "final", "differences"),
     [
         (
             ["~/l/a-0000000001"],
@@ -311,9 +314,9 @@ def test_a_second_pause_begins_halfway_to_the_next_request(gap_ms, pauses_ms):
         (["/a", "/b"], [], ["/a ('') is missing", "/b ('') is missing"]),
     ],
 )
-def test_what_differs_from_a_single_clean_tree(clean, found, differences):
+def test_what_differs_from_a_single_clean_tree(clean, final, differences):
     reference = TreeReference([tree(*clean)], instances=2, changing={"/beat"})
-    assert [text for texts in reference.differences(tree(*found)) for text in texts] == differences
+    assert [text for texts in reference.differences(tree(*final)) for text in texts] == differences
 
 
 @pytest.mark.parametrize(("count", "difference"), [(0, "is 0, not 1"), (4, "is 4, not 3")])
@@ -336,16 +339,16 @@ def test_a_uuid_is_shown_by_its_first_digits():
 
 
 @pytest.mark.parametrize(
-    ("clean", "found", "differs"),
+    ("clean", "final", "differs"),
     [
         ("at 2020-01-01T10:00", "at 2021-02-02T11:00", False),
         ("a1111111111", "a2222222222", True),
         ("1111111111a", "2222222222a", True),
     ],
 )
-def test_a_timestamp_is_ignored_but_not_the_digits_of_a_hash(clean, found, differs):
+def test_a_timestamp_is_ignored_but_not_the_digits_of_a_hash(clean, final, differs):
     reference = TreeReference([[Znode("/n", clean), Znode("/empty")]], instances=1)
-    assert any(reference.differences(tree(f"/n={found}", "/empty"))) is differs
+    assert any(reference.differences(tree(f"/n={final}", "/empty"))) is differs
 
 
 def test_a_uuid_may_be_in_upper_case_and_a_run_without_a_reference_has_no_differences():

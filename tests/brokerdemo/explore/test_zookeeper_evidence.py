@@ -58,13 +58,13 @@ def test_wrong_records_and_wrong_znodes_add_up():
 
 
 @pytest.mark.parametrize(
-    ("is_struck", "is_injecting", "fed"), [(False, False, 11), (True, True, 11), (True, False, 12)]
+    ("is_triggered", "is_injecting", "fed"), [(False, False, 11), (True, True, 11), (True, False, 12)]
 )
-def test_the_last_input_is_held_back_until_a_zookeeper_fault_is_over(is_struck, is_injecting, fed):
+def test_the_last_input_is_held_back_until_a_zookeeper_fault_is_over(is_triggered, is_injecting, fed):
     service = Service(healthy(), DROPPED)
     zookeeper = using_zookeeper(service)
-    zookeeper.point, zookeeper.struck, zookeeper.is_injecting = Mock(), Mock() if is_struck else None, is_injecting
-    assert service.run.next_instalment.stop == fed
+    zookeeper.point, zookeeper.trigger, zookeeper.is_injecting = Mock(), Mock() if is_triggered else None, is_injecting
+    assert service.run.next_batch.stop == fed
 
 
 def test_a_program_is_starting_and_not_idle_until_its_first_zookeeper_request():

@@ -63,7 +63,8 @@ def test_a_client_leaves_its_paused_member(zookeeper, connect):
     with zookeeper.paused(client) as member:
         zookeeper.until(lambda: client.states)
         zookeeper.until(lambda: zookeeper.member_of(client) != member)
-        assert (client.states[0], zookeeper.leader() != member) == ("SUSPENDED", True)
+        assert client.states[0] == "SUSPENDED"
+        assert zookeeper.leader() != member
     assert zookeeper.members()[member] == "follower"
 
 
@@ -82,7 +83,8 @@ def test_a_short_cut_only_delays_a_request(zookeeper, connect):
     with zookeeper.cut():
         creation = client.create_async("/late")
         assert not creation.wait(0.2)
-    assert (creation.get(timeout=10), client.states) == ("/late", [])
+    assert creation.get(timeout=10) == "/late"
+    assert client.states == []
 
 
 def test_all_faults_are_undone_after_a_test(zookeeper, connect):
@@ -137,14 +139,16 @@ def test_a_session_survives_restarts(zookeeper, connect, roles):
     for target in (*zookeeper.members(), "all"):
         zookeeper.restart(target)
         assert client.retry(client.exists, "/mine")
-    assert (sorted(zookeeper.members().values()), "SUSPENDED" in client.states) == (roles, True)
+    assert sorted(zookeeper.members().values()) == roles
+    assert "SUSPENDED" in client.states
 
 
 def test_a_new_client_can_read_without_a_quorum(zookeeper, connect):
     zookeeper.kill_together("follower", "follower")
     zookeeper.until(lambda: "read-only" in zookeeper.members().values())
     client = connect(read_only=True)
-    assert (client.get_children("/"), client.client_state) == ([], "CONNECTED_RO")
+    assert client.get_children("/") == []
+    assert client.client_state == "CONNECTED_RO"
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ import dataclasses
 import json
 import pickle
 import queue
+import signal
 import socket
 import subprocess
 import sys
@@ -58,7 +59,7 @@ def states_until_connected(client):
         ("expire", {"after": True}, True, ["SUSPENDED", "LOST"]),
     ],
 )
-def test_a_fault_strikes_the_nth_matching_request(zookeeper, connect, fault, arguments, takes_effect, states):
+def test_a_fault_is_injected_at_the_nth_matching_request(zookeeper, connect, fault, arguments, takes_effect, states):
     client = connect()
     with getattr(zookeeper.on("create", path="/locks/*", nth=2), fault)(**arguments) as armed:
         client.create("/locks")
@@ -68,7 +69,8 @@ def test_a_fault_strikes_the_nth_matching_request(zookeeper, connect, fault, arg
             client.create("/locks/second")
         assert states_until_connected(client) == states
         client.create("/locks/third")
-    assert (armed.struck, armed.seen) == (1, {"create": 5})
+    assert armed.struck == 1
+    assert armed.seen == {"create": 5}
     assert bool(client.exists("/locks/second")) == takes_effect
     assert bool(client.exists("/alive")) == ("LOST" not in states)
 
@@ -85,10 +87,11 @@ def test_kazoos_counter_repeats_a_change_and_ours_does_not(zookeeper, connect):
     counter = connect().Counter("/kazoo")
     with zookeeper.on("set", times=2).drop_reply():
         counter += 1
-    assert (counter.value, trio.run(add)) == (3, 2)
+    assert counter.value == 3
+    assert trio.run(add) == 2
 
 
-def test_a_fault_that_never_strikes_lists_the_requests(zookeeper, connect):
+def test_a_fault_that_is_never_triggered_lists_the_requests(zookeeper, connect):
     client = connect()
     client.create("/master")
     with pytest.raises(NotStruck) as miss, zookeeper.on("create", path="/master").drop_reply():  # noqa: PT012
@@ -107,7 +110,9 @@ def test_of_two_faults_at_one_request_the_newer_takes_the_next(zookeeper, connec
             with pytest.raises(ConnectionLoss):
                 client.create(name)
             assert states_until_connected(client) == states
-    assert (older.struck, newer.struck, client.get_children("/")) == (1, 1, ["first"])
+    assert older.struck == 1
+    assert newer.struck == 1
+    assert client.get_children("/") == ["first"]
     with pytest.raises(NotStruck, match="An older fault took"):  # noqa: SIM117
         with zookeeper.on("exists").delay("1ms"), zookeeper.on("exists").drop_reply():
             client.exists("/")
@@ -194,7 +199,7 @@ def test_a_client_is_killed_and_its_session_is_expired(zookeeper, connect):
     process = subprocess.Popen(command, stdin=subprocess.PIPE)
     with zookeeper.on("create").kill_client(process, delay="1ms"):
         process.communicate(b"\n")
-    assert process.returncode == -9
+    assert process.returncode == -signal.SIGKILL
     assert observer.exists("/master")
     zookeeper.expire()
     assert not observer.exists("/master")
