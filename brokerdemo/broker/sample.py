@@ -28,11 +28,11 @@ OVERDUE_MS: Final = 7_000
 def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
     """Return a sample. If it cannot have all logs, it has the first `logs_max` that hold records."""
     broker = apis.channel.broker_id
-    replicas = [one for one in apis.replica_manager.replicas.values() if one.topic not in OWN_TOPICS]
+    replicas = [replica for replica in apis.replica_manager.replicas.values() if replica.topic not in OWN_TOPICS]
     log_starts = {
-        partition_name(*one.where): (one.partition.leader_epoch, one.log.log_start_offset)
-        for one in replicas
-        if one.log.log_start_offset and one.partition.role is Role.LEADER
+        partition_name(*replica.where): (replica.partition.leader_epoch, replica.log.log_start_offset)
+        for replica in replicas
+        if replica.log.log_start_offset and replica.partition.role is Role.LEADER
     }
     sampled = replicas if logs_max is None else _first(replicas, logs_max)
     groups = {
@@ -48,32 +48,33 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
         "unanswered": apis.producer_activity.unanswered(),
         "writes": apis.producer_activity.collect(),
         "connected": apis.producer_activity.connected(),
-        "client_ids": [one for one in set(apis.client_ids.values()) if one and not is_internal_client(one)],
+        "client_ids": [name for name in set(apis.client_ids.values()) if name and not is_internal_client(name)],
     }
 
 
 def _logs_of(broker: int, replicas: list[Replica], ack_table: AckTableWriter) -> "BrokerLogs":
     logs = {partition_name(*replica.where): _log_of(replica) for replica in replicas}
     stable = {
-        partition_name(*one.where): offset
-        for one in replicas
-        if (offset := one.log.last_stable_offset(one.partition.high_watermark)) < one.partition.high_watermark
+        partition_name(*replica.where): offset
+        for replica in replicas
+        if (offset := replica.log.last_stable_offset(replica.partition.high_watermark))
+        < replica.partition.high_watermark
     }
-    uncommitted = [one for one in replicas if one.partition.high_watermark < one.log.log_end_offset]
+    uncommitted = [replica for replica in replicas if replica.partition.high_watermark < replica.log.log_end_offset]
     waiting = {
-        partition_name(*one.where): one.log.log_end_offset - one.partition.high_watermark
-        for one in uncommitted
-        if one.partition.has_unacknowledged
+        partition_name(*replica.where): replica.log.log_end_offset - replica.partition.high_watermark
+        for replica in uncommitted
+        if replica.partition.has_unacknowledged
     }
     acked = {
-        partition_name(*one.where): end
-        for one in uncommitted
-        if (end := _acked_end(ack_table, one)) > one.partition.high_watermark
+        partition_name(*replica.where): end
+        for replica in uncommitted
+        if (end := _acked_end(ack_table, replica)) > replica.partition.high_watermark
     }
     lagging = {
-        partition_name(*one.where): one.partition.lagging_followers()
-        for one in uncommitted
-        if one.partition.role is Role.LEADER
+        partition_name(*replica.where): replica.partition.lagging_followers()
+        for replica in uncommitted
+        if replica.partition.role is Role.LEADER
     }
     return {
         "broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs, "stable": stable, "waiting": waiting,
@@ -84,8 +85,8 @@ def _logs_of(broker: int, replicas: list[Replica], ack_table: AckTableWriter) ->
 def _first(replicas: list[Replica], count: int) -> list[Replica]:
     """Return the first replicas by topic and partition. Those with records come before the empty ones."""
     by_name = attrgetter("where")
-    first = heapq.nsmallest(count, [one for one in replicas if one.partition.log_end_offset], key=by_name)
-    empty = [one for one in replicas if not one.partition.log_end_offset]
+    first = heapq.nsmallest(count, [replica for replica in replicas if replica.partition.log_end_offset], key=by_name)
+    empty = [replica for replica in replicas if not replica.partition.log_end_offset]
     return first + heapq.nsmallest(count - len(first), empty, key=by_name)
 
 

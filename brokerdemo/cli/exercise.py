@@ -67,13 +67,13 @@ def list_(ctx: typer.Context) -> None:
     if ctx.invoked_subcommand is not None:
         return
     progress, every = Progress(), texts.exercises()
-    titles = {one: _title(one) for one in every}
+    titles = {exercise: _title(exercise) for exercise in every}
     width = max(map(len, titles.values()))
-    for one in every:
-        state = progress.of(one.name).state
+    for exercise in every:
+        state = progress.of(exercise.name).state
         marked = screen.look().paint(state, "good" if state == "passed" else "")
-        screen.out(f"{one.number:>3}  {titles[one]:<{width if state else 0}}  {marked}".rstrip())
-    following = next((one for one in every if not progress.of(one.name).passed), None)
+        screen.out(f"{exercise.number:>3}  {titles[exercise]:<{width if state else 0}}  {marked}".rstrip())
+    following = next((exercise for exercise in every if not progress.of(exercise.name).passed), None)
     if following is not None:
         screen.say()
         screen.say(f"next: brokerdemo exercise {following.number}")
@@ -100,24 +100,24 @@ def begin(
     Asks for your prediction, sets up the files and the cluster, and shows the task. Your progress is saved in
     ./progress.ndjson.
     """
-    one, progress, chosen = texts.find(number), Progress(), _seed(seed)
-    screen.out(screen.look().paint(f"{one.number}. {one.title}", "strong"))
-    _show(one.question)
-    _predict(one, progress)
-    progress.add(one.name, "began", seed=chosen)
-    if one.start and one.file:
-        _copy(one.start, one.file)
-    _start_cluster(one, chosen)
-    _show(one.text("Task"))
+    exercise, progress, chosen = texts.find(number), Progress(), _seed(seed)
+    screen.out(screen.look().paint(f"{exercise.number}. {exercise.title}", "strong"))
+    _show(exercise.question)
+    _predict(exercise, progress)
+    progress.add(exercise.name, "began", seed=chosen)
+    if exercise.start and exercise.file:
+        _copy(exercise.start, exercise.file)
+    _start_cluster(exercise, chosen)
+    _show(exercise.text("Task"))
     screen.say()
     screen.say("check it: brokerdemo exercise check     get a hint: brokerdemo exercise hint")
 
 
-def _predict(one: Exercise, progress: Progress) -> None:
+def _predict(exercise: Exercise, progress: Progress) -> None:
     """Prompt for the student's prediction and record it. Skip the prompt if there already is one, or at EOF."""
-    letters = list(texts.LETTERS[: len(one.choices)])
-    _show("\n".join(f"{letter}. {choice.text}" for letter, choice in zip(letters, one.choices, strict=True)))
-    if (before := progress.of(one.name).prediction) is not None:
+    letters = list(texts.LETTERS[: len(exercise.choices)])
+    _show("\n".join(f"{letter}. {choice.text}" for letter, choice in zip(letters, exercise.choices, strict=True)))
+    if (before := progress.of(exercise.name).prediction) is not None:
         screen.out(f"You predicted: {before['choice']}")
         return
     while True:
@@ -127,8 +127,8 @@ def _predict(one: Exercise, progress: Progress) -> None:
             screen.out()
             return
         if answer in letters:
-            choice = one.choices[letters.index(answer)]
-            progress.add(one.name, "predicted", choice=choice.text, right=choice.is_right)
+            choice = exercise.choices[letters.index(answer)]
+            progress.add(exercise.name, "predicted", choice=choice.text, right=choice.is_right)
             return
 
 
@@ -143,7 +143,7 @@ def _copy(start: Path, file: Path) -> None:
         screen.say(f"{file} was here already, and stays as it is. Delete it to begin again.")
 
 
-def _start_cluster(one: Exercise, seed: int) -> None:
+def _start_cluster(exercise: Exercise, seed: int) -> None:
     """Stop the cluster of any previous exercise, and start a cluster for this one if it needs one."""
     from brokerdemo.exercise import judge  # imports trio
 
@@ -152,14 +152,14 @@ def _start_cluster(one: Exercise, seed: int) -> None:
             screen.say()
             screen.say("Stopping the cluster of the previous exercise.")
             stop_cluster(old, force=True)
-    options = judge.cluster_of(one)
+    options = judge.cluster_of(exercise)
     if options is None:
         return
     screen.say()
     screen.say(f"Starting a cluster with {plural(options.brokers, 'broker')} ...")
     for _step in launcher.start(options):
         pass
-    judge.set_up(one, seed, options.name)
+    judge.set_up(exercise, seed, options.name)
     if state_dir.running() != [options.name]:
         screen.say(f"Another cluster is also running. First run: export BROKERDEMO_CLUSTER={options.name}")
 
@@ -176,22 +176,24 @@ def check(
     """
     from brokerdemo.exercise import judge  # imports trio
 
-    one, progress = _chosen(number)
-    file, begin_it = one.file or Path(os.devnull), f"brokerdemo exercise {one.number}"
+    exercise, progress = _chosen(number)
+    file, begin_it = exercise.file or Path(os.devnull), f"brokerdemo exercise {exercise.number}"
     if not file.exists():
         raise ClusterError(Code.NOT_FOUND, f"there is no {file} in this folder", "", begin_it)
-    options = judge.cluster_of(one)
+    options = judge.cluster_of(exercise)
     if options is not None and options.name not in state_dir.running():
-        raise ClusterError(Code.NOT_FOUND, f"the cluster of exercise {one.number} is not running", "", begin_it)
-    output = file.with_suffix(".out") if one.file else file
+        raise ClusterError(Code.NOT_FOUND, f"the cluster of exercise {exercise.number} is not running", "", begin_it)
+    output = file.with_suffix(".out") if exercise.file else file
     page = file.with_suffix(".check.html")
-    if one.file:
+    if exercise.file:
         output.unlink(missing_ok=True)
         page.unlink(missing_ok=True)
     screen.say("Checking ...")
     with cleaning_up_first("\nStopped; nothing was judged."):
-        verdict = judge.check(one, _seed(seed), file=file, output=output, report=lambda text: screen.say(f"  {text}"))
-    progress.add(one.name, "checked", verdict=verdict.name, seed=verdict.seed)
+        verdict = judge.check(
+            exercise, _seed(seed), file=file, output=output, report=lambda text: screen.say(f"  {text}")
+        )
+    progress.add(exercise.name, "checked", verdict=verdict.name, seed=verdict.seed)
     _show_end_of(output)
     look = screen.look()
     if not verdict.passed:
@@ -203,14 +205,14 @@ def check(
             ):
                 screen.out(line)
             section = sequence_diagram.Section(f"Failed with seed {verdict.seed}", verdict.sentence, verdict.more_steps)
-            page.write_text(sequence_diagram.page(f"{one.number}. {one.title}", [section]), encoding="utf-8")
+            page.write_text(sequence_diagram.page(f"{exercise.number}. {exercise.title}", [section]), encoding="utf-8")
             screen.say()
             screen.say(f"        full diagram: {page}")
-        if one.file:
+        if exercise.file:
             screen.say(f"        reproduce it: brokerdemo exercise check --seed {verdict.seed}")
         raise typer.Exit(Code.THRESHOLD)
     _show(verdict.sentence, mark=look.paint("PASSED", "good") + "  ")
-    _explain(one, progress)
+    _explain(exercise, progress)
     screen.say()
     stop = "     stop the cluster: brokerdemo down" if options else ""
     screen.say(f"next: brokerdemo exercise{stop}")
@@ -225,26 +227,26 @@ def _show_end_of(output: Path) -> None:
             screen.say(f"  {line}")
 
 
-def _explain(one: Exercise, progress: Progress) -> None:
+def _explain(exercise: Exercise, progress: Progress) -> None:
     """Print the student's prediction, the right answer and the explanation."""
-    prediction = progress.of(one.name).prediction
+    prediction = progress.of(exercise.name).prediction
     if prediction is not None:
         _show(f"You predicted: {prediction['choice']}. " + ("That was right." if prediction["right"] else ""))
     if prediction is None or not prediction["right"]:
-        _show("The answer: " + next(choice.text for choice in one.choices if choice.is_right) + ".")
-    _show(one.text("Explanation"))
+        _show("The answer: " + next(choice.text for choice in exercise.choices if choice.is_right) + ".")
+    _show(exercise.text("Explanation"))
 
 
 def hint(number: Word = "") -> None:
     """Show the next hint."""
-    one, progress = _chosen(number)
-    if not one.hints:
+    exercise, progress = _chosen(number)
+    if not exercise.hints:
         screen.out("This exercise has no hints.")
-    given = len(progress.of(one.name).all("hinted"))
-    if given < len(one.hints):
-        progress.add(one.name, "hinted")
-    for number_, shown in enumerate(one.hints[: given + 1], 1):
-        _show(f"Hint {number_} of {len(one.hints)}. {shown}")
+    given = len(progress.of(exercise.name).all("hinted"))
+    if given < len(exercise.hints):
+        progress.add(exercise.name, "hinted")
+    for number_, shown in enumerate(exercise.hints[: given + 1], 1):
+        _show(f"Hint {number_} of {len(exercise.hints)}. {shown}")
 
 
 def solution(number: Word = "") -> None:
@@ -252,13 +254,13 @@ def solution(number: Word = "") -> None:
 
     It is available after you pass, or after three attempts.
     """
-    one, progress = _chosen(number)
-    if not progress.of(one.name).may_see_solution:
+    exercise, progress = _chosen(number)
+    if not progress.of(exercise.name).may_see_solution:
         what = f"the solution is shown after a pass, or after {TRIES_BEFORE_SOLUTION} tries"
         raise ClusterError(Code.CONFLICT, what, "", "brokerdemo exercise hint")
-    progress.add(one.name, "solution")
-    screen.document(texts.read(one.solution))
-    _explain(one, progress)
+    progress.add(exercise.name, "solution")
+    screen.document(texts.read(exercise.solution))
+    _explain(exercise, progress)
 
 
 def mark(
@@ -273,30 +275,30 @@ def mark(
     """Grade a directory of student submissions."""
     from brokerdemo.exercise import judge  # imports trio
 
-    one, count = texts.find(number), opt.whole(seeds, "--seeds", 1)
-    if one.file is None:
-        what = f"exercise {one.number} is solved in the shell, so there is no file to mark"
+    exercise, count = texts.find(number), opt.whole(seeds, "--seeds", 1)
+    if exercise.file is None:
+        what = f"exercise {exercise.number} is solved in the shell, so there is no file to mark"
         raise ClusterError(Code.USAGE, what, "", "brokerdemo exercise report */progress.ndjson")
-    if not folder.is_dir() or not (answers := judge.submissions(folder, one.file)):
-        why = f"a submission is a subfolder with {one.file} in it, or a file NAME{one.file.suffix}"
+    if not folder.is_dir() or not (answers := judge.submissions(folder, exercise.file)):
+        why = f"a submission is a subfolder with {exercise.file} in it, or a file NAME{exercise.file.suffix}"
         raise ClusterError(Code.NOT_FOUND, f"there are no submissions in {folder}", why, "")
     with cleaning_up_first("\nStopped."):
-        rows = [(student, *_marks(one, student, file, count)) for student, file in answers.items()]
+        rows = [(student, *_marks(exercise, student, file, count)) for student, file in answers.items()]
     screen.print_table(("SUBMISSION", "RESULT", "SEEDS PASSED", "FIRST FAILURE"), rows, right=(2,))
 
 
-def _marks(one: Exercise, student: str, file: Path | None, seeds: int) -> tuple[str, str, str]:
+def _marks(exercise: Exercise, student: str, file: Path | None, seeds: int) -> tuple[str, str, str]:
     """Check one submission with seeds 1 to `seeds`, and return the cells for its row in the results table."""
     from brokerdemo.exercise import judge
 
     if file is None:
-        return "missing", "-", f"there is no {one.file}"
+        return "missing", "-", f"there is no {exercise.file}"
     screen.say(f"Checking {student} ...")
     verdicts = []
     for seed in range(1, seeds + 1):
         with tempfile.TemporaryDirectory() as scratch:
             try:
-                verdicts.append(judge.check(one, seed, file=file, output=Path(scratch, "output")))
+                verdicts.append(judge.check(exercise, seed, file=file, output=Path(scratch, "output")))
             except ClusterError as error:
                 return "not judged", "-", error.what
     failures = [verdict for verdict in verdicts if not verdict.passed]
@@ -370,11 +372,13 @@ def prove(
 
     failed = False
     with tempfile.TemporaryDirectory() as folder, cleaning_up_first("\nStopped."):
-        for one in [texts.find(name) for name in names]:
-            for proof in judge.prove(one, range(1, opt.whole(seeds, "--seeds", 1) + 1), Path(folder, "output")):
+        for exercise in [texts.find(name) for name in names]:
+            for proof in judge.prove(exercise, range(1, opt.whole(seeds, "--seeds", 1) + 1), Path(folder, "output")):
                 failed = failed or not proof.holds
                 result = screen.look().paint("ok  ", "good") if proof.holds else screen.look().paint("BAD ", "bad")
-                screen.out(f"{result} {one.name}  {proof.answer}  seed {proof.verdict.seed}: {proof.verdict.sentence}")
+                screen.out(
+                    f"{result} {exercise.name}  {proof.answer}  seed {proof.verdict.seed}: {proof.verdict.sentence}"
+                )
     raise typer.Exit(Code.THRESHOLD if failed else Code.OK)
 
 

@@ -75,7 +75,11 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
 async def _list(admin: AdminClient) -> list[ListedGroup]:
     listing = await admin.group_listing()
     _, partitions = await admin.cluster()
-    offline = [partition_name(*key) for key, one in partitions.items() if key[0] == OFFSETS_TOPIC and one.leader_id < 0]
+    offline = [
+        partition_name(*key)
+        for key, partition in partitions.items()
+        if key[0] == OFFSETS_TOPIC and partition.leader_id < 0
+    ]
     if offline:
         screen.warn(f"the list lacks any groups that are stored in offline partitions: {some(offline)}")
     elif listing.incomplete:
@@ -320,10 +324,10 @@ async def _places(admin: AdminClient, partitions: list[PartitionKey], begin: Beg
         case Place.START:
             return first
         case Place.END:
-            wanted = {one: end[one] - begin.number for one in partitions}
+            wanted = {partition: end[partition] - begin.number for partition in partitions}
         case Place.OFFSET:
             wanted = dict.fromkeys(partitions, begin.number)
         case Place.TIMESTAMP:
             found = await admin.offsets(dict.fromkeys(partitions, begin.number))
-            wanted = {one: offset if offset >= 0 else end[one] for one, offset in found.items()}
-    return {one: min(max(offset, first[one]), end[one]) for one, offset in wanted.items()}
+            wanted = {partition: offset if offset >= 0 else end[partition] for partition, offset in found.items()}
+    return {partition: min(max(offset, first[partition]), end[partition]) for partition, offset in wanted.items()}

@@ -97,9 +97,10 @@ def find(bootstrap: str, config_path: str = "") -> Access:
         return Access(_parse(bootstrap), login)
     if key:
         # In librdkafka's files the port is optional.
-        servers = [_PROTOCOL.sub("", one) for one in re.split(r"[,\s]+", config.settings[key]) if one]
+        servers = [_PROTOCOL.sub("", server) for server in re.split(r"[,\s]+", config.settings[key]) if server]
         try:
-            return Access(_parse(",".join(one if ":" in one else f"{one}:{KAFKA_PORT}" for one in servers)), login)
+            addresses = [server if ":" in server else f"{server}:{KAFKA_PORT}" for server in servers]
+            return Access(_parse(",".join(addresses)), login)
         except ClusterError as error:
             raise config.error(error.what.replace("--bootstrap", key, 1), key) from None
     if feed_proxy := os.environ.get(FEED_BOOTSTRAP_VARIABLE):
@@ -183,7 +184,7 @@ async def find_topic(topic: str, connections: Connections, *, create: bool) -> M
                     do = "check the topic's name, and the ACLs of the user in the --client-config file"
                 is_missing |= error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 if (is_missing and not create) or error is ErrorCode.INVALID_TOPIC_EXCEPTION:
-                    names = [one.name for one in (await connections.metadata(None)).topics if one.name]
+                    names = [topic.name for topic in (await connections.metadata(None)).topics if topic.name]
                     hint = "".join(f"; did you mean {name}?" for name in get_close_matches(topic, names, 1))
                     break
             await trio.sleep(RETRY_S)

@@ -82,13 +82,13 @@ def logs(
         is_last = not follow or not state_dir.is_running(place)
         lines = sorted(reader.new_lines(unfinished=is_last), key=lambda line: line.time_ns)
         wanted = [
-            one for one in lines if _rank(one) >= _LEVELS.index(level) and (not pattern or pattern.search(one.raw))
+            line for line in lines if _rank(line) >= _LEVELS.index(level) and (not pattern or pattern.search(line.raw))
         ]
-        for one in wanted if last is None else wanted[max(0, len(wanted) - last) :]:
+        for selected in wanted if last is None else wanted[max(0, len(wanted) - last) :]:
             if as_json:
-                screen.emit({"process": one.process, **one.record})
+                screen.emit({"process": selected.process, **selected.record})
             else:
-                screen.document(_text(one))
+                screen.document(_text(selected))
         if is_last:
             return
         last = None
@@ -108,7 +108,7 @@ def _files(place: state_dir.StateDir) -> Iterator[tuple[str, Path]]:
     yield "supervisor", place.supervisor_log
     for path in sorted(place.state_dir.glob("coordination*.log")):
         yield path.stem.replace("-", ":"), path
-    for directory in sorted(place.state_dir.glob("brokers/*"), key=lambda one: (len(one.name), one.name)):
+    for directory in sorted(place.state_dir.glob("brokers/*"), key=lambda path: (len(path.name), path.name)):
         yield f"broker {directory.name}", directory / "log.ndjson"
         yield f"broker {directory.name}", directory / "stderr"
 

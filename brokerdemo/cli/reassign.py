@@ -100,14 +100,14 @@ def plan(
     async def work(admin: AdminClient) -> MovePlan:
         metadata, partitions = await admin.cluster()
         await _check_topics(admin, set(topic or ()), {name for name, _ in partitions})
-        racks = {one.node_id: one.rack or "" for one in metadata.brokers}
+        racks = {broker.node_id: broker.rack or "" for broker in metadata.brokers}
         if unknown := sorted(wanted - racks.keys()):
             known = ", ".join(map(str, sorted(racks)))
             raise ClusterError(Code.NOT_FOUND, f"no broker {unknown[0]}", f"brokers: {known}", "brokerdemo status")
-        leaving = {where: one.removing_replicas for where, one in (await admin.moving()).items()}
+        leaving = {where: move.removing_replicas for where, move in (await admin.moving()).items()}
         replicas = {
-            (name, number): tuple(b for b in one.replica_nodes if b not in leaving.get((name, number), ()))
-            for (name, number), one in partitions.items()
+            (name, number): tuple(b for b in partition.replica_nodes if b not in leaving.get((name, number), ()))
+            for (name, number), partition in partitions.items()
             if not topic or name in topic
         }
         chosen = {broker: rack for broker, rack in racks.items() if not wanted or broker in wanted}
@@ -159,23 +159,23 @@ def _partitions_in(plan: object) -> dict[PartitionKey, list[int] | None]:
     if not isinstance(listed, list):
         raise ValueError('it has no list "partitions"')
     found: dict[PartitionKey, list[int] | None] = {}
-    for one in listed:
-        where, replicas = _entry(one)
+    for entry in listed:
+        where, replicas = _entry(entry)
         if where in found:
             raise ValueError(f"{partition_name(*where)} is listed twice")
         found[where] = replicas
     return found
 
 
-def _entry(one: object) -> tuple[PartitionKey, list[int]]:
+def _entry(entry: object) -> tuple[PartitionKey, list[int]]:
     try:
-        match one:
+        match entry:
             case {"topic": str(topic), "partition": partition, "replicas": [*replicas]}:
                 return (topic, _int32(partition)), [_int32(broker) for broker in replicas]
     except ValueError:
         pass
     example = '{"topic": "demo", "partition": 0, "replicas": [1, 2]}'
-    raise ValueError(f"it has {json.dumps(one)[:100]} where something like {example} belongs")
+    raise ValueError(f"it has {json.dumps(entry)[:100]} where something like {example} belongs")
 
 
 def _int32(value: object) -> int:
@@ -273,7 +273,7 @@ class _Progress:
 
     async def check(self) -> str:
         """Return what the moves are waiting for, or an empty string once they are complete."""
-        moving = {where: one for where, one in (await self._admin.moving()).items() if where in self._partitions}
+        moving = {where: move for where, move in (await self._admin.moving()).items() if where in self._partitions}
         if not moving:
             return ""
         metadata, partitions = await self._admin.cluster()
@@ -324,17 +324,17 @@ def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", 
             {
                 "topic": topic,
                 "partition": partition,
-                "replicas": one.replicas,
-                "adding": one.adding_replicas,
-                "removing": one.removing_replicas,
+                "replicas": move.replicas,
+                "adding": move.adding_replicas,
+                "removing": move.removing_replicas,
             }
-            for (topic, partition), one in found.items()
+            for (topic, partition), move in found.items()
         ]
         screen.emit({"partitions": partitions}, schema="brokerdemo.reassign/1")
         return
     rows = [
-        (partition_name(*where), *map(screen.ids, (one.replicas, one.adding_replicas, one.removing_replicas)))
-        for where, one in found.items()
+        (partition_name(*where), *map(screen.ids, (move.replicas, move.adding_replicas, move.removing_replicas)))
+        for where, move in found.items()
     ]
     if rows:
         screen.print_table(("PARTITION", "REPLICAS", "ADDING", "REMOVING"), rows)
@@ -391,13 +391,13 @@ def elect(
         _, known = await admin.cluster()
         if not known and not partitions:
             screen.warn(NO_TOPICS)
-        offline.update(where for where, one in known.items() if one.leader_id < 0)
+        offline.update(where for where, partition in known.items() if partition.leader_id < 0)
         named = await _chosen(admin, partitions, known)
         chosen = {where: known[where] for where in named if known[where].replica_nodes}
         if unclean:
             due = [where for where in chosen if where in offline]
         else:
-            due = [where for where, one in chosen.items() if one.leader_id != one.replica_nodes[0]]
+            due = [where for where, partition in chosen.items() if partition.leader_id != partition.replica_nodes[0]]
         return await admin.elect(due, unclean=unclean) if due else {}
 
     within_ms = opt.duration_ms(within, "--within")
@@ -447,10 +447,10 @@ def _report_lost_records(partitions: list[str], before: "Status | None") -> None
 
 def _done(schema: str, partitions: Collection[PartitionKey], what: str, *, as_json: bool) -> None:
     if as_json:
-        screen.emit({"partitions": [partition_name(*one) for one in sorted(partitions)]}, schema=schema)
+        screen.emit({"partitions": [partition_name(*key) for key in sorted(partitions)]}, schema=schema)
         return
-    for one in sorted(partitions):
-        screen.out(f"{partition_name(*one)}  {what}")
+    for key in sorted(partitions):
+        screen.out(f"{partition_name(*key)}  {what}")
     if not partitions:
         screen.say("nothing to do")
 

@@ -220,8 +220,8 @@ def _moves(found: "Status") -> list[str]:
 
 def _repairs(found: "Status", broker: int) -> list[str]:
     """Return the commands that would bring a lost broker back. There are none for a broker of another host."""
-    local = [one for one in found["brokers"] if one["id"] == broker and one.get("local", True)]
-    return health.repairs([broker], {one["id"]: one["state"] for one in local}, found.get("faults", ()))
+    local = [listed for listed in found["brokers"] if listed["id"] == broker and listed.get("local", True)]
+    return health.repairs([broker], {listed["id"]: listed["state"] for listed in local}, found.get("faults", ()))
 
 
 def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide: bool) -> list[str]:

@@ -99,7 +99,7 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
 
 
 def _replication_factor(partitions: Collection["PartitionStatus"]) -> int:
-    return max((len(one["replicas"]) for one in partitions), default=0)
+    return max((len(partition["replicas"]) for partition in partitions), default=0)
 
 
 def describe(
@@ -129,12 +129,12 @@ def describe(
         _print_as_kafka(topic, config)
         return
     rows = []
-    for one in topic["partitions"]:
-        missing = [broker for broker in one["replicas"] if broker not in one["isr"]]
-        trouble = "offline " if one["leader"] < 0 else ""
+    for partition in topic["partitions"]:
+        missing = [broker for broker in partition["replicas"] if broker not in partition["isr"]]
+        trouble = "offline " if partition["leader"] < 0 else ""
         if missing:
             trouble += f"{processes_are(missing)} not in sync"
-        rows.append((one["partition"], *cells_of(one), trouble))
+        rows.append((partition["partition"], *cells_of(partition), trouble))
     screen.print_table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", ""), rows, right=(0, 1, 2))
     for setting in config:
         screen.out(f"config {setting}")
@@ -151,9 +151,9 @@ def _print_as_kafka(topic: "DescribedTopic", config: list[str]) -> None:
     name, partitions = f"Topic: {topic['name']}", topic["partitions"]
     rf = f"ReplicationFactor: {_replication_factor(partitions)}"
     lines = [[name, "TopicId: -", f"PartitionCount: {len(partitions)}", rf, f"Configs: {','.join(config)}"]]
-    for one in partitions:
-        leader, _epoch, replicas, isr = cells_of(one)
-        number = f"Partition: {one['partition']}"
+    for partition in partitions:
+        leader, _epoch, replicas, isr = cells_of(partition)
+        number = f"Partition: {partition['partition']}"
         lines.append(["", name, number, f"Leader: {leader}", f"Replicas: {replicas}", f"Isr: {isr}"])
     screen.document("\n".join(map("\t".join, lines)))  # unlike `out`, `document` preserves tabs
 

@@ -56,7 +56,7 @@ async def of_partitions(
         async with trio.open_nursery() as nursery:
             with suppress(ConnectionEnded):
                 described = topic_in(await connections.another(nursery).metadata(topic), topic)
-                leaders = {one.partition_index: one.leader_id for one in described.partitions}
+                leaders = {partition.partition_index: partition.leader_id for partition in described.partitions}
             nursery.cancel_scope.cancel()
     if not (partitions := stalled(since_ns)):
         return []

@@ -265,7 +265,7 @@ class AdminClient:
             nonlocal needs_controller
             metadata = await self._brokers()
             asked = metadata.controller_id if needs_controller else broker
-            if asked is not None and asked not in {one.node_id for one in metadata.brokers}:
+            if asked is not None and asked not in {broker.node_id for broker in metadata.brokers}:
                 if needs_controller:
                     raise _NoResponseError("there is no controller")
                 raise KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, f"there is no live broker {asked}")
@@ -303,7 +303,7 @@ class AdminClient:
     async def is_forbidden(self, topic: str) -> bool:
         """Return True if the client may not describe a topic. Kafka then does not reveal whether it exists."""
         metadata = await self._retrying(partial(self._metadata_of, topic))
-        return any(one.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED for one in metadata.topics)
+        return any(topic.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED for topic in metadata.topics)
 
     async def described_topics(self, names: Collection[str]) -> list[MetadataResponseTopic]:
         """Return the metadata of these topics, with the operations that the client is authorized for. Create none."""
@@ -389,12 +389,13 @@ class AdminClient:
             with suppress(_NoResponseError):
                 async with self._to_broker(leader) as connection:
                     response = await connection.request(LIST_OFFSETS, ListOffsetsRequest(topics=topics))
-                for name, one in ((topic.name, one) for topic in response.topics for one in topic.partitions):
-                    offsets[name, one.partition_index] = one.offset
-                    if one.error_code:
-                        error = _error(one.error_code, None)
+                partitions = [(topic.name, partition) for topic in response.topics for partition in topic.partitions]
+                for name, partition in partitions:
+                    offsets[name, partition.partition_index] = partition.offset
+                    if partition.error_code:
+                        error = _error(partition.error_code, None)
                         reason = f"broker {leader} answers {error.code.name}"
-                        offsets[name, one.partition_index] = Unavailable(reason, error.code)
+                        offsets[name, partition.partition_index] = Unavailable(reason, error.code)
 
         async with trio.open_nursery() as nursery:
             for leader in by_leader:
@@ -418,7 +419,8 @@ class AdminClient:
     async def own_settings(self, scope: str, broker: int | None = None) -> dict[str, str | None]:
         """Return the settings of a scope, without inherited ones. Kafka hides secret and unknown ones, as None."""
         _, source = _SCOPES[scope.partition(":")[0]]
-        return {one.name: one.value for one in await self.settings(scope, broker) if one.config_source == source}
+        entries = await self.settings(scope, broker)
+        return {entry.name: entry.value for entry in entries if entry.config_source == source}
 
     async def topic_setting(self, topics: Collection[str], key: str, *, only_own: bool = False) -> dict[str, str]:
         """Return the effective value of one setting, for each of these topics that the client may describe.
@@ -489,16 +491,20 @@ class AdminClient:
         within_s = ANSWER_WITHIN_S + MOVE_PER_TOPIC_S * len(topics)
         response = await self.ask(ALTER_PARTITION_REASSIGNMENTS, request, answer_within_s=within_s)
         return {
-            (topic.name, one.partition_index): _error(one.error_code, one.error_message)
+            (topic.name, partition.partition_index): _error(partition.error_code, partition.error_message)
             for topic in response.responses
-            for one in topic.partitions
-            if one.error_code
+            for partition in topic.partitions
+            if partition.error_code
         }
 
     async def moving(self) -> dict[PartitionKey, OngoingPartitionReassignment]:
         """Return the reassignments in progress, by partition."""
         response = await self.ask(LIST_PARTITION_REASSIGNMENTS, ListPartitionReassignmentsRequest())
-        return {(topic.name, one.partition_index): one for topic in response.topics for one in topic.partitions}
+        return {
+            (topic.name, partition.partition_index): partition
+            for topic in response.topics
+            for partition in topic.partitions
+        }
 
     async def elect(
         self, partitions: Iterable[PartitionKey] | None, *, unclean: bool = False
@@ -519,14 +525,16 @@ class AdminClient:
 
         def results(response: Any) -> list[Any]:
             # With ZooKeeper, Kafka reports NOT_CONTROLLER for each partition instead of for the request.
-            parts = (one for topic in response.replica_election_results for one in topic.partition_result)
-            return [response, *(one for one in parts if one.error_code == ErrorCode.NOT_CONTROLLER)]
+            parts = (partition for topic in response.replica_election_results for partition in topic.partition_result)
+            return [response, *(partition for partition in parts if partition.error_code == ErrorCode.NOT_CONTROLLER)]
 
         response = await self.ask(ELECT_LEADERS, request, results, CHANGED_WITHIN_S)
         return {
-            (topic.topic, one.partition_id): _error(one.error_code, one.error_message) if one.error_code else None
+            (topic.topic, result.partition_id): _error(result.error_code, result.error_message)
+            if result.error_code
+            else None
             for topic in response.replica_election_results
-            for one in topic.partition_result
+            for result in topic.partition_result
         }
 
     # --- consumer groups
@@ -540,7 +548,7 @@ class AdminClient:
 
         async def ask() -> GroupListing:
             metadata = await self._metadata_of(OFFSETS_TOPIC)
-            brokers, coordinators = frozenset(one.node_id for one in metadata.brokers), _leaders(metadata)
+            brokers, coordinators = frozenset(broker.node_id for broker in metadata.brokers), _leaders(metadata)
             groups: dict[str, ListedGroup] = {}
             incomplete = None
             for broker in sorted(brokers):
@@ -707,7 +715,9 @@ def _expecting_response(otherwise: str, within_s: float = ANSWER_WITHIN_S) -> It
 
 def _leaders(metadata: MetadataResponse) -> dict[int, int]:
     """Return the leader of each partition in the metadata of one topic."""
-    return {one.partition_index: one.leader_id for topic in metadata.topics for one in topic.partitions}
+    return {
+        partition.partition_index: partition.leader_id for topic in metadata.topics for partition in topic.partitions
+    }
 
 
 def _owner_of(scope: str) -> int | None:
@@ -726,8 +736,8 @@ def _shows(changes: Mapping[str, str | None], before: Mapping[str, object], now:
 
 async def _remove_members(coordinator: Connection, name: str, only: Collection[str] | None = None) -> None:
     group = await _describe(coordinator, name)
-    ids = [one.member_id for one in (group.members if group else ())]
-    if members := [MemberIdentity(member_id=one) for one in ids if only is None or one in only]:
+    ids = [member.member_id for member in (group.members if group else ())]
+    if members := [MemberIdentity(member_id=member_id) for member_id in ids if only is None or member_id in only]:
         _check((await coordinator.request(LEAVE_GROUP, LeaveGroupRequest(group_id=name, members=members))).error_code)
 
 
@@ -764,8 +774,8 @@ async def _describe(coordinator: Connection, name: str) -> GroupDescription | No
         return None
     _check(classic.error_code, classic.error_message)
     members = [
-        Member(one.member_id, one.client_id, one.client_host, assigned_partitions(one.member_assignment))
-        for one in classic.members
+        Member(member.member_id, member.client_id, member.client_host, assigned_partitions(member.member_assignment))
+        for member in classic.members
     ]
     return GroupDescription(classic.group_state, classic.protocol_data, members)
 

@@ -260,7 +260,11 @@ class Connections:
     async def _to_unasked(self) -> Connection:
         """Return a connection with no Metadata request in flight, preferring one that is open and responsive."""
         known = [self._open.get(address) for address in self._addresses]
-        usable = [one for one in known if one is not None and not one.ended and not one.awaits(METADATA)]
+        usable = [
+            connection
+            for connection in known
+            if connection is not None and not connection.ended and not connection.awaits(METADATA)
+        ]
         for connection in usable:
             if not connection.hangs:
                 return connection

@@ -232,7 +232,9 @@ class Consumer:
         """Process the ListOffsets response to `asked`. Pass None if the connection was lost."""
         answers = [] if response is None else response.topics[0].partitions
         self._answered(asked.broker, None if response is None else {answer.error_code for answer in answers}, now_ns)
-        timestamps = {one.partition_index: one.timestamp for one in asked.request.topics[0].partitions}
+        timestamps = {
+            partition.partition_index: partition.timestamp for partition in asked.request.topics[0].partitions
+        }
         for answer in answers if asked.topic_id == self.topic_id else ():
             partition = self._partitions[answer.partition_index]
             is_late = partition.asks[:1] != [timestamps[partition.number]]  # a newer leader has responded first
@@ -257,7 +259,7 @@ class Consumer:
         """
         answers = [] if response is None else [answer for topic in response.responses for answer in topic.partitions]
         self._answered(asked.broker, None if response is None else {answer.error_code for answer in answers}, now_ns)
-        offsets = {one.partition: one.fetch_offset for one in asked.request.topics[0].partitions}
+        offsets = {partition.partition: partition.fetch_offset for partition in asked.request.topics[0].partitions}
         for answer in answers if asked.request.topics[0].topic_id == self.topic_id else ():
             # Move the partition to the end of the fetch order, so that a busy one cannot starve the others.
             partition = self._partitions[answer.partition_index] = self._partitions.pop(answer.partition_index)

@@ -72,7 +72,8 @@ async def _consume(connections: Connections, nursery: trio.Nursery, channel: tri
             await has_read.wait()
             has_read = trio.Event()
             if member.consumer is not None:
-                await _report(channel, {number: one.offset for number, one in member.consumer.positions.items()})
+                offsets = {number: position.offset for number, position in member.consumer.positions.items()}
+                await _report(channel, offsets)
 
     nursery.start_soon(report_positions)
     await member.run(discard, to_end=False)

@@ -282,10 +282,12 @@ class GroupMember:
         found: Any = response.groups[0] if response.groups else response
         self._check(found.error_code)
         committed: Positions = {}
-        for one in (partition for topic in found.topics for partition in topic.partitions):
-            self._check(one.error_code)
-            if one.committed_offset >= 0:
-                committed[topic_id, one.partition_index] = Position(one.committed_offset, one.committed_leader_epoch)
+        for result in (partition for topic in found.topics for partition in topic.partitions):
+            self._check(result.error_code)
+            if result.committed_offset >= 0:
+                committed[topic_id, result.partition_index] = Position(
+                    result.committed_offset, result.committed_leader_epoch
+                )
         return committed
 
     # --- heartbeats and commits

@@ -330,10 +330,10 @@ def _rejection(event: "WriteFailed", response: PartitionProduceResponse | None, 
     """Return the report of a rejected batch, with its first invalid record if the broker has named any."""
     if response is None:
         return Report(event, now_ns)
-    invalid = [one for one in response.record_errors if 0 <= one.batch_index < event["records"]]
+    invalid = [rejected for rejected in response.record_errors if 0 <= rejected.batch_index < event["records"]]
     if not invalid:
         return Report(event, now_ns, response.error_message)
-    first = min(invalid, key=lambda one: one.batch_index)
+    first = min(invalid, key=lambda rejected: rejected.batch_index)
     return Report(event, now_ns, first.batch_index_error_message or response.error_message, first.batch_index)
 
 

@@ -227,7 +227,7 @@ def _trusted_in_pkcs12(content: bytes, password: str) -> str:
     except ValueError:
         raise ValueError("ssl.truststore.password does not open ssl.truststore.location") from None
     held = [*store.additional_certs, *([store.cert] if store.cert is not None else [])]
-    return "".join(one.certificate.public_bytes(Encoding.PEM).decode() for one in held)
+    return "".join(entry.certificate.public_bytes(Encoding.PEM).decode() for entry in held)
 
 
 def _key_in_pkcs12(content: bytes, password: str) -> tuple[str, str]:
@@ -246,7 +246,7 @@ def _key_in_pkcs12(content: bytes, password: str) -> tuple[str, str]:
     once = os.urandom(24).hex()
     encrypted = form.BestAvailableEncryption(once.encode())
     pem = key.private_bytes(form.Encoding.PEM, form.PrivateFormat.PKCS8, encrypted)
-    return b"".join((pem, *(one.public_bytes(form.Encoding.PEM) for one in (certificate, *others)))).decode(), once
+    return b"".join((pem, *(link.public_bytes(form.Encoding.PEM) for link in (certificate, *others)))).decode(), once
 
 
 def _no_cryptography(key: str) -> ValueError:

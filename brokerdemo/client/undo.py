@@ -207,7 +207,9 @@ class Snapshot:
     async def read(cls, admin: AdminClient) -> "Snapshot":
         """Take a snapshot through Kafka's protocol, without internal topics and the settings of single brokers."""
         metadata, _ = await admin.cluster()
-        listed = {str(one.name): one.partitions for one in metadata.topics if not str(one.name).startswith("__")}
+        listed = {
+            str(topic.name): topic.partitions for topic in metadata.topics if not str(topic.name).startswith("__")
+        }
         topics = {name: Topic(len(parts), len(parts[0].replica_nodes)) for name, parts in listed.items() if parts}
         unreadable = {f"topic:{name}": "it is listed without partitions" for name in listed.keys() - topics.keys()}
         settings = {}

@@ -45,8 +45,8 @@ class RecordFormat:
     def __init__(self, topic: str, types: Mapping[int, RecordType]) -> None:
         self._topic = topic
         self._types = types
-        self._versions = {one.key: (version, False) for version, one in types.items()} | {
-            one.value: (one.value_version, one.flexible) for one in types.values()
+        self._versions = {record_type.key: (version, False) for version, record_type in types.items()} | {
+            record_type.value: (record_type.value_version, record_type.flexible) for record_type in types.values()
         }
 
     def encode(self, body: Any) -> bytes:

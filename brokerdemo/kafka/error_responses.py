@@ -56,7 +56,7 @@ def _admin_response(request: Request, error: ErrorCode) -> Any:
     failure: dict[str, Any] = {"error_code": error, "error_message": error.message}
     match body:
         case topics.CreateTopicsRequest():
-            return response(topics=[topics.CreatableTopicResult(name=one.name, **failure) for one in body.topics])
+            return response(topics=[topics.CreatableTopicResult(name=topic.name, **failure) for topic in body.topics])
         case topics.DeleteTopicsRequest():
             result = topics.DeletableTopicResult
             return response(responses=[result(name=t.name, topic_id=t.topic_id, **failure) for t in body.all_topics])

@@ -45,7 +45,9 @@ def to_batch(message_set: memoryview) -> memoryview:
         found = []
         for attributes, record in _messages(message_set):
             codec = Compression(attributes & COMPRESSION_MASK)
-            found += [record] if codec is Compression.NONE else [one for _, one in _messages(_unpacked(codec, record))]
+            found += (
+                [record] if codec is Compression.NONE else [inner for _, inner in _messages(_unpacked(codec, record))]
+            )
         batch = memoryview(build(found))
     except (ValueError, struct.error) as error:
         raise CorruptBatchError(f"a message set that cannot be read: {error}") from None

@@ -218,17 +218,17 @@ def build(
     base_timestamp_ms = records[0].timestamp_ms
     body = bytearray()
     for delta, record in enumerate(records):
-        one = bytearray(b"\x00")  # attributes, which no record uses
-        put_varint(one, _as_int64(record.timestamp_ms - base_timestamp_ms))
-        put_varint(one, delta)
-        _put_bytes(one, record.key)
-        _put_bytes(one, record.value)
-        put_varint(one, len(record.headers))
+        encoded = bytearray(b"\x00")  # attributes, which no record uses
+        put_varint(encoded, _as_int64(record.timestamp_ms - base_timestamp_ms))
+        put_varint(encoded, delta)
+        _put_bytes(encoded, record.key)
+        _put_bytes(encoded, record.value)
+        put_varint(encoded, len(record.headers))
         for name, value in record.headers:
-            _put_bytes(one, name.encode())
-            _put_bytes(one, value)
-        put_varint(body, len(one))
-        body += one
+            _put_bytes(encoded, name.encode())
+            _put_bytes(encoded, value)
+        put_varint(body, len(encoded))
+        body += encoded
     header = BatchHeader(
         base_offset,
         0,
@@ -344,12 +344,12 @@ def keyed_records(header: BatchHeader, body: bytes) -> Iterator[KeyedRecord]:
 
 def with_timestamp_delta(record: KeyedRecord, body: bytes, delta_ms: int) -> bytes:
     """Return the encoded record with its timestamp delta replaced by `delta_ms`."""
-    one = bytearray(b"\x00")
-    put_varint(one, _as_int64(delta_ms))
-    one += body[record.after_timestamp : record.end]
+    encoded = bytearray(b"\x00")
+    put_varint(encoded, _as_int64(delta_ms))
+    encoded += body[record.after_timestamp : record.end]
     size = bytearray()
-    put_varint(size, len(one))
-    return bytes(size + one)
+    put_varint(size, len(encoded))
+    return bytes(size + encoded)
 
 
 def with_records(

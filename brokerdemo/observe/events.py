@@ -150,12 +150,12 @@ def some(names: Iterable[object], most: int = 4) -> str:
 def describe_given_up(records: Iterable[JSON]) -> list[str]:
     """Return a sentence for each cause of lost records, with the partitions and their offsets."""
     by_cause: dict[str, dict[str, str]] = {}
-    for one in records:
+    for lost in records:
         # `last` is None if only a broker on another host knows where the records ended.
         offsets = (
-            f"from offset {one['first']} on" if one["last"] is None else f"offsets {one['first']} to {one['last']}"
+            f"from offset {lost['first']} on" if lost["last"] is None else f"offsets {lost['first']} to {lost['last']}"
         )
-        by_cause.setdefault(one["cause"], {})[one["partition"]] = f"{one['partition']} {offsets}"
+        by_cause.setdefault(lost["cause"], {})[lost["partition"]] = f"{lost['partition']} {offsets}"
     return [
         f"{cause} gave up records: {some((texts[name] for name in in_display_order(texts)), 6)}"
         for cause, texts in by_cause.items()

@@ -32,14 +32,14 @@ def incident_of(
         listed = all_changes(model, first.t0_ns, end_ns)
     else:
         listed = [*_with_folded_restarts(summarised_changes(model, first.t0_ns, end_ns), members)]
-        if any(one.gaps for one in members):  # the gaps of users' producers replace the prober's waits
-            listed = [one for one in listed if not isinstance(one.statement, t.SlowWrites)]
+        if any(member.gaps for member in members):  # the gaps of users' producers replace the prober's waits
+            listed = [observed for observed in listed if not isinstance(observed.statement, t.SlowWrites)]
     changes = rows_of(model, listed, first)
     if first.absent:  # brokers that were down before the incident get a row without a time
         changes.insert(0, {"t_ns": None, "fault": "", "text": say(t.ProcessesAre(first.absent, "unregistered"))})
     return {
-        "reports": [model.report(one, now_ns) for one in members if isinstance(one, Fault)],
-        "stops": [model.stop_report(one, now_ns) for one in members if isinstance(one, Stop)],
+        "reports": [model.report(member, now_ns) for member in members if isinstance(member, Fault)],
+        "stops": [model.stop_report(member, now_ns) for member in members if isinstance(member, Stop)],
         "changes": changes,
         "is_complete": len(model.history) != model.history.maxlen or time_of(model.history[0]) < first.t0_ns,
     }
@@ -54,20 +54,20 @@ def _with_folded_restarts(changes: list[Observed], members: Sequence[Member]) ->
     faults = [fault for fault in members if isinstance(fault, Fault)]
     turns = [turn for stop in restarts.values() for turn in stop.absences]
     failed = {NO_LEADER, *(fault.target for fault in faults)}
-    for one in changes:
-        if not isinstance(began := one.statement, t.StopBegan) or began.stop not in restarts:
-            if not _is_step_of_restart(one, [turn for turn in turns if turn.asked_ns <= one.t_ns], failed):
-                yield one
-        elif one.evidence is (stop := restarts[began.stop]).began and stop is not stop.incident[0]:
-            yield one._replace(statement=began._replace(subjects=tuple(turn.broker for turn in stop.absences)))
-        elif any(turn.asked_ns == one.t_ns <= fault.t0_ns < turn.ended_ns for turn in turns for fault in faults):
-            yield one
+    for observed in changes:
+        if not isinstance(began := observed.statement, t.StopBegan) or began.stop not in restarts:
+            if not _is_step_of_restart(observed, [turn for turn in turns if turn.asked_ns <= observed.t_ns], failed):
+                yield observed
+        elif observed.evidence is (stop := restarts[began.stop]).began and stop is not stop.incident[0]:
+            yield observed._replace(statement=began._replace(subjects=tuple(turn.broker for turn in stop.absences)))
+        elif any(turn.asked_ns == observed.t_ns <= fault.t0_ns < turn.ended_ns for turn in turns for fault in faults):
+            yield observed
 
 
-def _is_step_of_restart(one: Observed, turns: Sequence[Absence], failed: set[int | str]) -> bool:
+def _is_step_of_restart(observed: Observed, turns: Sequence[Absence], failed: set[int | str]) -> bool:
     """Return True if a change is routine after these turns of restarts have begun. Faults have hit the `failed`."""
-    away = {turn.broker for turn in turns if one.t_ns <= turn.ended_ns + BURST_NS}
-    match one.statement:
+    away = {turn.broker for turn in turns if observed.t_ns <= turn.ended_ns + BURST_NS}
+    match observed.statement:
         case t.ProcessChanged(processes):
             return away.issuperset(processes)
         case t.ZnodeChanged(paths):
@@ -84,7 +84,11 @@ def _is_step_of_restart(one: Observed, turns: Sequence[Absence], failed: set[int
 
 def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that `timeline` lists."""
-    return [one for one in summary_of(model.history_between(begin_ns, end_ns), model.state) if not _is_for_replays(one)]
+    return [
+        observed
+        for observed in summary_of(model.history_between(begin_ns, end_ns), model.state)
+        if not _is_for_replays(observed)
+    ]
 
 
 def all_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
@@ -92,13 +96,13 @@ def all_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list
     history, state = model.history_between(begin_ns, end_ns), model.state
     dated = dated_in(history, state)
     changes = merged_in([*dated, *new_coordinators(dated, state)], history, state)
-    return [one for one in changes if not _is_for_replays(one)]
+    return [observed for observed in changes if not _is_for_replays(observed)]
 
 
 def listed_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that the live page lists: each step, but few of internal topics."""
     changes = observed_in(model.history_between(begin_ns, end_ns), model.state)
-    return [one for one in changes if not _is_for_replays(one)]
+    return [observed for observed in changes if not _is_for_replays(observed)]
 
 
 def rows_of(model: ClusterModel, changes: list[Observed], first: Member | None = None) -> list[Row]:
@@ -106,29 +110,29 @@ def rows_of(model: ClusterModel, changes: list[Observed], first: Member | None =
     # A row that cannot name all its partitions prefers those that users' producers wrote to.
     written = set[str]().union(*(member.written for member in (first.incident if first else model.latest)))
     rows = []
-    for one in changes:
-        name = one.statement.injected["fault"] if isinstance(one.statement, t.FaultBegan) else ""
-        name = one.statement.stop if isinstance(one.statement, t.StopBegan) else name
+    for observed in changes:
+        name = observed.statement.injected["fault"] if isinstance(observed.statement, t.FaultBegan) else ""
+        name = observed.statement.stop if isinstance(observed.statement, t.StopBegan) else name
         # A deleted znode becomes a fault only after its first effects. The model has dated it back to before them.
-        t_ns = model.faults[name].t0_ns if name in model.faults else one.t_ns
-        row = Row(t_ns=t_ns, fault=name, text=say(one.statement, written=written))
-        if isinstance(first, Fault) and _is_in_chart(one, first):
+        t_ns = model.faults[name].t0_ns if name in model.faults else observed.t_ns
+        row = Row(t_ns=t_ns, fault=name, text=say(observed.statement, written=written))
+        if isinstance(first, Fault) and _is_in_chart(observed, first):
             row["is_in_chart"] = True
         rows.append(row)
     return sorted(rows, key=lambda row: (row["t_ns"], not row["fault"]))  # at equal times, the fault comes first
 
 
-def _is_in_chart(one: Observed, fault: Fault) -> bool:
+def _is_in_chart(observed: Observed, fault: Fault) -> bool:
     """Return True for a step of a broker's failover that its chart, or the lines below it, also show."""
     stages = fault.failover.stages
     # Only a completed failover counts. A change that is more than a burst after its last stage is no step of it.
-    if stages.serving is None or one.t_ns > max(filter(None, stages)) + BURST_NS:
+    if stages.serving is None or observed.t_ns > max(filter(None, stages)) + BURST_NS:
         return False
-    match one.statement:
+    match observed.statement:
         case t.ZnodeChanged(paths, exists=False):
             return set(paths) <= {znodes.MASTER, f"{znodes.WORKERS}/{fault.target}"}
         case t.ControllerElected():
-            return one.evidence is fault.failover.new_controller
+            return observed.evidence is fault.failover.new_controller
         case t.LeaderChanged(_, broker) | t.ReplicaChanged(_, broker, t.ReplicaStep.LEFT_ISR):
             return broker == fault.target
         case t.WritesChanged(_, step):
@@ -137,13 +141,13 @@ def _is_in_chart(one: Observed, fault: Fault) -> bool:
     return False
 
 
-def _is_for_replays(one: Observed) -> bool:
+def _is_for_replays(observed: Observed) -> bool:
     """Return True for a step that only a replay shows, because in a list another row implies it."""
-    match one.statement:
+    match observed.statement:
         # A list has the outcome of each election instead: `RoleChanged` or `LeaderChanged`.
         case t.Voted() | t.ReplicaChanged(step=t.ReplicaStep.LEADS):
             return True
         case t.ProcessChanged(step=t.ProcessStep.EXITED):
             # A kill has its fault's row. An `expected` exit has none, as the supervisor was stopping the process.
-            return one.evidence.get("signal") == "SIGKILL" and not one.evidence.get("expected")
+            return observed.evidence.get("signal") == "SIGKILL" and not observed.evidence.get("expected")
     return False

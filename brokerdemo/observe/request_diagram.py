@@ -101,8 +101,8 @@ def _messages(entries: Sequence[LogEntry], client: str) -> Iterator[Message]:
 
 def _request(entry: LogEntry) -> str:
     """Describe a request by its API and its records or offsets, as in `Produce 4 records to invoices/0`."""
-    details = [f"{plural(one.records, 'record')} to {one.topic}/{one.partition}" for one in entry.batches]
-    details += [f"{one.topic}/{one.partition} up to offset {one.offset - 1}" for one in entry.committed]
+    details = [f"{plural(batch.records, 'record')} to {batch.topic}/{batch.partition}" for batch in entry.batches]
+    details += [f"{commit.topic}/{commit.partition} up to offset {commit.offset - 1}" for commit in entry.committed]
     if entry.commits is not None:
         details.append("commit" if entry.commits else "abort")
     # Only the settings that can lose records are named. `acks=all` is -1, and other APIs have None.
@@ -112,10 +112,14 @@ def _request(entry: LogEntry) -> str:
 
 def _result(entry: LogEntry) -> str:
     """Describe the errors and the records in a response; an empty string if it has neither."""
-    codes = dict.fromkeys([entry.error, *(one.error for one in entry.results)])
+    codes = dict.fromkeys([entry.error, *(result.error for result in entry.results)])
     # MEMBER_ID_REQUIRED is the ordinary first step of joining a group.
     texts = [error_name(code) for code in codes if code not in (ErrorCode.NONE, ErrorCode.MEMBER_ID_REQUIRED)]
-    texts += [f"stored at {one.topic}/{one.partition} offset {one.offset}" for one in entry.produced if not one.error]
-    fetched = (one for one in entry.fetched if one.next_offset)
-    texts += [f"{one.topic}/{one.partition} offsets {one.offset} to {one.next_offset - 1}" for one in fetched]
+    texts += [
+        f"stored at {result.topic}/{result.partition} offset {result.offset}"
+        for result in entry.produced
+        if not result.error
+    ]
+    fetched = (fetch for fetch in entry.fetched if fetch.next_offset)
+    texts += [f"{fetch.topic}/{fetch.partition} offsets {fetch.offset} to {fetch.next_offset - 1}" for fetch in fetched]
     return some(texts, 2)

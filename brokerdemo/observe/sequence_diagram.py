@@ -50,7 +50,7 @@ class Message:
 
 def _participants(messages: Iterable[Message]) -> list[str]:
     """Return the columns in the order of their first appearance, but `broker 2` before `broker 10`."""
-    names = list(dict.fromkeys(name for one in messages for name in (one.sender, one.receiver) if name))
+    names = list(dict.fromkeys(name for message in messages for name in (message.sender, message.receiver) if name))
     stems = [name.rstrip(string.digits) for name in names]
     return sorted(names, key=lambda name: (stems.index(name.rstrip(string.digits)), len(name), name))
 
@@ -211,7 +211,7 @@ def page(title: str, sections: Iterable[Section], verdict: str = "") -> str:
         if section.text:
             parts.append("<pre>" + "\n".join(map(_escape, section.text.split("\n"))) + "</pre>")
         if section.messages:
-            description = _escape("Sequence diagram: " + "; ".join(one.text for one in section.messages))
+            description = _escape("Sequence diagram: " + "; ".join(message.text for message in section.messages))
             parts.append(f'<img src="{image_source(section.messages)}" alt="{description}">')
     return (
         '<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'

@@ -93,7 +93,11 @@ def timeline_of(command: Reports, incident: IncidentReport | None = None) -> Tim
     """
     timeline = verbose_timeline_of(command, incident)
     if timeline.table:  # the prober's check and the method are about one fault, and not about the incident
-        results = [one for one in timeline.results if role_of(one) == "bad" or not isinstance(one, t.Probed | t.Method)]
+        results = [
+            statement
+            for statement in timeline.results
+            if role_of(statement) == "bad" or not isinstance(statement, t.Probed | t.Method)
+        ]
         return timeline._replace(results=results)
     if incident is None or not timeline.stages or len(incident["changes"]) <= ROWS_BESIDE_CHART_MAX:
         return timeline
@@ -126,7 +130,8 @@ def _recovery(reports: Reports, incident: IncidentReport | None) -> t.Recovery:
 
 def _whole_faults(ids: Sequence[str], incident: IncidentReport | None) -> t.Names:
     """Return these ids of faults, with the parts of a client's fault replaced by its one id."""
-    whole = {one["fault"]: one["part_of"] for one in incident["reports"] if "part_of" in one} if incident else {}
+    reports = incident["reports"] if incident else []
+    whole = {report["fault"]: report["part_of"] for report in reports if "part_of" in report}
     return tuple(dict.fromkeys(whole.get(name, name) for name in ids))
 
 
@@ -165,7 +170,11 @@ def _results(timeline: Timeline, reports: Reports, incident: IncidentReport | No
     if not faults_among(reports):
         return answered  # the table has the times of the recovery
     if any("last_stop" in report for report in reports):  # the outages of a later stop are among its own answers
-        answered = [one for one in answered if not (isinstance(one, t.PartitionsOut) and one.is_after_fault)]
+        answered = [
+            statement
+            for statement in answered
+            if not (isinstance(statement, t.PartitionsOut) and statement.is_after_fault)
+        ]
     recovery = _recovery(reports, incident)
     results: list[t.Statement | None] = [recovery, *answered]
     if not timeline.lines:  # otherwise the list has these
@@ -176,10 +185,16 @@ def _results(timeline: Timeline, reports: Reports, incident: IncidentReport | No
     # The prober is the subject only while nobody else writes.
     has_writers = bool(answers.gaps(reports))
     pending = [
-        one._replace(later_faults=_whole_faults(one.later_faults, incident)) if isinstance(one, t.Replicated) else one
-        for one in measurements.pending(reports)
+        statement._replace(later_faults=_whole_faults(statement.later_faults, incident))
+        if isinstance(statement, t.Replicated)
+        else statement
+        for statement in measurements.pending(reports)
     ]
-    results += [one for one in pending if not (has_writers and t.variant_of(one) is t.PartitionState.PROBER_WAITS)]
+    results += [
+        statement
+        for statement in pending
+        if not (has_writers and t.variant_of(statement) is t.PartitionState.PROBER_WAITS)
+    ]
     results.append(answers.prober(reports, recovery.overlapping))
     return [result for result in results if result]
 

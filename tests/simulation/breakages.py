@@ -70,7 +70,8 @@ BREAKAGES = {
         {"cached is not None and cached.topic_id != topic_id_bytes(topic.topic_id)": "False"},
     ),
     "counts-failed-marker": Breakage(
-        "brokerdemo.broker.coordinators.transaction_coordinator_service", {"if one.error_code in MARKED:": "if True:"}
+        "brokerdemo.broker.coordinators.transaction_coordinator_service",
+        {"if partition_result.error_code in MARKED:": "if True:"},
     ),
     "applies-rejected-marker": Breakage(
         "brokerdemo.broker.coordinators.coordinator_runtime",

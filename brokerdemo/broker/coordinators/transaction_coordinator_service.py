@@ -167,7 +167,9 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
             now_ms = wall_ms()
             for shard in self.shards:
                 for transaction in [
-                    one for one in shard.transactions.values() if one.is_idle_since(now_ms - expiration_ms)
+                    transaction
+                    for transaction in shard.transactions.values()
+                    if transaction.is_idle_since(now_ms - expiration_ms)
                 ]:
                     transaction.expire(lambda error, producer: None, now_ms)  # the next check retries a failed write
                     self.process_outputs(shard, transaction)
@@ -242,6 +244,6 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         )
         for result in response.markers if response is not None else ():
             for topic_result in result.topics:
-                for one in topic_result.partitions:
-                    if one.error_code in MARKED:
-                        left.discard((topic_result.name, one.partition_index))
+                for partition_result in topic_result.partitions:
+                    if partition_result.error_code in MARKED:
+                        left.discard((topic_result.name, partition_result.partition_index))

@@ -144,7 +144,8 @@ class TransactionVerifier:
         replicas = [self._replicas.replicas.get(where) for where in sorted(partitions)]
         known = [None if replica is None else replica.log.producers.producers.get(producer.id) for replica in replicas]
         return [
-            (replica, -1 if one is None else one.marker_offset) for replica, one in zip(replicas, known, strict=True)
+            (replica, -1 if producer is None else producer.marker_offset)
+            for replica, producer in zip(replicas, known, strict=True)
         ]
 
     async def _ask(self, request: Request, producer: Producer, partitions: set[PartitionKey]) -> ErrorCode | None:

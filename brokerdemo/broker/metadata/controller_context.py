@@ -102,7 +102,11 @@ class ControllerContext:
         If the multi wrote only partition states and one of them has a newer version, only those are read again.
         Otherwise everything is.
         """
-        states = [znodes.partition_of_state_path(one.path) for one in operations if not isinstance(one, Check)]
+        states = [
+            znodes.partition_of_state_path(operation.path)
+            for operation in operations
+            if not isinstance(operation, Check)
+        ]
         is_explained = False
 
         async def read(name: str, partition: int) -> None:
@@ -112,7 +116,7 @@ class ControllerContext:
                 self.state_read(name, partition, state, stat.version)
                 is_explained |= stat.version > versions[znodes.state_path(name, partition)]
 
-        versions = {one.path: one.version for one in operations if isinstance(one, Set)}
+        versions = {operation.path: operation.version for operation in operations if isinstance(operation, Set)}
         if all(states) and len(versions) == len(states):
             await side_by_side([partial(read, *where) for where in states if where is not None])
         if not is_explained:

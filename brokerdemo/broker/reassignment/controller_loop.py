@@ -337,5 +337,5 @@ class ControllerLoop:
 
 def _partitions_set_by(plan: Plan) -> set[tuple[str, int]]:
     """Return the partitions whose existing states a plan changes."""
-    paths = (one.path for multi in plan.multis for one in multi.operations if isinstance(one, Set))
+    paths = (operation.path for multi in plan.multis for operation in multi.operations if isinstance(operation, Set))
     return set(filter(None, map(znodes.partition_of_state_path, paths)))

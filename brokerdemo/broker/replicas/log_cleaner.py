@@ -319,7 +319,7 @@ class Cleaner:
             return with_records(header, bytes(plain), kept, horizon_ms)
         if len(kept) == header.record_count:
             return batch
-        return with_records(header, b"".join([body[one.begin : one.end] for one in kept]), kept)
+        return with_records(header, b"".join([body[record.begin : record.end] for record in kept]), kept)
 
 
 def _groups(segments: list[tuple[Segment, int]], segment_bytes: int) -> Iterator[list[Segment]]:

@@ -56,7 +56,8 @@ class LogFlusher:
                 del self._due_s[replica]
             try:
                 with syncing(self._data_dir):
-                    await trio.to_thread.run_sync(sync_files, [path for one in flushes.values() for path in one.paths])
+                    paths = [path for flush in flushes.values() for path in flush.paths]
+                    await trio.to_thread.run_sync(sync_files, paths)
                 for replica, flush in flushes.items():
                     replica.log.finish_flush(flush)
                     self._on_flushed(replica)

@@ -78,7 +78,7 @@ class ProducerActivity:
         whose producer has long closed that connection and written the records to another leader.
         """
         late_ms = (time.time_ns() - LATE_NS) // NS_PER_MS
-        is_late = exchange.acks != ACKS_NONE and any(one.first_ms < late_ms for one in exchange.batches.values())
+        is_late = exchange.acks != ACKS_NONE and any(batch.first_ms < late_ms for batch in exchange.batches.values())
         if not (is_late and exchange.connection.is_client_gone):
             self._sent.append((exchange, time.monotonic_ns()))
 
@@ -86,17 +86,18 @@ class ProducerActivity:
         """Return the counts, and start new ones."""
         self._count_sent()
         writes, self._writes = self._writes, {}
-        return [one for slices in writes.values() for one in slices]
+        return [write for slices in writes.values() for write in slices]
 
     def unanswered(self) -> list[Unanswered]:
         """Return the oldest batch of each producer and partition whose response is late."""
         self._count_sent()
         now_ns = time.monotonic_ns()
-        late = [one for one in self._unanswered if now_ns - one.arrived_ns > LATE_NS]
-        listening = {connection for connection in {one.connection for one in late} if not connection.is_client_gone}
+        late = [exchange for exchange in self._unanswered if now_ns - exchange.arrived_ns > LATE_NS]
+        connections = {exchange.connection for exchange in late}
+        listening = {connection for connection in connections if not connection.is_client_gone}
         oldest = {
             (exchange.client_id, key): exchange
-            for exchange in sorted(late, key=lambda one: -one.arrived_ns)
+            for exchange in sorted(late, key=lambda exchange: -exchange.arrived_ns)
             if exchange.connection in listening
             for key in exchange.batches
         }

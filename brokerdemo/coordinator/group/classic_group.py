@@ -232,7 +232,7 @@ class ClassicGroup(Group[ClassicMember]):
             protocol_name=protocol,
             leader=self.leader or "",
             member_id=member.member_id,
-            members=[one.joined(protocol) for one in listed],
+            members=[member.joined(protocol) for member in listed],
         )
 
     # --- rebalancing
@@ -340,7 +340,7 @@ class ClassicGroup(Group[ClassicMember]):
         if self.state is State.STABLE:
             self._answer_sync(member, ErrorCode.NONE)
         elif member.member_id == self.leader and is_first_sync:  # a retry waits for the assignment being stored
-            assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
+            assignments = {assigned.member_id: bytes(assigned.assignment) for assigned in request.assignments}
             self.writes.append(Write(self._changes(assignments), partial(self._assigned, self.generation, assignments)))
 
     def _assigned(self, generation: int, assignments: Mapping[str, bytes], error: ErrorCode, now_ms: int) -> None:

@@ -337,7 +337,7 @@ def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
 
 
 def _pairs(topics: list[ConsumerAssignmentTopic]) -> list[tuple[str, int]]:
-    return [(one.topic, partition) for one in topics for partition in one.partitions]
+    return [(assigned.topic, partition) for assigned in topics for partition in assigned.partitions]
 
 
 def encode_subscription(topics: list[str]) -> bytes:

@@ -142,7 +142,8 @@ class ClusterModel:
             if (outage := self.outages.apply_to_partition(change)) is not None:
                 self.history.append(outage)
             failovers = (fault.failover for fault in self._recovering.values())
-            if any(one.phase is not Phase.DONE and one.partitions.is_affected_by(change) for one in failovers):
+            unfinished = (failover for failover in failovers if failover.phase is not Phase.DONE)
+            if any(failover.partitions.is_affected_by(change) for failover in unfinished):
                 for fault in self._open_faults():
                     self._feed(fault, event, update)
         return update
@@ -186,7 +187,8 @@ class ClusterModel:
                     fault.impact.given_up += event["records"]
                     update.advance(fault)
         elif is_a(event, ev.RecordsLost | ev.BrokersSampled) and self.latest:
-            update.touched |= {one.id: one for one in self.latest[0].incident[-TOUCHED_MAX:] if isinstance(one, Fault)}
+            members = self.latest[0].incident[-TOUCHED_MAX:]
+            update.touched |= {member.id: member for member in members if isinstance(member, Fault)}
         elif is_a(event, ev.GroupResumed | ev.GroupStoodStill):
             for fault in self.latest:
                 recovery.note_group(fault, event, self.state)
@@ -403,7 +405,9 @@ class ClusterModel:
     def may_be_silent(self, broker: int) -> bool:
         """Return True if a broker is fenced, or a fault of it or of a server may be holding up its heartbeats."""
         # The deletion of a znode delays no heartbeat.
-        faults = [one for one in self._recovering.values() if not one.settled and not is_znode_deletion(one.injected)]
+        faults = [
+            fault for fault in self._recovering.values() if not fault.settled and not is_znode_deletion(fault.injected)
+        ]
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         known = self.state.broker(broker)
         return is_hit or bool(self.state.faults.of(broker)) or known.is_fenced or known.state == "paused"
@@ -433,7 +437,7 @@ def roles_of(target: int | str, targets: Sequence[int | str], state: State, *, h
             fields["coordination_leader"] = {"process": leader.name, "epoch": leader.epoch}
         return {**fields, "roles": ["coordination"]}
     fields |= _roles_of_broker(target, state, has_prober=has_prober)
-    fields["together"] = [one for one in targets if isinstance(one, int)]
+    fields["together"] = [target for target in targets if isinstance(target, int)]
     return fields
 
 

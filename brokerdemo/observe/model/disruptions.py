@@ -24,13 +24,13 @@ class Disruptions:
         self.member = member
         self.over_ns = member.shared_over_ns
         self.now_ns = now_ns
-        self._faults = [one for one in member.incident if isinstance(one, Fault)]
+        self._faults = [other for other in member.incident if isinstance(other, Fault)]
         self._state = state
         self._outages = outages
 
     def silence_ns(self, client_id: str, partition: str, from_ns: int, to_ns: int) -> int:
         """Return the time between two acknowledgements, from the first disruption in it; 0 if there was none."""
-        began_ns = min((one.start for one in self._between(client_id, partition, from_ns, to_ns)), default=to_ns)
+        began_ns = min((period.start for period in self._between(client_id, partition, from_ns, to_ns)), default=to_ns)
         return to_ns - began_ns if began_ns - from_ns < IN_USE_NS else 0
 
     def was_long(self, client_id: str, partition: str, from_ns: int, to_ns: int) -> bool:
@@ -38,7 +38,7 @@ class Disruptions:
 
         Example: a producer writes every 6 s, and a failover of 100 ms falls in between. That silence is no news.
         """
-        return any(len(one) > STALL_NS for one in self._between(client_id, partition, from_ns, to_ns))
+        return any(len(period) > STALL_NS for period in self._between(client_id, partition, from_ns, to_ns))
 
     def ongoing_silences(self, client_id: str, acked_ns: Mapping[str, int]) -> Counter[str]:
         """Return `silence_ns` up to now for each partition that has one, given its last acknowledgement."""
@@ -50,7 +50,7 @@ class Disruptions:
         running = [broker for broker, known in state.brokers.items() if known.is_running]
         is_cut = bool(running) and all(any(state.faults.are_cut(broker, end) for end in ends) for broker in running)
         # The cut of a client also applies to the brokers that were started after it.
-        is_cut |= any("part_of" in one and one["kind"] == "cut" for one in state.faults.of(f"client:{client_id}"))
+        is_cut |= any("part_of" in fault and fault["kind"] == "cut" for fault in state.faults.of(f"client:{client_id}"))
         return is_cut and self.now_ns < self.over_ns
 
     def _between(self, client_id: str, partition: str, from_ns: int, to_ns: int) -> list[range]:
@@ -60,12 +60,12 @@ class Disruptions:
             if f"client:{client_id}" in fault.injected.get("peers", ()) or may_stall_writes(fault.injected)
         )
         periods = (*self._by_partition[partition], *of_links)
-        return [part for one in periods if (part := range(max(one.start, from_ns), min(one.stop, to_ns)))]
+        return [part for period in periods if (part := range(max(period.start, from_ns), min(period.stop, to_ns)))]
 
     @cached_property
     def _by_partition(self) -> defaultdict[str, list[range]]:
         outages = defaultdict[str, list[range]](list)
-        for one in self._outages.shown_since(self.member.incident_ns, self.now_ns):
-            if one.began_ns <= self.over_ns:
-                outages[str(one.key)].append(range(one.began_ns, one.ended_ns))
+        for outage in self._outages.shown_since(self.member.incident_ns, self.now_ns):
+            if outage.began_ns <= self.over_ns:
+                outages[str(outage.key)].append(range(outage.began_ns, outage.ended_ns))
         return outages

@@ -51,7 +51,7 @@ class Member(ABC):
     @property
     def shared_over_ns(self) -> float:
         """When it and the members that overlap with it were over. A later outage or wait has another cause."""
-        return max(one.over_ns for one in self.incident if one.incident_ns <= self.t0_ns)
+        return max(member.over_ns for member in self.incident if member.incident_ns <= self.t0_ns)
 
     def note_clients(self, sample: BrokersSampled, measured_as: str) -> None:
         """Apply the delays that a sample has for an id. It forgets a producer after some minutes, and those remain."""

@@ -34,5 +34,5 @@ class Losses:
     def count_among(self, partition: str, from_offset: int, to_offset: int) -> int:
         """Count the offsets from `from_offset` up to `to_offset` that were reported as acknowledged and lost."""
         ranges = (loss.records for loss in self.latest if loss.records["partition"] == partition)
-        lost = sum(len(range(max(from_offset, one["first"]), min(to_offset, one["last"] + 1))) for one in ranges)
+        lost = sum(len(range(max(from_offset, lost["first"]), min(to_offset, lost["last"] + 1))) for lost in ranges)
         return min(lost, to_offset - from_offset)

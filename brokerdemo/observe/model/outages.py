@@ -256,8 +256,8 @@ class Outages:
     def shown_since(self, t_ns: float, now_ns: int) -> list[Interval]:
         """Return the outages that had not ended by `t_ns`, without the prober's stalls: writes may succeed then."""
         # `ended` is in the order in which events arrived, so the search goes on for `LATE_NS` beyond that time.
-        recent = takewhile(lambda one: one.ended_ns > t_ns - LATE_NS, reversed(self.ended))
-        shown = [one for one in recent if one.ended_ns > t_ns and one.cause is not Cause.STALLED]
+        recent = takewhile(lambda outage: outage.ended_ns > t_ns - LATE_NS, reversed(self.ended))
+        shown = [outage for outage in recent if outage.ended_ns > t_ns and outage.cause is not Cause.STALLED]
         for ongoing in self._shown.values():
             shown.append(replace(ongoing, ns_by_cause=dict(ongoing.ns_by_cause)))
             shown[-1].extend(now_ns)

@@ -111,7 +111,7 @@ class Producers:
             producer.records += writes["records"]
             producer.errors.update(writes["errors"])
             acked = writes["acked"]
-            for during in (one for one in measured if writes["answered_ns"] > one.member.t0_ns):
+            for during in (measurement for measurement in measured if writes["answered_ns"] > measurement.member.t0_ns):
                 if acked is not None:
                     _measure(producer, partition, acked, during)
                 if (rejected := writes["rejected"]) and rejected["arrived_ns"] < during.over_ns:
@@ -131,7 +131,7 @@ class Producers:
         latest = sorted(self._producers.items(), key=lambda item: item[1].answered_ns)[-PRODUCERS_MAX:]
         is_lasting = any(during.over_ns > now_ns for during in measured)
         self._producers = {
-            name: one for name, one in latest if is_lasting or now_ns - one.answered_ns < FORGET_AFTER_NS
+            name: producer for name, producer in latest if is_lasting or now_ns - producer.answered_ns < FORGET_AFTER_NS
         }
         samples: dict[str, ProducerSample] = {}
         for name, producer in self._producers.items():
@@ -139,7 +139,7 @@ class Producers:
                 records_per_s=producer.rate_per_s(now_ns), errors=dict(producer.errors), longest_gap=None,
                 acks=producer.acks, partitions=_first(producer.acked_ns),
             )  # fmt: skip
-            waits = {one["partition"]: one["wait"] for one in unanswered if one["client_id"] == name}
+            waits = {write["partition"]: write["wait"] for write in unanswered if write["client_id"] == name}
             for during in measured:
                 _add_delays(sample, producer, during, waits, has_left=name in departed)
             producer.longest = {key: producer.longest[key] for key in sample.get("delays", ())}
@@ -195,7 +195,9 @@ def _add_delays(
         return
     longest = producer.join(member)
     longest.has_tried |= bool(waits)
-    longest.sets_timestamps |= any(_is_own_stamp(waits[one], producer.acked_ns.get(one, 0), member) for one in waits)
+    longest.sets_timestamps |= any(
+        _is_own_stamp(waits[partition], producer.acked_ns.get(partition, 0), member) for partition in waits
+    )
     silent = during.ongoing_silences(producer.name, producer.acked_ns)
     delays = Delays(wait=_longest_wait(longest, waits, member), silence=_silence(longest.silences, "ended", longest))
     quiet_ns = during.now_ns - max([member.incident_ns, *producer.acked_ns.values()])

@@ -99,7 +99,7 @@ def _has_moved_coordinator(fault: Fault, resumed: GroupResumed, state: State) ->
         return resumed["broker"] in successors
     # No takeover is known, as when the target is a coordination server or did not coordinate this group. A stop
     # is then the likelier cause. Example: a partition stays offline, and 10 s later the coordinator is restarted.
-    return fault.moments.writable_ns is None and all(isinstance(one, Fault) for one in fault.incident)
+    return fault.moments.writable_ns is None and all(isinstance(member, Fault) for member in fault.incident)
 
 
 def _impact_on_group(fault: Fault, event: GroupResumed | GroupStoodStill) -> GroupImpact:

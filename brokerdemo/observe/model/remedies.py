@@ -50,7 +50,7 @@ def _needed_brokers(state: State, key: TopicPartition, cause: Cause) -> Collecti
 
 def _spare_brokers(state: State, partition: Partition) -> int:
     """Count the registered brokers to which a replica of this partition could move."""
-    return sum(one.is_registered and broker not in partition.replicas for broker, one in state.brokers.items())
+    return sum(info.is_registered and broker not in partition.replicas for broker, info in state.brokers.items())
 
 
 def moves_due(state: State) -> dict[int, ScheduledMoves]:
@@ -72,8 +72,11 @@ def _can_move_from(state: State, lost: int, moving_first: set[int]) -> bool:
     Example: of four brokers, 1 and then 2 are lost. A partition on 1, 2 and 3 has one spare broker, and the
     replica of broker 1 takes it.
     """
-    held = (one for one in state.partitions.values() if lost in one.target and one.leader != NO_LEADER)
-    return any(_spare_brokers(state, one) > len(moving_first.intersection(one.target)) for one in held)
+    led = (partition for partition in state.partitions.values() if partition.leader != NO_LEADER)
+    held = (partition for partition in led if lost in partition.target)
+    return any(
+        _spare_brokers(state, partition) > len(moving_first.intersection(partition.target)) for partition in held
+    )
 
 
 def timers(state: State, now_ns: int) -> dict[int, ScheduledMoves]:

@@ -40,8 +40,9 @@ def outages_json(state: State, causes: Mapping[TopicPartition, Cause], now_ns: i
     # A large cluster has thousands of partitions, but few states. So find the remedies once for each state.
     alike: dict[object, list[TopicPartition]] = {}
     for key, cause in sorted(causes.items()):
-        one = state.partitions[key]
-        alike.setdefault((key.topic, cause, one.leader, one.replicas, one.isr, one.waiting_for), []).append(key)
+        partition = state.partitions[key]
+        situation = (key.topic, cause, partition.leader, partition.replicas, partition.isr, partition.waiting_for)
+        alike.setdefault(situation, []).append(key)
     # Then merge the states about which the same is said.
     grouped: dict[tuple[Cause, int, tuple[int | str, ...], int | None], list[TopicPartition]] = {}
     for keys in alike.values():

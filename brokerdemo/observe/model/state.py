@@ -125,5 +125,7 @@ class State:
 
     def coordination_leader(self) -> EnsembleLeader | None:
         """Return the ensemble's leader. A paused one may not know that it was replaced."""
-        leaders = [EnsembleLeader(name, one.epoch or 0) for name, one in self.servers.items() if one.role == "leader"]
+        leaders = [
+            EnsembleLeader(name, server.epoch or 0) for name, server in self.servers.items() if server.role == "leader"
+        ]
         return max(leaders, key=lambda leader: leader.epoch, default=None)

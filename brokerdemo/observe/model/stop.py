@@ -56,19 +56,21 @@ class Absence:
         `first_turn_ns` is when the same command asked its first broker to stop.
         """
         by_topic: dict[str, TopicOutage] = {}
-        own = (one for one in outages if self._overlaps(one, first_turn_ns))
-        for one in sorted(own, key=lambda one: (-one.ms, one.effect)):
-            longest = TopicOutage(topic=one.key.topic, partitions=[], ms=one.ms, effect=one.effect, is_ongoing=False)
-            of_topic = by_topic.setdefault(one.key.topic, longest)
-            of_topic["partitions"].append(one.key.partition)
-            of_topic["is_ongoing"] |= one.is_ongoing
+        own = (outage for outage in outages if self._overlaps(outage, first_turn_ns))
+        for outage in sorted(own, key=lambda outage: (-outage.ms, outage.effect)):
+            longest = TopicOutage(
+                topic=outage.key.topic, partitions=[], ms=outage.ms, effect=outage.effect, is_ongoing=False
+            )
+            of_topic = by_topic.setdefault(outage.key.topic, longest)
+            of_topic["partitions"].append(outage.key.partition)
+            of_topic["is_ongoing"] |= outage.is_ongoing
         return {
             "broker": self.broker,
             "action": self.action,
             "down_ms": ms_since(self.asked_ns, self.down_ns),
             "back_ms": ms_since(self.asked_ns, self.back_ns),
             "in_sync_ms": ms_since(self.asked_ns, self.in_sync_ns),
-            "outages": [{**one, "partitions": sorted(set(one["partitions"]))} for one in by_topic.values()],
+            "outages": [{**outage, "partitions": sorted(set(outage["partitions"]))} for outage in by_topic.values()],
         }
 
     def _overlaps(self, outage: Interval, first_turn_ns: float) -> bool:
@@ -88,25 +90,25 @@ class Stop(Member):
 
     def add(self, began: ev.StopBegan, state: State) -> None:
         """Add the brokers of one turn."""
-        users = [(key, one) for key, one in state.partitions.items() if key.topic not in OWN_TOPICS]
+        users = [(key, partition) for key, partition in state.partitions.items() if key.topic not in OWN_TOPICS]
         action, t_ns = began["action"], began["t_ns"]
         for broker in began["brokers"]:
-            held = frozenset(key for key, one in users if broker in one.replicas)
+            held = frozenset(key for key, partition in users if broker in partition.replicas)
             down_ns = t_ns if action == "pause" else None
             self.absences.append(Absence(broker, action, t_ns, state.broker(broker).pid, held, down_ns))
         self.next_ns, self.hides_waits = inf, action == "pause"
 
     def feed(self, event: BaseEvent, state: State) -> bool:
         """Process an event, and return True if it may have changed the report."""
-        ongoing = [one for one in self.absences if one.ended_ns == inf]
+        ongoing = [absence for absence in self.absences if absence.ended_ns == inf]
         for absence in ongoing:
             if is_a(event, ev.StopBegan) and absence.broker in event["brokers"]:
                 absence.ended_ns = event["t_ns"]
             elif absence.broker == event.get("broker"):
                 absence.feed(event, state)
-        self.hides_waits = any(one.action == "pause" and one.back_ns is None for one in self.absences)
+        self.hides_waits = any(absence.action == "pause" and absence.back_ns is None for absence in self.absences)
         return bool(ongoing) or is_a(event, ev.BrokersSampled | ev.RecordsLost | ev.PartitionsChecked)
 
     @property
     def over_ns(self) -> float:
-        return max(one.ended_ns for one in self.absences)
+        return max(absence.ended_ns for absence in self.absences)

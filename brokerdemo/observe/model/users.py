@@ -25,30 +25,30 @@ def users_report(member: Member, state: State, shown: Sequence[Interval]) -> Use
     incident, over_ns = member.incident, member.shared_over_ns
     until_ns = max(member.next_ns, member.over_ns)  # then the report of a later member takes over
     # What happens within `LATE_NS` of the end still belongs to this member, unless another has begun by then.
-    next_ns = min([incident.next_ns, *(one.t0_ns for one in incident if one.t0_ns > over_ns)])
-    outages = [one for one in shown if one.began_ns < until_ns and not _is_later_handover(one, member)]
-    outages.sort(key=lambda one: (one.is_ongoing, one.ms))  # the last one of each partition is reported
+    next_ns = min([incident.next_ns, *(member.t0_ns for member in incident if member.t0_ns > over_ns)])
+    outages = [outage for outage in shown if outage.began_ns < until_ns and not _is_later_handover(outage, member)]
+    outages.sort(key=lambda outage: (outage.is_ongoing, outage.ms))  # the last one of each partition is reported
     end_ns = min(over_ns + LATE_NS, next_ns)
-    during = [one for one in outages if one.began_ns <= end_ns]
-    losses = [(t_ns, one) for t_ns, one in state.losses.latest if member.t0_ns <= t_ns < until_ns]
+    during = [outage for outage in outages if outage.began_ns <= end_ns]
+    losses = [(t_ns, loss) for t_ns, loss in state.losses.latest if member.t0_ns <= t_ns < until_ns]
     # A loss can come to light for as long as a replica has yet to return, and to truncate its log.
     harmless_ns = min(incident.recovered_ns + LATE_NS, next_ns)
-    lost, gaps, silences = [one for t_ns, one in losses if t_ns < harmless_ns], member.gaps, member.silences
+    lost, gaps, silences = [loss for t_ns, loss in losses if t_ns < harmless_ns], member.gaps, member.silences
     if isinstance(member, Fault):
         lost += [] if member.counts_acks else _given_up(member, lost)
         gaps = {producer: _whole_gap(member, producer) for producer in gaps}
     if until_ns < inf:  # the samples are about its successor now
-        silences = {name: as_ended(one) for name, one in silences.items()}
+        silences = {name: as_ended(silence) for name, silence in silences.items()}
     return {
         "partitions": sum(key.topic not in OWN_TOPICS for key in state.partitions),
         "counts_acks": member.counts_acks,
         "is_over": incident.recovered_ns < inf,
         "lost": lost,
-        "lost_after": [one for t_ns, one in losses if t_ns >= harmless_ns],
+        "lost_after": [loss for t_ns, loss in losses if t_ns >= harmless_ns],
         "outages": _of_users(during, member),
-        "outages_after": _of_users([one for one in outages if one.began_ns > end_ns], member),
+        "outages_after": _of_users([outage for outage in outages if outage.began_ns > end_ns], member),
         "gaps": dict(sorted(gaps.items())),
-        "may_hide_waits": any(one.hides_waits for one in incident),
+        "may_hide_waits": any(member.hides_waits for member in incident),
         "silences": dict(sorted(silences.items())),
         "groups": _of_groups(during, state, member),
         "written": in_display_order(member.written),
@@ -72,11 +72,11 @@ def _given_up(fault: Fault, counted: list[Lost]) -> list[Lost]:
 
     Omit partitions that `counted` already lists, and those whose `last` offset is known only on another host.
     """
-    known = {one["partition"] for one in counted}
+    known = {loss["partition"] for loss in counted}
     return [
-        Lost(partition=one["partition"], first=one["first"], last=one["last"], is_exact=False, acks=[])
-        for one in fault.impact.given_up
-        if one["last"] is not None and not is_internal(one["partition"]) and one["partition"] not in known
+        Lost(partition=loss["partition"], first=loss["first"], last=loss["last"], is_exact=False, acks=[])
+        for loss in fault.impact.given_up
+        if loss["last"] is not None and not is_internal(loss["partition"]) and loss["partition"] not in known
     ]
 
 
@@ -89,9 +89,9 @@ def _is_later_handover(outage: Interval, member: Member) -> bool:
 def _of_users(outages: Sequence[Interval], member: Member) -> dict[str, PartitionOutage]:
     """Return the last of these outages for each partition of a user."""
     return {
-        str(one.key): {"began_ms": member.ms(one.began_ns), "ms": one.ms, "is_ongoing": one.is_ongoing}
-        for one in sorted(outages, key=lambda one: str(one.key))
-        if one.key.topic not in OWN_TOPICS
+        str(outage.key): {"began_ms": member.ms(outage.began_ns), "ms": outage.ms, "is_ongoing": outage.is_ongoing}
+        for outage in sorted(outages, key=lambda outage: str(outage.key))
+        if outage.key.topic not in OWN_TOPICS
     }
 
 
@@ -100,16 +100,16 @@ def _of_groups(outages: Sequence[Interval], state: State, member: Member) -> dic
     worst: dict[str, GroupOutage] = {}
     groups = state.groups_by_partition(member.group_ids)
     impacts = member.impact.groups if isinstance(member, Fault) else {}
-    for one in outages:
-        for group in groups.get(one.key, ()):
-            causes = one.ns_by_cause.keys() - _WITH_LEADER
+    for outage in outages:
+        for group in groups.get(outage.key, ()):
+            causes = outage.ns_by_cause.keys() - _WITH_LEADER
             # A takeover alone is that of the same leader, whose epoch has risen because a follower has left the ISR.
-            leaderless_ns = 0 if causes == {Cause.TAKING_OVER} else sum(one.ns_by_cause[cause] for cause in causes)
+            leaderless_ns = 0 if causes == {Cause.TAKING_OVER} else sum(outage.ns_by_cause[cause] for cause in causes)
             ms = max(round(leaderless_ns / NS_PER_MS, 3), worst[group]["no_coordinator_ms"] if group in worst else 0)
-            worst[group] = {"ms": one.ms, "no_coordinator_ms": ms, "is_ongoing": one.is_ongoing}
+            worst[group] = {"ms": outage.ms, "no_coordinator_ms": ms, "is_ongoing": outage.is_ongoing}
             resumed_ms = impacts[group]["resumed_ms"] if group in impacts else None
-            if resumed_ms is not None and resumed_ms > member.ms(one.began_ns):
-                worst[group]["resumed_ms"] = round(resumed_ms - member.ms(one.began_ns), 3)
+            if resumed_ms is not None and resumed_ms > member.ms(outage.began_ns):
+                worst[group]["resumed_ms"] = round(resumed_ms - member.ms(outage.began_ns), 3)
     return worst
 
 

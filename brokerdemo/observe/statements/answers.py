@@ -45,17 +45,17 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
     """Return the worst answers among the runs of a scenario, each with its run, or None if it holds for all."""
     worst: list[tuple[int | None, t.Measurement]] = []
     losses = {number: loss(reports) for number, reports in runs.items()}
-    later = [(number, one) for number in runs for one in later_losses(_users(runs[number]))]
-    if lost := [(number, one) for number, one in losses.items() if isinstance(one, t.RecordsLost)] + later:
+    later = [(number, loss) for number in runs for loss in later_losses(_users(runs[number]))]
+    if lost := [(number, loss) for number, loss in losses.items() if isinstance(loss, t.RecordsLost)] + later:
         worst.append(max(lost, key=lambda pair: pair[1].records))
-    elif no_losses := [one for one in (NoLoss.NOT_JUDGED, NoLoss.SO_FAR, NoLoss.FINAL) if one in losses.values()]:
+    elif no_losses := [loss for loss in (NoLoss.NOT_JUDGED, NoLoss.SO_FAR, NoLoss.FINAL) if loss in losses.values()]:
         worst.append((None, no_losses[0]))  # the least certain
-    if outages := [(number, one) for number in runs for one in partitions_out(runs[number])]:
+    if outages := [(number, outage) for number in runs for outage in partitions_out(runs[number])]:
         number, longest = max(outages, key=lambda pair: pair[1].ms)
         worst.append((number if longest.subjects else None, longest))  # without subjects, no run had an outage
-    if waits := [(number, one) for number in runs for one in gaps(runs[number])]:
+    if waits := [(number, gap) for number in runs for gap in gaps(runs[number])]:
         worst.append(max(waits, key=lambda pair: pair[1].ms))
-    if silent := [(number, one) for number in runs for one in _silences(runs[number])]:
+    if silent := [(number, silence) for number in runs for silence in _silences(runs[number])]:
         worst.append(max(silent, key=lambda pair: (pair[1].state != "disconnected", pair[1].ms)))
     return worst
 
@@ -64,9 +64,9 @@ def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
     """Return how many acknowledged records of users' partitions are lost."""
     if not (users := _users(reports)):
         return None
-    if lost := _distinct(one for of_fault in users for one in of_fault["lost"]):
+    if lost := _distinct(loss for report in users for loss in report["lost"]):
         return total_of(lost.values())
-    if not all(one["counts_acks"] for one in users):
+    if not all(report["counts_acks"] for report in users):
         return NoLoss.NOT_JUDGED
     if later_losses(users):
         return NoLoss.ONLY_LATER
@@ -77,26 +77,28 @@ def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
 
 def later_losses(users: Sequence[UsersReport]) -> list[t.RecordsLost]:
     """Return a statement if records were lost after all these faults were over."""
-    during = _distinct(one for of_fault in users for one in of_fault["lost"])
-    after = _distinct(one for of_fault in users for one in of_fault.get("lost_after", ()))
-    lost = [one for key, one in after.items() if key not in during]
+    during = _distinct(loss for report in users for loss in report["lost"])
+    after = _distinct(loss for report in users for loss in report.get("lost_after", ()))
+    lost = [loss for key, loss in after.items() if key not in during]
     return [total_of(lost)._replace(is_after_fault=True)] if lost else []
 
 
 def _distinct(lost: Iterable[Lost]) -> dict[object, Lost]:
     """Return each range once, because overlapping faults report the same ones."""
-    return {(one["partition"], one["first"], one["last"]): one for one in lost}
+    return {(loss["partition"], loss["first"], loss["last"]): loss for loss in lost}
 
 
 def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
     """Add up some ranges of lost offsets. Name the producers' `acks` settings only if every range has them."""
     ranges = list(lost)
     return t.RecordsLost(
-        tuple(in_display_order({one["partition"] for one in ranges})),
-        sum(one["last"] - one["first"] + 1 for one in ranges),
-        all(one["is_exact"] for one in ranges),
-        tuple(sorted({acks for one in ranges for acks in one["acks"]})) if all(one["acks"] for one in ranges) else (),
-        has_aborted=any(one.get("is_aborted") for one in ranges),
+        tuple(in_display_order({loss["partition"] for loss in ranges})),
+        sum(loss["last"] - loss["first"] + 1 for loss in ranges),
+        all(loss["is_exact"] for loss in ranges),
+        tuple(sorted({acks for loss in ranges for acks in loss["acks"]}))
+        if all(loss["acks"] for loss in ranges)
+        else (),
+        has_aborted=any(loss.get("is_aborted") for loss in ranges),
     )
 
 
@@ -105,28 +107,30 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
 
     The outages that began after the recovery come last. A statement without partitions says that none was out.
     """
-    users, led = _users(reports), frozenset(name for one in faults_among(reports) for name in one.get("led", ()))
-    during = _statements_of([one["outages"] for one in users], users, led)
-    during = [one._replace(omits_slow_writes=_has_slow_fault(reports)) for one in during]
+    users, led = _users(reports), frozenset(name for fault in faults_among(reports) for name in fault.get("led", ()))
+    during = _statements_of([report["outages"] for report in users], users, led)
+    during = [outage._replace(omits_slow_writes=_has_slow_fault(reports)) for outage in during]
     if not during and _has_spared_users(reports):
         during = [t.PartitionsOut((), 0.0, is_ongoing=False)]
-    after = _statements_of([one["outages_after"] for one in users], users, led)
-    return [*during, *(one._replace(is_after_fault=True) for one in after)]
+    after = _statements_of([report["outages_after"] for report in users], users, led)
+    return [*during, *(outage._replace(is_after_fault=True) for outage in after)]
 
 
 def _statements_of(
     of_reports: Iterable[Mapping[str, PartitionOutage]], users: Sequence[UsersReport], led: frozenset[str]
 ) -> list[t.PartitionsOut]:
     """Return one statement for each group of partitions whose worst outages have a similar length."""
-    mildest_first = sorted((item for one in of_reports for item in one.items()), key=lambda item: _severity(item[1]))
+    mildest_first = sorted(
+        (item for report in of_reports for item in report.items()), key=lambda item: _severity(item[1])
+    )
     outages = dict(mildest_first)
-    total = max((one["partitions"] for one in users), default=0)
-    written = {name for one in users for name in one.get("written", ())}
+    total = max((report["partitions"] for report in users), default=0)
+    written = {name for report in users for name in report.get("written", ())}
     return [
         t.PartitionsOut(
-            _important_first(names, outages, led, written), one["ms"], one["is_ongoing"], len(names) == total
+            _important_first(names, outages, led, written), outage["ms"], outage["is_ongoing"], len(names) == total
         )
-        for one, names in _similar_outages(outages)
+        for outage, names in _similar_outages(outages)
     ]
 
 
@@ -195,20 +199,23 @@ def _has_spared_users(reports: Reports) -> bool:
 def _has_slow_fault(reports: Reports) -> bool:
     """Return True if one of these faults is a slow link or a slow disk."""
     # A full or failing disk has a `delay_ms` of 0.
-    return any(one.get("delay_ms") or ("disk" in one and one["disk"]["delay_ms"]) for one in faults_among(reports))
+    return any(
+        fault.get("delay_ms") or ("disk" in fault and fault["disk"]["delay_ms"]) for fault in faults_among(reports)
+    )
 
 
 def gaps(reports: Reports) -> list[t.ProducerGap]:
     """Return the longest wait of each of the users' producers, the longest first. There is none if none was writing."""
     users = _users(reports)
     # While a partition is out, no wait is final: the producer may have a record for it that no broker has seen.
-    may_grow = any(outage["is_ongoing"] for one in users for outage in one["outages"].values())
+    may_grow = any(outage["is_ongoing"] for report in users for outage in report["outages"].values())
     may_grow |= any("stop" in report and measurements.is_lasting(report) for report in reports)
-    is_over, may_hide = all(one.get("is_over") for one in users), any(one.get("may_hide_waits") for one in users)
-    latest_first = [one["gaps"] for one in reversed(users)]
+    is_over = all(report.get("is_over") for report in users)
+    may_hide = any(report.get("may_hide_waits") for report in users)
+    latest_first = [report["gaps"] for report in reversed(users)]
     longest = []
     for producer in set[str]().union(*latest_first):
-        of_faults = [of_fault[producer] for of_fault in latest_first if producer in of_fault]
+        of_faults = [report[producer] for report in latest_first if producer in report]
         gap = longest_with_others(of_faults)
         # Samples update only the latest fault's gaps, so the field `may_grow` of an earlier fault's gap is out of date.
         is_ongoing = may_grow or gap.get("is_ongoing", False) or not is_final(of_faults[0])
@@ -233,15 +240,15 @@ def silence_of(producer: str, silence: Silence) -> t.ProducerSilent:
 def _silences(reports: Reports) -> Iterator[t.ProducerSilent]:
     """Yield the present or else the longest silence of each producer, unless its longest wait says the same."""
     users, waits_ms = _users(reports), {gap.producer: gap.ms for gap in gaps(reports)}
-    of_faults = [one.get("silences", {}) for one in users]
+    of_faults = [report.get("silences", {}) for report in users]
     for name in sorted(set[str]().union(*of_faults)):
-        silences = (of_fault[name] for of_fault in of_faults if name in of_fault)
-        longest = max(silences, key=lambda one: (one["state"] != "disconnected", one["ms"]))
+        silences = (report[name] for report in of_faults if name in report)
+        longest = max(silences, key=lambda silence: (silence["state"] != "disconnected", silence["ms"]))
         # Samples update only the latest fault, so only its report knows the present.
         latest = of_faults[-1].get(name)
         longest = latest if latest is not None and latest["state"] != "ended" else as_ended(longest)
         if longest["state"] in ("cut_off", "disconnected") or longest["ms"] > waits_ms.get(name, 0) + NOTABLE_MS:
-            yield silence_of(name, longest)._replace(is_after_incident=all(one.get("is_over") for one in users))
+            yield silence_of(name, longest)._replace(is_after_incident=all(report.get("is_over") for report in users))
 
 
 def _of_producers(reports: Reports) -> list[t.Measurement]:
@@ -259,7 +266,7 @@ def _rank_of_silence(silent: t.ProducerSilent) -> tuple[bool, bool, float, str]:
 
 def _groups_out(users: Sequence[UsersReport]) -> list[t.GroupsOut]:
     """Return the longest outage of each consumer group, the longest first. Similar ones share a statement."""
-    outages = [item for one in users for item in sorted(one.get("groups", {}).items())]
+    outages = [item for report in users for item in sorted(report.get("groups", {}).items())]
     statements: dict[object, t.GroupsOut] = {}
     named: set[str] = set()
     for group, outage in sorted(outages, key=lambda item: _severity(item[1]), reverse=True):

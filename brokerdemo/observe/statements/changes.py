@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
+from operator import attrgetter
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from brokerdemo import znodes
@@ -55,13 +56,13 @@ def observed_in(history: Sequence[Entry], state: State) -> list[Observed]:
 def dated_in(history: Sequence[Entry], state: State) -> list[Observed]:
     """Return the changes in these entries in the order of their times, each with a single subject."""
     entries = _without_corrections([*_without_brief_outages(history)])
-    return sorted(_dated(entries, state), key=lambda one: one.t_ns)
+    return sorted(_dated(entries, state), key=attrgetter("t_ns"))
 
 
 def merged_in(selected: Iterable[Observed], history: Sequence[Entry], state: State) -> list[Observed]:
     """Merge similar ones among some changes from `dated_in`, and add the slow writes and the votes of the history."""
-    changes = _merged(sorted(selected, key=lambda one: one.t_ns))
-    return sorted([*changes, *_slow_writes(history), *_votes(history, len(state.voters()))], key=lambda one: one.t_ns)
+    changes = _merged(sorted(selected, key=attrgetter("t_ns")))
+    return sorted([*changes, *_slow_writes(history), *_votes(history, len(state.voters()))], key=attrgetter("t_ns"))
 
 
 # --- the statements for one entry
@@ -323,7 +324,7 @@ def _without_corrections(history: Sequence[Entry]) -> list[Entry]:
     read 80 ms later still finds it. That was no election.
     """
     pairs = pairwise(entry for entry in history if isinstance(entry, ControllerChange))
-    void = {id(one) for end, read in pairs if end.before and end.before == read.after for one in (end, read)}
+    void = {id(observed) for end, read in pairs if end.before and end.before == read.after for observed in (end, read)}
     return [entry for entry in history if id(entry) not in void]
 
 
@@ -341,11 +342,15 @@ def without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:
         return WritesStep.RESUMED if t.variant_of(change) is WritesStep.ALL_RESUMED else t.variant_of(change)
 
     # Time is divided into slots of `BURST_NS`. "About the same time" is the same slot or an adjacent one.
-    of_users = {(kind(one.statement), one.t_ns // BURST_NS) for one in changes if not is_of_internal(one.statement)}
-    for one in changes:
-        nearby = ((kind(one.statement), one.t_ns // BURST_NS + offset) for offset in (-1, 0, 1))
-        if not is_of_internal(one.statement) or of_users.isdisjoint(nearby):
-            yield one
+    of_users = {
+        (kind(observed.statement), observed.t_ns // BURST_NS)
+        for observed in changes
+        if not is_of_internal(observed.statement)
+    }
+    for observed in changes:
+        nearby = ((kind(observed.statement), observed.t_ns // BURST_NS + offset) for offset in (-1, 0, 1))
+        if not is_of_internal(observed.statement) or of_users.isdisjoint(nearby):
+            yield observed
 
 
 def _merged(changes: Iterable[Observed]) -> Iterator[Observed]:
@@ -357,18 +362,18 @@ def _merged(changes: Iterable[Observed]) -> Iterator[Observed]:
     groups: dict[int, list[Observed]] = {}  # by the number of the first member, in the order of the last
     open_groups: dict[object, int] = {}  # by merge key: the number of the group that can still grow
     latest: dict[object, tuple[object, int]] = {}  # by subject: the merge key and the group of its latest change
-    for number, one in enumerate(changes):
-        statement, key, subject = one.statement, _merge_key(one.statement), _subject(one.statement)
+    for number, observed in enumerate(changes):
+        statement, key, subject = observed.statement, _merge_key(observed.statement), _subject(observed.statement)
         # Close the groups that must stay above this change.
         for previous_key, previous in (latest[s] for s in (subject, _precondition(statement)) if s in latest):
             if open_groups.get(previous_key) == previous:
                 del open_groups[previous_key]
         # Begin a group unless a recent one is open.
-        if key not in open_groups or one.t_ns - groups[open_groups[key]][0].t_ns > _window_ns(statement):
+        if key not in open_groups or observed.t_ns - groups[open_groups[key]][0].t_ns > _window_ns(statement):
             open_groups[key] = number
         first = open_groups[key]
         groups[first] = groups.pop(first, [])  # this moves it to the end
-        groups[first].append(one)
+        groups[first].append(observed)
         latest[subject] = key, first
         if _is_barrier(statement):
             open_groups.clear()
@@ -426,16 +431,18 @@ def _merge_key(statement: Listed) -> object:
 
 def _combined(group: Sequence[Observed]) -> Observed:
     """Return the last change of a group, with the subjects of all. Counts add up, and differing epochs are dropped."""
-    statements, last = [one.statement for one in group], group[-1]
+    statements, last = [observed.statement for observed in group], group[-1]
     subjects = tuple(subject for statement in statements for subject in statement.subjects)
     combined = last.statement._replace(subjects=subjects)  # type: ignore[arg-type]  # they all have the same type
     if isinstance(combined, t.LeaderChanged) and any(statement[1:] != combined[1:] for statement in statements):
         combined = combined._replace(epoch=None)
     if isinstance(combined, t.Truncated):
-        parts = [one for one in statements if isinstance(one, t.Truncated)]
+        parts = [statement for statement in statements if isinstance(statement, t.Truncated)]
         # By `_merge_key`, all counts are known if one is. `or 0` is only for the type checker.
-        acknowledged = None if combined.acknowledged is None else sum(one.acknowledged or 0 for one in parts)
-        combined = combined._replace(records=sum(one.records for one in parts), acknowledged=acknowledged)
+        acknowledged = (
+            None if combined.acknowledged is None else sum(truncation.acknowledged or 0 for truncation in parts)
+        )
+        combined = combined._replace(records=sum(truncation.records for truncation in parts), acknowledged=acknowledged)
     return last._replace(statement=combined)
 
 
@@ -449,8 +456,8 @@ def _slow_writes(history: Iterable[Entry]) -> Iterator[Observed]:
             period = periods.pop() + period
         periods.append(period)
     for period in periods:
-        began_ns, longest_ns = min(one.began_ns for one in period), max(one.longest_ns for one in period)
-        names, ended = tuple({str(one.key): None for one in period}), period[-1].evidence
+        began_ns, longest_ns = min(wait.began_ns for wait in period), max(wait.longest_ns for wait in period)
+        names, ended = tuple({str(wait.key): None for wait in period}), period[-1].evidence
         lasted_ms = (ended["t_ns"] - began_ns) / NS_PER_MS
         yield Observed(began_ns, t.SlowWrites(names, longest_ns / NS_PER_MS, lasted_ms), ended)
 
@@ -470,7 +477,7 @@ def _votes(history: Iterable[Entry], voters: int) -> Iterator[Observed]:
             continue
         # The candidate's own vote may be reported later than this one.
         choices = {vote["leader"]: vote["leader"]}
-        choices |= {name: one["leader"] for name, one in votes.items() if one["round"] == vote["round"]}
+        choices |= {name: ballot["leader"] for name, ballot in votes.items() if ballot["round"] == vote["round"]}
         count = list(choices.values()).count(vote["leader"])
         voted = t.Voted((change.server,), vote["leader"], _deciding_field(vote, before), count, voters)
         yield Observed(vote["t_ns"], voted, vote)

@@ -62,7 +62,8 @@ def _trouble(broker: Broker) -> str | None:
 def offline(state: State) -> list[t.Offline]:
     """Return the partitions that wait for a broker that is not live, unless they are only the prober's."""
     conditions = []
-    for brokers, keys in grouped((_awaited(state, one), key) for key, one in sorted(state.partitions.items())):
+    awaited = ((_awaited(state, partition), key) for key, partition in sorted(state.partitions.items()))
+    for brokers, keys in grouped(awaited):
         replicas = {str(key): state.partitions[key].replicas for key in keys if key.topic != PROBER_TOPIC}
         if not replicas:
             continue
@@ -80,9 +81,9 @@ def _awaited(state: State, partition: Partition) -> tuple[int, ...]:
 def unwritable(state: State) -> list[t.Unwritable]:
     """Return the user partitions that take no writes with `acks=all`, except those that `offline` returns."""
     reasons = (
-        ((cause.effect, why(cause, state.settings.min_isr(key, one))), str(key))
-        for key, one in _users(state)
-        if (cause := cause_of(state, key, one)) and not _awaited(state, one)
+        ((cause.effect, why(cause, state.settings.min_isr(key, partition))), str(key))
+        for key, partition in _users(state)
+        if (cause := cause_of(state, key, partition)) and not _awaited(state, partition)
     )
     return [t.Unwritable(names, effect, reason) for (effect, reason), names in grouped(reasons)]
 
@@ -93,10 +94,10 @@ def would_block(state: State, brokers: Sequence[int], known: Container[str] = ()
     Leave out the partitions that are `known`. Return None if there is no other.
     """
     needed: dict[str, set[int]] = {}
-    for key, one in [*_users(state), *((key, state.partitions[key]) for key in state.groups_by_partition())]:
-        is_writable = cause_of(state, key, one) in (None, Cause.TAKING_OVER)
-        is_minimal = is_writable and len(one.isr) <= state.settings.min_isr(key, one)
-        if is_minimal and str(key) not in known and (members := set(one.isr).intersection(brokers)):
+    for key, partition in [*_users(state), *((key, state.partitions[key]) for key in state.groups_by_partition())]:
+        is_writable = cause_of(state, key, partition) in (None, Cause.TAKING_OVER)
+        is_minimal = is_writable and len(partition.isr) <= state.settings.min_isr(key, partition)
+        if is_minimal and str(key) not in known and (members := set(partition.isr).intersection(brokers)):
             needed[str(key)] = members
     return t.WouldBlock(tuple(needed), tuple(sorted(set[int]().union(*needed.values())))) if needed else None
 
@@ -104,9 +105,9 @@ def would_block(state: State, brokers: Sequence[int], known: Container[str] = ()
 def of_outages(outages: Iterable["Outage"]) -> list[t.Unwritable | t.PartitionsAre]:
     """Return the conditions for the outages of a report or a check. Those of users' partitions come first."""
     reasons = (
-        ((one.get("cause") == Cause.STALLED.name.lower(), one["effect"], one["why"]), name)
-        for one in outages
-        for name in one["partitions"]
+        ((outage.get("cause") == Cause.STALLED.name.lower(), outage["effect"], outage["why"]), name)
+        for outage in outages
+        for name in outage["partitions"]
     )
     conditions = [
         t.PartitionsAre(names, t.PartitionState.PROBER_WAITS) if is_stall else t.Unwritable(names, effect, reason)
@@ -117,17 +118,17 @@ def of_outages(outages: Iterable["Outage"]) -> list[t.Unwritable | t.PartitionsA
 
 def under_replicated(state: State) -> list[t.PartitionsAre]:
     """Return the user partitions that have a leader, but lack an in-sync replica."""
-    led = ((key, one) for key, one in _users(state) if one.leader != NO_LEADER)
-    missing = ((tuple(sorted(set(one.replicas) - set(one.isr))), str(key)) for key, one in led)
+    led = ((key, partition) for key, partition in _users(state) if partition.leader != NO_LEADER)
+    missing = ((tuple(sorted(set(partition.replicas) - set(partition.isr))), str(key)) for key, partition in led)
     return [t.PartitionsAre(names, t.PartitionState.UNDER_REPLICATED, brokers) for brokers, names in grouped(missing)]
 
 
 def moving(state: State) -> list[t.PartitionsAre]:
     """Return the user partitions that are being reassigned, grouped by the brokers that get a new replica."""
-    adding = ((tuple(sorted(one.adding)), str(key)) for key, one in _users(state))
+    adding = ((tuple(sorted(partition.adding)), str(key)) for key, partition in _users(state))
     return [t.PartitionsAre(names, t.PartitionState.MOVING, to) for to, names in grouped(adding)]
 
 
 def _users(state: State) -> list[tuple[TopicPartition, Partition]]:
     """Return the partitions of users' topics, in order."""
-    return sorted((key, one) for key, one in state.partitions.items() if key.topic not in OWN_TOPICS)
+    return sorted((key, partition) for key, partition in state.partitions.items() if key.topic not in OWN_TOPICS)

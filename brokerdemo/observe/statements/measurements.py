@@ -143,11 +143,11 @@ def replicated(reports: Reports) -> t.Replicated | None:
     checked = [report for report in reports if "moments" in report]
     ms = _latest_ms(reports, ((report, report["moments"]["replicated_ms"]) for report in checked))
     # `replicated_ms` is never below `writable_ms`. Unless a broker was lost, it is reported only if it is higher.
-    is_later = any(one["replicated_ms"] != one["writable_ms"] for one in (report["moments"] for report in checked))
-    if ms == 0 or not (is_later or any("stop" in one or one.get("lost_brokers") for one in checked)):
+    is_later = any(report["moments"]["replicated_ms"] != report["moments"]["writable_ms"] for report in checked)
+    if ms == 0 or not (is_later or any("stop" in report or report.get("lost_brokers") for report in checked)):
         return None
     # An `ms` of None means "not yet". Only the last fault's later faults are all outside of `reports`.
-    shared = [one["moments"].get("shared_with", {}).get("replicated", []) for one in faults_among(checked)]
+    shared = [report["moments"].get("shared_with", {}).get("replicated", []) for report in faults_among(checked)]
     return t.Replicated(ms, tuple(shared[-1] if shared else ()))
 
 
@@ -178,8 +178,8 @@ def records(reports: Reports) -> t.RecordsChecked | None:
 
 def given_up(reports: Reports) -> t.RecordsGivenUp | None:
     """Return the records that these faults have given up, each range once, or None if there are none."""
-    ranges = (one for report in faults_among(reports) for one in report.get("given_up", ()))
-    lost = {(one["partition"], one["first"]): one for one in ranges}
+    ranges = (loss for report in faults_among(reports) for loss in report.get("given_up", ()))
+    lost = {(loss["partition"], loss["first"]): loss for loss in ranges}
     return t.RecordsGivenUp(tuple(lost.values())) if lost else None
 
 
@@ -229,6 +229,6 @@ def notes_of(report: FaultReport) -> Iterator[t.Statement]:
     if "exit" in report:
         yield t.FaultBegan((report["target"],), report)
     # Only these two change what the times count from. The others follow from `detected_by` and `conditions`.
-    yield from (one for one in circumstances(report) if one in (Method.DELETION_SEEN, Method.EXIT_SEEN))
+    yield from (method for method in circumstances(report) if method in (Method.DELETION_SEEN, Method.EXIT_SEEN))
     # `still_ms` is None for a group that has only reached a new coordinator.
-    yield from (t.Rebalanced((one["group"],), one["still_ms"]) for one in report["groups"] if one["still_ms"])
+    yield from (t.Rebalanced((group["group"],), group["still_ms"]) for group in report["groups"] if group["still_ms"])

@@ -48,10 +48,10 @@ def summary_of(history: Sequence[Entry], state: State) -> list[Observed]:
     if state.has_user_topics:
         moves = [move for move in moves if not is_internal(move.partition)]
     steps = _without_registrations_after_start(_without_steps_of(moves, [*without_internal(dated)]))
-    needed = [one for one in steps if not _is_routine(one.statement, state)]
+    needed = [observed for observed in steps if not _is_routine(observed.statement, state)]
     # `new_coordinators` needs the unfiltered `dated`, because the filters drop changes of `__consumer_offsets`.
     rows = [*merged_in([*needed, *new_coordinators(dated, state)], history, state), *_reassignments(moves)]
-    return sorted(rows, key=lambda one: one.t_ns)
+    return sorted(rows, key=lambda observed: observed.t_ns)
 
 
 def new_coordinators(dated: Sequence[Observed], state: State) -> Iterator[Observed]:
@@ -85,14 +85,14 @@ def _is_routine(change: Listed, state: State) -> bool:
 def _without_registrations_after_start(dated: Iterator[Observed]) -> Iterator[Observed]:
     """Leave out `/workers/2 is created` just after `broker 2 starts`. A registration that comes late is news."""
     started_ns: dict[str, int] = {}
-    for one in dated:
-        match one.statement:
+    for observed in dated:
+        match observed.statement:
             case t.ProcessChanged((broker,), ProcessStep.STARTED):
-                started_ns[f"{znodes.WORKERS}/{broker}"] = one.t_ns
+                started_ns[f"{znodes.WORKERS}/{broker}"] = observed.t_ns
             case t.ZnodeChanged((path,), exists=True) if path in started_ns:
-                if one.t_ns - started_ns.pop(path) < REGISTERS_WITHIN_NS:
+                if observed.t_ns - started_ns.pop(path) < REGISTERS_WITHIN_NS:
                     continue
-        yield one
+        yield observed
 
 
 # --- reassignments
@@ -125,18 +125,20 @@ def _without_steps_of(moves: Sequence[_Move], dated: Sequence[Observed]) -> Iter
     for move in moves:
         by_partition[move.partition].append(move)
     out: set[str] = set()  # the partitions that take no writes at this point of the list
-    for one in dated:
-        match change := one.statement:
+    for observed in dated:
+        match change := observed.statement:
             case t.WritesChanged(names, WritesStep.STOPPED | WritesStep.TOO_FEW_IN_SYNC):
                 out.update(names)
             case t.WritesChanged(names):
                 out.difference_update(names)
             case t.LeaderChanged((name,)) | t.ReplicaChanged((name,)):
-                during = (m for m in by_partition[name] if m.began_ns - BURST_NS <= one.t_ns <= _end_ns(m) + BURST_NS)
+                during = (
+                    m for m in by_partition[name] if m.began_ns - BURST_NS <= observed.t_ns <= _end_ns(m) + BURST_NS
+                )
                 if own := next((move for move in during if _is_step_of(move, change, is_out=name in out)), None):
                     own.elections.extend([change] if isinstance(change, t.LeaderChanged) else [])
                     continue
-        yield one
+        yield observed
 
 
 def _end_ns(move: _Move) -> int:
@@ -169,14 +171,14 @@ def _reassignments(moves: Sequence[_Move]) -> Iterator[Observed]:
     for plan in chain.from_iterable(map(_split_by_end, _plans(moves))):
         left = {broker for move in plan for broker in move.old if broker not in move.new}
         is_one_way = left.isdisjoint(broker for move in plan for broker in move.new if broker not in move.old)
-        rows = [plan] if is_one_way else [same for _, same in grouped(((one.old, one.new), one) for one in plan)]
+        rows = [plan] if is_one_way else [same for _, same in grouped(((move.old, move.new), move) for move in plan)]
         for row in rows:
             last = max(row, key=_end_ns)
             leaders = tuple(
-                t.MovedLeader(one.partition, change.old, change.new) for one in row for change in one.elections
+                t.MovedLeader(move.partition, change.old, change.new) for move in row for change in move.elections
             )
-            replicas = tuple(t.MovedReplicas(one.old, one.new) for one in row)
-            statement = t.Reassigned(tuple(one.partition for one in row), replicas, leaders)
+            replicas = tuple(t.MovedReplicas(move.old, move.new) for move in row)
+            statement = t.Reassigned(tuple(move.partition for move in row), replicas, leaders)
             yield Observed(_end_ns(last), statement, last.ended)
 
 

@@ -322,7 +322,7 @@ def _new_leaders(reassigned: t.Reassigned, most: int) -> str:
     """Word the changes of leaders that belong to some moves, as an addition to their row."""
     if not (leaders := reassigned.leaders):
         return ""
-    if len(leaders) == len(reassigned.subjects) and len({one[1:] for one in leaders}) == 1:
+    if len(leaders) == len(reassigned.subjects) and len({leader[1:] for leader in leaders}) == 1:
         return f", leader {_succession(*leaders[0][1:])}"
     return "; " + some((f"{name}: leader {_succession(old, new)}" for name, old, new in sorted(leaders)), most)
 

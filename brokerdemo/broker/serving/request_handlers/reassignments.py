@@ -67,26 +67,29 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
     def begin(topic: Topic) -> Topic:
         begun.clear()
         known = {*apis.metadata.brokers, *apis.metadata.absent_brokers()}
-        for one in asked.partitions:
-            result = results[one.partition_index] = ReassignablePartitionResponse(partition_index=one.partition_index)
+        for requested in asked.partitions:
+            number = requested.partition_index
+            result = results[number] = ReassignablePartitionResponse(partition_index=number)
             with errors_in(result):
-                moved = _moved(topic.partitions, one, known, apis.metadata.draining.brokers)
-                if moved != topic.partitions[one.partition_index]:
-                    begun[one.partition_index] = moved
+                moved = _moved(topic.partitions, requested, known, apis.metadata.draining.brokers)
+                if moved != topic.partitions[number]:
+                    begun[number] = moved
         return replace(topic, partitions={**topic.partitions, **begun}, placed_without=(), grows_to=0)
 
     try:
         before = (await change_topic(apis, asked.name, begin)).partitions
     except KafkaError as error:
-        for one in asked.partitions:
-            results[one.partition_index] = ReassignablePartitionResponse(
-                partition_index=one.partition_index, error_code=error.code, error_message=str(error)
+        for requested in asked.partitions:
+            results[requested.partition_index] = ReassignablePartitionResponse(
+                partition_index=requested.partition_index, error_code=error.code, error_message=str(error)
             )
     else:
 
         def seen() -> bool:
             known = {number: apis.metadata.partition(asked.name, number) for number in begun}
-            return all(one is None or one.assignment != before[number] for number, one in known.items())
+            return all(
+                partition is None or partition.assignment != before[number] for number, partition in known.items()
+            )
 
         # Wait for the cache, so that an immediate ListPartitionReassignments shows the change.
         await apis.metadata.until(seen, SEEN_WITHIN_S)

@@ -162,7 +162,7 @@ def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[in
     """Choose the replicas of new partitions. Raises `KafkaError` if the cluster has too few brokers."""
     metadata = apis.metadata
     existing = {
-        (one.name, p): found.replicas for one in metadata.topics.values() for p, found in one.partitions.items()
+        (topic.name, p): found.replicas for topic in metadata.topics.values() for p, found in topic.partitions.items()
     }
     racks, absent = metadata.placement_candidates()
     try:
@@ -248,10 +248,10 @@ async def _write(apis: KafkaApis, creations: Sequence[_Creation]) -> None:
     Every broker lists all topics after each multi, so one multi per topic would take quadratic time. A multi that is
     too large, or that fails because of one of its topics, is split in half.
     """
-    writes = [write for one in creations for write in one.writes]
+    writes = [write for creation in creations for write in creation.writes]
     size_bytes = sum(OPERATION_OVERHEAD_BYTES + len(write.path) + len(write.value) for write in writes)
     if len(creations) == 1 or (0 < len(writes) < MULTI_OPERATIONS_MAX and size_bytes <= MULTI_BYTES_MAX):
-        checks = dict.fromkeys(check for one in creations for check in one.checks)
+        checks = dict.fromkeys(check for creation in creations for check in creation.checks)
         try:
             with suppress(*OUTCOME_UNKNOWN):  # `_Creation.wait` shows whether it succeeded
                 await apis.session_for_writes().multi([*map(translate, [*checks, *writes])])
@@ -368,11 +368,11 @@ async def create_topics(apis: KafkaApis, request: Request, pending: PendingRespo
 
 def _validated(apis: KafkaApis, asked: CreatableTopic) -> _Creation:
     """Return the topic that a client has asked for. Raise `KafkaError` if the topic or a setting is invalid."""
-    assignment = {one.partition_index: tuple(one.broker_ids) for one in asked.assignments}
+    assignment = {assignment.partition_index: tuple(assignment.broker_ids) for assignment in asked.assignments}
     topic = check_topic(apis, asked.name, asked.num_partitions, asked.replication_factor, assignment)
-    if empty := [one.name for one in asked.configs if one.value is None]:
+    if empty := [config.name for config in asked.configs if config.value is None]:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"{empty[0]} needs a value")
-    config = {one.name: one.value for one in asked.configs if one.value is not None}
+    config = {config.name: config.value for config in asked.configs if config.value is not None}
     check_config(apis, TOPIC, config)
     return _Creation(apis, asked.name, topic, config)
 
@@ -386,13 +386,13 @@ def _describe(apis: KafkaApis, creation: _Creation, result: CreatableTopicResult
     settings = replace(apis.live.present, topics={name: SETTINGS.check(TOPIC, creation.config)[0]})
     result.configs = [
         CreatableTopicConfigs(
-            name=one.name,
-            value=one.value,
-            read_only=one.read_only,
-            config_source=one.config_source,
-            is_sensitive=one.is_sensitive,
+            name=config.name,
+            value=config.value,
+            read_only=config.read_only,
+            config_source=config.config_source,
+            is_sensitive=config.is_sensitive,
         )
-        for one in describe_topic(settings, name, size.replication_factor)
+        for config in describe_topic(settings, name, size.replication_factor)
     ]
 
 
@@ -483,7 +483,7 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
         placed = {present + number: replicas for number, replicas in _place(apis, added, replication_factor).items()}
         topic = topic.leaving_out(apis.metadata.absent_brokers())
     else:
-        placed = {number: tuple(one.broker_ids) for number, one in enumerate(asked.assignments, present)}
+        placed = {number: tuple(assignment.broker_ids) for number, assignment in enumerate(asked.assignments, present)}
         if len(placed) != added:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
