@@ -1,8 +1,8 @@
-"""Arms request faults, and performs the supervisor's part each time that one is triggered (a strike).
+"""Arms request faults, and performs the supervisor's part each time that one is triggered.
 
-`status` lists a rule (`r1`) until it has been triggered the requested number of times, or is healed. Each strike is
-recorded as a separate fault (`f7`) with a timeline: either a kill of the broker, or a fault of the kind `request` that
-is healed immediately.
+`status` lists a rule (`r1`) until it has been triggered the requested number of times, or is healed. Each time that it
+triggers, a separate fault (`f7`) with a timeline is recorded: either a kill of the broker, or a fault of the kind
+`request` that is healed immediately.
 """
 
 import os
@@ -32,23 +32,23 @@ RULES_KEPT_MAX = 100
 """How many disarmed rules are remembered, together with their tally files."""
 ACKNOWLEDGEMENT_READ_S = 0.1
 """The delay before a stopped leader is killed, so that the client reads its acknowledgement before the reset."""
-_SIGNALS = {
-    Action.KILL_CLIENT: (0, signal.SIGKILL),
-    Action.STOP_CLIENT: (signal.SIGTERM, 0),
+_SIGNALS: dict[Action, tuple[int | None, int | None]] = {
+    Action.KILL_CLIENT: (None, signal.SIGKILL),
+    Action.STOP_CLIENT: (signal.SIGTERM, None),
     Action.PAUSE_CLIENT: (signal.SIGSTOP, signal.SIGCONT),
 }
-"""The signals that a client gets at the start and at the end of the fault's duration; 0 for none."""
+"""The signals that a client gets at the start and at the end of the fault's duration."""
 
 
 @dataclass(slots=True)
-class _Armed:
+class _ArmedRule:
     name: str
     rule: Rule
     tally: Tally
     pid: int | None
     """The client process that the fault signals. If it is None, the caller that armed the rule must do that."""
     pid_start_time: int | None
-    strikes: int = 0
+    times_triggered: int = 0
     faults: list[FaultReport] = field(default_factory=list)
     """One fault report for each time that the rule was triggered and the supervisor has finished its part."""
 
@@ -70,8 +70,8 @@ class RequestFaults:
         self._injector = injector
         self._nursery = nursery
         self._number = 0
-        self._armed: dict[str, _Armed] = {}
-        self._known: dict[str, _Armed] = {}
+        self._armed: dict[str, _ArmedRule] = {}
+        self._known: dict[str, _ArmedRule] = {}
         """Armed and disarmed rules, because a broker's event may arrive after its rule was healed."""
         self._disarmed: deque[str] = deque()
 
@@ -90,7 +90,7 @@ class RequestFaults:
         except OSError as error:
             what = f"the fault cannot be armed: {self._directory} is not writable"
             raise ClusterError(Code.ENVIRONMENT, what, str(error), "brokerdemo doctor") from None
-        armed = _Armed(name, rule, tally, pid, pid and start_time(pid))
+        armed = _ArmedRule(name, rule, tally, pid, None if pid is None else start_time(pid))
         self._armed[name] = self._known[name] = armed
         self._log.emit({"event": "request_fault_armed", "rule": name, "at": str(rule)})
         await self._announce()
@@ -105,7 +105,7 @@ class RequestFaults:
             await self._announce()
         return disarmed
 
-    async def completed_strikes(self, name: str, at_least: int) -> list[FaultReport]:
+    async def completed_faults(self, name: str, at_least: int) -> list[FaultReport]:
         """Wait until a rule has been triggered `at_least` times, including any kills, and return the fault reports."""
         armed = self._known.get(name)
         if armed is None:
@@ -122,7 +122,7 @@ class RequestFaults:
         armed = self._armed.pop(name)
         armed.tally.disarm()
         self._log.emit(
-            {"event": "request_fault_disarmed", "rule": name, "at": str(armed.rule), "strikes": armed.strikes}
+            {"event": "request_fault_disarmed", "rule": name, "at": str(armed.rule), "strikes": armed.times_triggered}
         )
         self._disarmed.append(name)
         if len(self._disarmed) > RULES_KEPT_MAX:
@@ -142,7 +142,7 @@ class RequestFaults:
     def may_kill_broker(self) -> bool:
         """True while a rule can make a broker stop itself with SIGSTOP, or such a broker has yet to be killed."""
         killing = (armed for armed in self._known.values() if armed.rule.point.kills_broker)
-        return any(armed.name in self._armed or len(armed.faults) < armed.strikes for armed in killing)
+        return any(armed.name in self._armed or len(armed.faults) < armed.times_triggered for armed in killing)
 
     def on_strike(self, event: RequestFaultStruck) -> None:
         """Start the supervisor's part of a request fault when a broker reports it.
@@ -150,11 +150,11 @@ class RequestFaults:
         This is a listener of the event log.
         """
         if armed := self._known.get(event["rule"]):
-            armed.strikes += 1
+            armed.times_triggered += 1
             point = armed.rule.point
             if point.error and point.ms:
                 self._nursery.start_soon(self._heal_later, armed.name, point.ms)
-            elif armed.strikes >= armed.rule.times and armed.name in self._armed and not armed.tally.holds:
+            elif armed.times_triggered >= armed.rule.times and armed.name in self._armed and not armed.tally.holds:
                 self._disarm(armed.name)
                 self._nursery.start_soon(self._announce)
             self._nursery.start_soon(self._complete, armed, event)
@@ -163,7 +163,7 @@ class RequestFaults:
         await trio.sleep(ms / 1000)
         await self.heal([name])
 
-    async def _signal_client(self, armed: _Armed, pid: int) -> None:
+    async def _signal_client(self, armed: _ArmedRule, pid: int) -> None:
         """Send the client the signals before and after the fault's duration, and then release its request."""
         point = armed.rule.point
         before, after = _SIGNALS[point.action]
@@ -175,31 +175,31 @@ class RequestFaults:
         if point.action in HOLDS:
             await self.heal([armed.name])
 
-    async def _complete(self, armed: _Armed, struck: RequestFaultStruck) -> None:
-        point, broker = armed.rule.point, struck["broker"]
+    async def _complete(self, armed: _ArmedRule, event: RequestFaultStruck) -> None:
+        point, broker = armed.rule.point, event["broker"]
         if point.action is Action.KILL_LEADER_AHEAD:
             await trio.sleep(ACKNOWLEDGEMENT_READ_S)
         elif point.action in _SIGNALS and armed.pid is not None:
             await self._signal_client(armed, armed.pid)
-        sentence = f"{point.request} of client {struck['client_id'] or '(no id)'}: {point.effect}"
+        sentence = f"{point.request} of client {event['client_id'] or '(no id)'}: {point.effect}"
         fields: dict[int | str, FaultCause] = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
         kind, signum = ("kill", signal.SIGKILL) if point.kills_broker else ("request", None)
         if point.outage_ms and isinstance(process := self._injector.process(broker), LocalBroker):
             process.delay_failover(point.outage_ms)
         # With `t0_ns` the injector accepts a dead broker. Another command may have killed it in the meantime.
-        (fault,) = self._injector.inject([broker], kind, signum, t0_ns=struck["t_ns"], fields=fields)
+        (fault,) = self._injector.inject([broker], kind, signum, t0_ns=event["t_ns"], fields=fields)
         if signum is None:
-            self._log.emit(healed_event(fault.injected) | {"t_ns": struck["t_ns"]})
+            self._log.emit(healed_event(fault.injected) | {"t_ns": event["t_ns"]})
         armed.faults.append({**self._log.model.report(fault), "seq": fault.injected["seq"] - 1})
 
 
-def _describe(armed: _Armed) -> ActiveFault:
+def _describe(armed: _ArmedRule) -> ActiveFault:
     sentence = f"{armed.rule} is armed: {armed.rule.point.effect}"
     return {"fault": armed.name, "kind": "request", "target": CLIENTS, "at": str(armed.rule.point), "strike": sentence}
 
 
-def _signal(pid: int, started: int | None, number: int) -> None:
+def _signal(pid: int, started: int | None, number: int | None) -> None:
     """Send a signal to a client, or to its whole process group if it leads one, unless its pid was reused."""
     with suppress(ProcessLookupError, PermissionError):
-        if start_time(pid) == started:
+        if number is not None and start_time(pid) == started:
             (os.killpg if os.getpgid(pid) == pid else os.kill)(pid, number)

@@ -1,6 +1,6 @@
 """Request faults: what can happen to a single Kafka request, and which of these outcomes Apache Kafka can produce.
 
-A fault is written as a *point*, `REQUEST#NTH:WHEN:WHAT[@TOPIC]`. For example, `Produce#3:after:drop` closes the
+A fault is written as a *point*, `REQUEST#NTH:WHEN:FAULT[@TOPIC]`. For example, `Produce#3:after:drop` closes the
 connection after the third Produce request has taken effect, so the client never sees the response.
 
 `LEGAL_ERRORS` follows the source of Apache Kafka 4.3: KafkaApis, Partition, GroupCoordinatorService,
@@ -69,14 +69,14 @@ class Action(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActionTraits:
-    """Where an action can strike, what it takes, and how it is described."""
+    """Where an action can be injected, which duration it takes, and how it is described."""
 
     before: str | None = None
-    """What happens if it strikes before the request takes effect, or None if it cannot strike then."""
+    """The effect of the action before the request takes effect, or None if it cannot be injected then."""
     after: str | None = None
-    """What happens if it strikes after the request has taken effect, or None if it cannot strike then."""
+    """The effect of the action after the request has taken effect, or None if it cannot be injected then."""
     only_at: tuple[str, ...] | None = None
-    """The requests that it can strike, or None for all."""
+    """The requests into which the action can be injected, or None for all."""
     duration: Literal["none", "optional", "required"] = "none"
     default_ms: int = 0
     signals_client: bool = False
@@ -323,11 +323,11 @@ class Point:
         match = _POINT.fullmatch(text.strip())
         if match is None:
             raise ValueError(f"{text!r} is not REQUEST#NTH:before|after:FAULT, such as 'Produce#3:after:drop'")
-        request, nth, when, what, duration, topic = match.groups(default="")
-        error = what if what.isupper() else ""
+        request, nth, when, fault, duration, topic = match.groups(default="")
+        error = fault if fault.isupper() else ""
         if not error:
-            _require_one_of(what, [action for action in Action if action is not Action.ERROR], f"no fault {what!r}")
-        action = Action.ERROR if error else Action(what)
+            _require_one_of(fault, [action for action in Action if action is not Action.ERROR], f"no fault {fault!r}")
+        action = Action.ERROR if error else Action(fault)
         return cls(request, action, when == "after", int(nth or 1), error, parse_ms(duration) if duration else 0, topic)
 
     def __str__(self) -> str:
@@ -351,8 +351,10 @@ class Point:
         sentence = template.format(error=self.error, duration=format_ms(self.ms))
         if self.outage_ms:
             return f"{sentence}; the failover takes {format_ms(self.outage_ms)}"
-        retries = "these records" if self.persists_for_records else "its retries"
-        return f"{sentence}, and so are {retries} for {format_ms(self.ms)}" if self.error and self.ms else sentence
+        if self.error and self.ms:
+            retries = "these records" if self.persists_for_records else "its retries"
+            return f"{sentence}, and so are {retries} for {format_ms(self.ms)}"
+        return sentence
 
     def concerns(self, topic: str) -> bool:
         """Return whether the point applies to a topic. Its own `topic` may be empty, or have `*` as a wildcard."""
@@ -404,35 +406,38 @@ class Point:
             selection.append(f'topic="{self.topic}"')
         if self.nth > 1:
             selection.append(f"nth={self.nth}")
-        method, arguments, duration = self.action.value, [], f'"{format_ms(self.ms)}"'
+        method, arguments = self._method_call()
+        return f"with brokers.on({', '.join(selection)}).{method}({', '.join(arguments)}):"
+
+    def _method_call(self) -> tuple[str, list[str]]:
+        """Return the method of `SelectedRequest` that injects this fault, and the source text of its arguments."""
+        duration = f'"{format_ms(self.ms)}"' if self.ms else ""
+        before = "" if self.after else "after=False"
+
+        def duration_as(keyword: str) -> str:
+            return f"{keyword}={duration}" if duration else ""
+
+        method, arguments = self.action.value, []
         match self.action:
             case Action.DROP:
                 method = "drop_reply" if self.after else "drop_request"
             case Action.ERROR:
-                arguments = [f'"{self.error}"', *["after=True"] * self.after, *[f"duration={duration}"] * bool(self.ms)]
+                arguments = [f'"{self.error}"', "after=True" if self.after else "", duration_as("duration")]
             case Action.DELAY | Action.THROTTLE | Action.DISCONNECT:
-                arguments = [duration] * bool(self.ms)
+                arguments = [duration, before]
             case Action.KILL_BROKER:
-                arguments = [f"outage={duration}"] * bool(self.ms)
+                arguments = [duration_as("outage"), before]
             case Action.KILL_CLIENT | Action.STOP_CLIENT:
-                arguments = ["process", *[f"delay={duration}"] * bool(self.ms)]
+                arguments = ["process", before, duration_as("delay")]
             case Action.PAUSE_CLIENT:
-                arguments = ["process", duration if self.ms else '"60s"']
-            case Action.SECOND_INSTANCE:
-                method = Action.HOLD
-        if not self.after and self.action in (
-            Action.DELAY,
-            Action.KILL_BROKER,
-            Action.HOLD,
-            Action.SECOND_INSTANCE,
-            *SIGNALS_CLIENT,
-        ):
-            arguments.insert(1 + (self.action is Action.PAUSE_CLIENT), "after=False")
-        return f"with brokers.on({', '.join(selection)}).{method}({', '.join(arguments)}):"
+                arguments = ["process", duration or '"60s"', before]
+            case Action.HOLD | Action.SECOND_INSTANCE:
+                method, arguments = "hold", [before]
+        return method, [argument for argument in arguments if argument]
 
 
 def _require_one_of(name: str, known: Iterable[str], problem: str) -> None:
-    names = [str(one) for one in known]
+    names = [str(choice) for choice in known]
     if name not in names:
         similar = get_close_matches(str(name), names, n=1)
         raise ValueError(f"{problem}; " + (f"did you mean {similar[0]}?" if similar else f"use {', '.join(names)}"))

@@ -52,7 +52,8 @@ def test_a_write_that_met_concurrent_transactions_is_retried(brokers, request_na
     client.retried.clear()
     with brokers.on(request_name).error("CONCURRENT_TRANSACTIONS"):
         assert [client.send(topic, b"a"), client.send_offset(topic, topic, 5)] == ["NONE"] * 2
-    assert ("CONCURRENT_TRANSACTIONS" in client.retried, client.end(commits=True)) == (True, "NONE")
+    assert "CONCURRENT_TRANSACTIONS" in client.retried
+    assert client.end(commits=True) == "NONE"
     brokers.until(lambda: results(brokers, topic) == ([b"a"], {(topic, 0): 5}), within="60s")
 
 
@@ -79,7 +80,8 @@ def test_a_stale_member_epoch_comes_with_a_new_group_epoch(brokers, run_command)
         order, epoch = member.poll(PATIENCE_S), group()["epoch"]
         with brokers.on("OffsetCommit").error("STALE_MEMBER_EPOCH"), pytest.raises(KafkaException, match="STALE"):
             member.commit(order, asynchronous=False)
-        assert (group()["epoch"], results(brokers, topic)) == (epoch + 1, ([b"a"], {}))
+        assert group()["epoch"] == epoch + 1
+        assert results(brokers, topic) == ([b"a"], {})
 
         # The member learns its new epoch with the next heartbeat.
         assert ask(lambda: member.commit(order, asynchronous=False), also=[KafkaError.STALE_MEMBER_EPOCH])

@@ -2,6 +2,7 @@
 
 import json
 import math
+import signal
 import socket
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from confluent_kafka import OFFSET_INVALID, Consumer, KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from brokerdemo.broker.coordinators.transaction_coordinator_service import EXPIRY_INTERVAL_S
-from brokerdemo.errors import ClusterError
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.control.selected_request import RequestFault
 from brokerdemo.harness.observation.topic_reader import committed_offsets
 from brokerdemo.kafka import record_batch
@@ -43,7 +44,8 @@ def test_a_retry_duplicates_a_record_only_if_the_fault_came_after_the_write(brok
     topic = brokers.topic("orders", partitions=1)
     with fault(brokers.on("Produce", topic=topic, nth=2)) as armed:
         send(producer(brokers), topic, b"a", b"b", b"c")
-    assert (armed.struck, b"".join(stored(brokers, topic))) == (1, values)
+    assert armed.struck == 1
+    assert b"".join(stored(brokers, topic)) == values
 
 
 def test_requests_are_counted_over_all_brokers_and_only_where_selected(brokers):
@@ -56,7 +58,7 @@ def test_requests_are_counted_over_all_brokers_and_only_where_selected(brokers):
     assert errors == [None, None, "MSG_SIZE_TOO_LARGE", "MSG_SIZE_TOO_LARGE", None]
 
 
-def test_a_block_whose_fault_did_not_strike_lists_the_requests(brokers):
+def test_a_block_whose_fault_did_not_trigger_lists_the_requests(brokers):
     topic = brokers.topic("orders", partitions=1)
     client = producer(brokers, acks=1)
     expected = rf"2  Produce of client rdkafka, topic {topic} \(not counted: this fault needs acks=all\)"
@@ -127,7 +129,8 @@ def test_a_client_is_killed_before_it_sees_the_response(brokers, after):
         brokers.on("OffsetCommit", group=topic).kill_client(process, after=after),
     ):
         output, _ = process.communicate(b"\n", PATIENCE_S)
-    assert (process.returncode, output) == (-9, b"")
+    assert process.returncode == -signal.SIGKILL
+    assert output == b""
     offsets = brokers._run(lambda: committed_offsets(addresses(brokers), topic))
     assert offsets == ({(topic, 0): 7} if after else {})
 
@@ -150,7 +153,9 @@ def test_two_rules_for_the_same_request_both_fire(brokers):
     topic = brokers.topic("orders", partitions=1)
     with brokers.on("Produce").error("NOT_LEADER_OR_FOLLOWER") as first, brokers.on("Produce").drop_reply() as second:
         send(producer(brokers), topic, b"a")
-    assert (first.struck, second.struck, stored(brokers, topic)) == (1, 1, [b"a", b"a"])
+    assert first.struck == 1
+    assert second.struck == 1
+    assert stored(brokers, topic) == [b"a", b"a"]
 
 
 def test_an_error_with_a_duration_outlasts_a_few_retries(brokers):
@@ -215,7 +220,9 @@ def test_an_idle_connection_is_closed(brokers):
 
     def was_disconnected():
         client.poll(0)
-        return logs and sum(one["disconnects"] for one in logs[-1]["brokers"].values() if one["nodeid"] == leader)
+        return logs and sum(
+            broker["disconnects"] for broker in logs[-1]["brokers"].values() if broker["nodeid"] == leader
+        )
 
     leader = brokers.leader(topic, 0)
     with brokers.on("Produce").disconnect():
@@ -238,7 +245,8 @@ def test_a_request_is_lost_with_a_client_that_stops_and_resumes_with_one_that_pa
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process,
         fault(brokers.on("OffsetCommit", group=topic), process),
     ):
-        assert (process.communicate(b"\n", PATIENCE_S)[0], process.returncode) == (output, code)
+        assert process.communicate(b"\n", PATIENCE_S)[0] == output
+        assert process.returncode == code
     assert bool(brokers._run(lambda: committed_offsets(addresses(brokers), topic))) is bool(output)
 
 
@@ -266,10 +274,10 @@ def test_a_consumer_recovers_from_a_common_error_and_finds_its_state(brokers, re
 def two_topics_of_one_broker(brokers):
     """Return two topics with the same leader, so that a client names both in one request. Each has one record."""
     topics = [brokers.topic(name) for name in ("secret", "orders")]
-    number = next(one for one in range(3) if brokers.leader(topics[1], one) == brokers.leader(topics[0], 0))
+    number = next(number for number in range(3) if brokers.leader(topics[1], number) == brokers.leader(topics[0], 0))
     partitions = [TopicPartition(topics[0], 0, 0), TopicPartition(topics[1], number, 0)]
-    for one in partitions:
-        send(producer(brokers), one.topic, b"a", partition=one.partition)
+    for partition in partitions:
+        send(producer(brokers), partition.topic, b"a", partition=partition.partition)
     return partitions
 
 
@@ -284,12 +292,12 @@ def test_an_error_for_one_topic_spares_the_other_topics_of_a_fetch_and_of_a_comm
             while messages[-1].value() != b"b":
                 messages.append(reader.poll(PATIENCE_S))
                 assert not messages[-1].error() or messages[-1].topic() == secret.topic
-        assert {one.topic() for one in messages if one.error()} == {secret.topic}
+        assert {message.topic() for message in messages if message.error()} == {secret.topic}
         secret.offset = orders.offset = 1
         denied = brokers.on("OffsetCommit", topic=secret.topic).error("TOPIC_AUTHORIZATION_FAILED")
         with denied, pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
             reader.commit(offsets=[secret, orders], asynchronous=False)
-        assert [one.offset for one in reader.committed([secret, orders], PATIENCE_S)] == [OFFSET_INVALID, 1]
+        assert [partition.offset for partition in reader.committed([secret, orders], PATIENCE_S)] == [OFFSET_INVALID, 1]
 
 
 @pytest.mark.long
@@ -299,8 +307,8 @@ def test_a_transaction_does_not_attempt_the_other_topics_of_a_denied_one(brokers
     client.init_transactions(PATIENCE_S)
     client.begin_transaction()
     with brokers.on("AddPartitionsToTxn", topic=secret.topic).error("TOPIC_AUTHORIZATION_FAILED"):
-        for one in (secret, orders):
-            client.produce(one.topic, b"b", partition=one.partition)
+        for partition in (secret, orders):
+            client.produce(partition.topic, b"b", partition=partition.partition)
         with pytest.raises(KafkaException) as failure:
             client.commit_transaction(PATIENCE_S)
     assert failure.value.args[0].code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
@@ -314,7 +322,8 @@ def test_a_fetch_whose_client_has_disconnected_reads_nothing(brokers):
             reader.assign([TopicPartition(topic, 0, 0)])
             brokers.struck(fetch)
         send(producer(brokers), topic, b"a")
-    assert (seen.written, seen.read) == (1, 0)
+    assert seen.written == 1
+    assert seen.read == 0
 
 
 @pytest.mark.parametrize("error", ["REBALANCE_IN_PROGRESS", "ILLEGAL_GENERATION"])
@@ -343,7 +352,7 @@ def test_a_commit_gets_rebalance_in_progress_only_while_a_rebalance_is_completin
             with brokers.on("OffsetCommit").error("REBALANCE_IN_PROGRESS"):
                 with brokers.on("Heartbeat").error("REBALANCE_IN_PROGRESS"):
                     brokers.until(lambda: member.poll(0) or revoked, within="60s")
-        assert [(one.offset, one.error) for one in revoked] == [(1, None)]
+        assert [(partition.offset, partition.error) for partition in revoked] == [(1, None)]
         member.subscribe([topic])
 
 
@@ -403,7 +412,7 @@ def test_values_that_only_kafka_rejects_are_accepted_with_a_warning(brokers):
 def test_the_shell_arms_lists_shows_and_heals_a_fault(brokers, run_command):
     run = partial(run_command, "--cluster", brokers.name)
     topic = brokers.topic("orders", partitions=1)
-    assert run("on", "Produce#2:after:drop", "--topic", topic).returncode == 0
+    assert run("on", "Produce#2:after:drop", "--topic", topic).returncode == Code.OK
     (spare,) = json.loads(run("on", "EndTxn:before:expire", "--json").stdout)["faults"]
     assert f"Produce#2:after:drop@{topic} is armed" in run("status").stdout
     send(producer(brokers), topic, b"a", b"b")
@@ -411,7 +420,8 @@ def test_the_shell_arms_lists_shows_and_heals_a_fault(brokers, run_command):
     assert "Produce of client rdkafka: it takes effect, and the response is lost" in run("timeline").stdout
     assert run("heal").stdout == f"healed: {spare['fault']}\n"
     refused = run("on", "Produce:before:PRODUCER_FENCED")
-    assert (refused.returncode, "NOT_ENOUGH_REPLICAS" in refused.stderr) == (2, True)
+    assert refused.returncode == Code.USAGE
+    assert "NOT_ENOUGH_REPLICAS" in refused.stderr
 
 
 def test_an_admin_request_that_gets_not_controller_has_no_effect(brokers):

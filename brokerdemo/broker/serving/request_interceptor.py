@@ -2,10 +2,10 @@
 
 The supervisor sends the armed rules through the fault table. With no rules armed, the cost per request is one check.
 
-The broker reports each triggered fault (a strike) as an event. It never kills a process itself. For `kill_broker` it
-stops with SIGSTOP at the exact request and the supervisor kills it, so the kill is an ordinary fault with a timeline.
-For `kill_client` it holds the connection until the client is dead. A request that a fault holds waits until another
-process releases it through the rule's tally.
+The broker reports each triggered fault as an event. It never kills a process itself. For `kill_broker` it stops with
+SIGSTOP at the exact request and the supervisor kills it, so the kill is an ordinary fault with a timeline. For
+`kill_client` it holds the connection until the client is dead. A request that a fault holds waits until another process
+releases it through the rule's tally.
 """
 
 import os
@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import filterfalse
+from itertools import chain, filterfalse
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -85,44 +85,47 @@ def _serve(armed: list[_ArmedRule], apis: KafkaApis, request: Request, pending: 
         serve()  # faults apply to clients, not to replication
         return
     facts = _facts(apis, request)
-    strike: _Strike | None = None
-    for one in armed:
-        _, rule, tally = one
+    injection: _Injection | None = None
+    for armed_rule in armed:
+        rule, tally = armed_rule.rule, armed_rule.tally
         if not rule.watches(facts.client_id):
             continue
         entry = facts._asdict()
         if rule.selects(facts):
-            if lacks := unmet_condition(rule.point, facts) or fault_states.missing_state(
-                apis, rule.point, request.body
-            ):
+            lacks = unmet_condition(rule.point, facts) or fault_states.missing_state(apis, rule.point, request.body)
+            if lacks:
                 entry["lacks"] = lacks
-            # A rule whose request was taken by an older rule keeps its strike for the next request.
-            elif tally.count() >= rule.point.nth and strike is None:
+            # A rule whose request was taken by an older rule triggers at the next request.
+            elif tally.count() >= rule.point.nth and injection is None:
                 if tally.claim(rule.times):
-                    strike = _Strike(apis, request, pending, serve, one, facts)
+                    injection = _Injection(apis, request, pending, serve, armed_rule, facts)
                     continue
-                if (record := _persisting(one, request.body)) is not None:
-                    strike = _Strike(apis, request, pending, serve, one, facts, repeats_for=record)
+                if (record := _persisting(armed_rule, request.body)) is not None:
+                    injection = _Injection(apis, request, pending, serve, armed_rule, facts, repeats_for=record)
         tally.record(entry)
-    if strike is None:
+    if injection is None:
         serve()
     else:
-        strike.begin()
+        injection.begin()
 
 
 def _persisting(armed: _ArmedRule, body: Any) -> str | None:
     """If an error with a duration applies to this request too, return the record that it belongs to, or else ""."""
-    first = armed.tally.first_strike if armed.rule.point.error else None
-    if first is None or time.monotonic_ns() > first[0] + armed.rule.point.ms * NS_PER_MS:
+    first = armed.tally.first_error if armed.rule.point.error else None
+    if first is None or time.monotonic_ns() > first.t_ns + armed.rule.point.ms * NS_PER_MS:
         return None
-    has_record = not first[1] or any(first[1] in _records(t.name, d) for t in body.topic_data for d in t.partition_data)
-    return first[1] if has_record else None
+    if not first.record:
+        return ""
+    records = (_records(topic.name, data) for topic in body.topic_data for data in topic.partition_data)
+    return first.record if first.record in chain.from_iterable(records) else None
 
 
 def _records(topic: str, data: PartitionProduceData) -> list[str]:
     """Identify the records of one partition in a Produce request by their topic, key and value."""
     with suppress(KafkaError):
-        records = (one for _, batch in record_batch.batches(data.records or b"") for one in record_batch.records(batch))
+        records = (
+            record for _, batch in record_batch.batches(data.records or b"") for record in record_batch.records(batch)
+        )
         return [f"{topic} {content_hash(record)}" for record in records]
     return []
 
@@ -150,7 +153,7 @@ def _facts(apis: KafkaApis, request: Request) -> RequestFacts:
 
 
 @dataclass(slots=True)
-class _Strike:
+class _Injection:
     """Carries out one fault on one request."""
 
     apis: KafkaApis
@@ -177,25 +180,25 @@ class _Strike:
         elif point.action is Action.ERROR and isinstance(self.request.body, ProduceRequest):
             self._reject_records(self.request.body)
         elif not point.after:
-            self._strike(self.serve)
+            self._inject(self.serve)
         elif acks == 0 or (point.action is Action.KILL_LEADER_AHEAD and acks == ACKS_ALL):
             # Do not wait for the response: there is none, or it would have to wait for the followers.
             self.serve()
-            self._strike(lambda: None)
+            self._inject(lambda: None)
         else:
-            self.pending.intercept = self._strike_response
+            self.pending.intercept = self._inject_at_response
             self.serve()
 
-    def _strike_response(self, response: Any) -> None:
+    def _inject_at_response(self, response: Any) -> None:
         if self.apis.request_log is not None and self._point.action not in _RESPOND_AT_ONCE:
             self.apis.request_log.withheld(self.request, response)
         if self._point.action is Action.THROTTLE:
             response.throttle_time_ms = self._point.ms
             if isinstance(response, FetchResponse):
                 response.responses = []  # as in Kafka, a throttled fetch returns no records
-        self._strike(partial(self.pending.answer, response))
+        self._inject(partial(self.pending.answer, response))
 
-    def _strike(self, proceed: Callable[[], None]) -> None:
+    def _inject(self, proceed: Callable[[], None]) -> None:
         """Carry out the action. `proceed` does what would have happened next without the fault."""
         point, connection = self._point, self.pending.connection
         self._report()
@@ -291,7 +294,7 @@ class _Strike:
             self.pending.answer(error_response(self.request, code))
 
         if point.ms:
-            self.armed.tally.note_first_strike(time.monotonic_ns(), "")
+            self.armed.tally.note_error(time.monotonic_ns(), "")
         if point.error in REBALANCE_ERRORS:
             fault_states.start_rebalance(self.apis, point, body)
             respond()
@@ -365,15 +368,17 @@ class _Strike:
         ]
         partitions = {(name, data.index) for name, data in selected}
         if point.ms:
-            records = (record for one in selected for record in _records(*one) if point.persists_for_records)
-            self.armed.tally.note_first_strike(time.monotonic_ns(), next(records, ""))
+            records = (record for name, data in selected for record in _records(name, data))
+            self.armed.tally.note_error(time.monotonic_ns(), next(records, "") if point.persists_for_records else "")
 
         def respond(response: ProduceResponse) -> None:
             for topic in response.responses:
-                served = [one for one in topic.partition_responses if (topic.name, one.index) not in partitions]
+                served = [
+                    result for result in topic.partition_responses if (topic.name, result.index) not in partitions
+                ]
                 rejected = [index for name, index in sorted(partitions) if name == topic.name]
                 topic.partition_responses = served + [
-                    PartitionProduceResponse(index=i, error_code=error) for i in rejected
+                    PartitionProduceResponse(index=index, error_code=error) for index in rejected
                 ]
             self._report()
             self.pending.answer(response)
@@ -381,7 +386,7 @@ class _Strike:
         if not point.after:
             for topic in body.topic_data:
                 topic.partition_data = [
-                    one for one in topic.partition_data if (topic.name, one.index) not in partitions
+                    data for data in topic.partition_data if (topic.name, data.index) not in partitions
                 ]
             for name, data in selected:
                 # Remember the rejection, so that batches in flight behind this one fail too, as with a real error.

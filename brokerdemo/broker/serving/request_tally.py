@@ -3,7 +3,7 @@
 A rule triggers on the nth matching request in the whole cluster. Each broker appends one byte per matching request to
 the counter file. With O_APPEND the resulting file offset is a unique ordinal, so no broker has to block or contact
 another process. Deleting the file disarms the rule in all brokers at the same instant, even in a paused one. A second
-counter hands out the rule's `times` strikes in the same way, and a request is held for as long as a third file exists.
+counter limits in the same way how often the rule triggers, and a request is held for as long as a third file exists.
 
 The journal lists the requests that arrived while the rule was armed, one JSON object per line. It explains why a fault
 did not trigger, and a synchronous test can read it at any time.
@@ -13,11 +13,19 @@ import json
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 JOURNAL_BYTES_MAX = 1 << 20
 """Beyond this size the journal records only the requests that triggered the fault."""
 _SUFFIXES = (".count", ".strikes", ".hold", ".first")
+
+
+class FirstError(NamedTuple):
+    """When an error with a duration was first returned."""
+
+    t_ns: int
+    record: str
+    """The record that the error belongs to, or "" if it belongs to every request."""
 
 
 class Tally:
@@ -25,13 +33,13 @@ class Tally:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._counter, self._strikes, self._hold, self._first = map(path.with_suffix, _SUFFIXES)
+        self._counter, self._triggers, self._hold, self._first = map(path.with_suffix, _SUFFIXES)
 
     def arm(self) -> None:
         """Create the journal and the counters empty. Raises `OSError`."""
         self.path.parent.mkdir(mode=0o700, exist_ok=True)
         self.disarm()
-        for path in (self.path, self._counter, self._strikes):
+        for path in (self.path, self._counter, self._triggers):
             path.write_bytes(b"")
 
     def disarm(self) -> None:
@@ -51,14 +59,14 @@ class Tally:
         return self._hold.exists()
 
     @property
-    def first_strike(self) -> tuple[int, str] | None:
-        """For an error that persists: when it was first returned, and the record that it belongs to, if any."""
+    def first_error(self) -> FirstError | None:
         with suppress(OSError, ValueError):
             t_ns, record = self._first.read_text().split(" ", 1)
-            return int(t_ns), record
+            return FirstError(int(t_ns), record)
         return None
 
-    def note_first_strike(self, t_ns: int, record: str) -> None:
+    def note_error(self, t_ns: int, record: str) -> None:
+        """Set `first_error`, unless a broker has set it before."""
         with suppress(OSError), self._first.open("x") as file:
             file.write(f"{t_ns} {record}")
 
@@ -67,8 +75,8 @@ class Tally:
         return _increment(self._counter)
 
     def claim(self, times: int) -> bool:
-        """Take one of the rule's `times` strikes. Return False if none is left."""
-        return 0 < _increment(self._strikes) <= times
+        """Count one more triggering of the rule. Return False if it has triggered `times` times already."""
+        return 0 < _increment(self._triggers) <= times
 
     def record(self, entry: dict[str, Any]) -> None:
         """Append a request to the journal. Write errors are ignored, so that they cannot affect the request."""

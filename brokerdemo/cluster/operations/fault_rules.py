@@ -36,6 +36,6 @@ async def strikes(context: ClusterContext, request: Request) -> FaultsReply:
     """Wait until a rule has been triggered `at_least` times, and return its fault reports; none after a timeout."""
     with trio.move_on_after(request.ms("within_ms") / 1000):
         return {
-            "faults": await context.request_faults.completed_strikes(request.text("rule"), request.whole("at_least", 0))
+            "faults": await context.request_faults.completed_faults(request.text("rule"), request.whole("at_least", 0))
         }
     return {"faults": []}

@@ -75,7 +75,7 @@ class RequestFault:
         self._pid = pid
         self._owner = owner
         self._blocking = blocking
-        self._must_strike = must_strike
+        self._must_trigger = must_strike
         self._entered = warn_unless_entered(self, "on", "async with" if blocking is None else "with")
         self.tally: Tally | None = None
         """The state that the fault shares with the brokers. Set on entry."""
@@ -107,7 +107,7 @@ class RequestFault:
     async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         __tracebackhide__ = True
         await self._owner._disarm(self)
-        if self._must_strike and error_type is None and not self.struck:
+        if self._must_trigger and error_type is None and not self.struck:
             raise NotStruck(self._explain_miss())
 
     def __enter__(self) -> Self:
