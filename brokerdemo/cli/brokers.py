@@ -93,17 +93,17 @@ def restart(
         new_port=new_port or None,
     )
     try:
-        found = opt.client().call(call, _say_step)
+        reply = opt.client().call(call, _say_step)
     except ClusterError as error:
         if error.result and not as_json:
             warn_of_lost_records(error.result.get("given_up", ()))
             started = error.result.get("restarted", ())
-            _print_restarted(one for one in started if "process" in one or one["registered_ms"] is not None)
+            _print_restarted(row for row in started if "process" in row or row["registered_ms"] is not None)
             _print_report(error.result.get("report"))
         raise
-    warn_of_lost_records(found.get("given_up", ()))
-    restarted: Sequence[JSON] = found["restarted"]  # brokers and coordination servers
-    if brokers := {one["broker"] for one in restarted if "broker" in one}:
+    warn_of_lost_records(reply.get("given_up", ()))
+    restarted: Sequence[JSON] = reply["restarted"]  # brokers and coordination servers
+    if brokers := {process["broker"] for process in restarted if "broker" in process}:
         status = opt.client().call(verbs.status())
         if not status.get("external"):
             # A broker that lost its disk may be in the last ISR, yet unable to lead.
@@ -111,16 +111,16 @@ def restart(
                 screen.say(line)
             _wait_for_shares(brokers, status)
     if as_json:
-        screen.emit(found, schema="brokerdemo.restart/1")
+        screen.emit(reply, schema="brokerdemo.restart/1")
         return
-    if not found["restarted"]:
+    if not reply["restarted"]:
         listed = opt.client().call(verbs.status())["brokers"]
-        remote = [f"broker {one['id']}" for one in listed if one["state"] == "dead" and not one.get("local", True)]
+        remote = [f"broker {row['id']}" for row in listed if row["state"] == "dead" and not row.get("local", True)]
         screen.out(
             f"no broker of this host is dead; dead on other hosts: {some(remote)}" if remote else "no broker is dead"
         )
     _print_restarted(restarted)
-    _print_report(found.get("report"))
+    _print_report(reply.get("report"))
 
 
 def _print_report(report: "StopReport | None") -> None:
@@ -137,14 +137,14 @@ def _say_step(answer: JSON) -> None:
 
 
 def _print_restarted(restarted: Iterable[JSON]) -> None:
-    for one in sorted(restarted, key=lambda one: one.get("broker", 0)):
-        name = f"broker {one['broker']}" if "broker" in one else one["process"]
-        parts = [f"pid {one['pid']}"] if "pid" in one else []  # the brokers of an external cluster have none
-        parts += [f"port {one['port']}"] if "port" in one else []
+    for process in sorted(restarted, key=lambda process: process.get("broker", 0)):
+        name = f"broker {process['broker']}" if "broker" in process else process["process"]
+        parts = [f"pid {process['pid']}"] if "pid" in process else []  # the brokers of an external cluster have none
+        parts += [f"port {process['port']}"] if "port" in process else []
         parts += [
-            f"{label} after {one[key]:.0f} ms"
+            f"{label} after {process[key]:.0f} ms"
             for key, label in (("ready_ms", "answers"), ("registered_ms", "registered"), ("in_sync_ms", "in sync"))
-            if one.get(key) is not None
+            if process.get(key) is not None
         ]
         screen.out(f"{screen.look().paint(name, 'strong')} restarted  " + "  ".join(parts))
 
@@ -159,7 +159,7 @@ def _wait_for_shares(brokers: set[int], status: "Status") -> None:
     client, deadline = opt.client(), time.monotonic() + SHARE_WITHIN_S
     if not (empty := _due_for_a_share(status) & brokers):
         return
-    holders = {broker for topic in status["topics"] for one in topic["partitions"] for broker in one["replicas"]}
+    holders = {broker for topic in status["topics"] for row in topic["partitions"] for broker in row["replicas"]}
     for broker in sorted(empty - holders):
         screen.say(f"broker {broker} holds no replica of your topics; waiting for its share")
     with suppress(ClusterError):  # on timeout, the copying continues in the background
@@ -196,13 +196,13 @@ def add_brokers(
         total = brokers + len(opt.client().call(verbs.status())["brokers"])
         if total <= BROKERS_MAX:  # above the maximum, the supervisor rejects the request anyway
             opt.confirm_many_brokers(total)
-    found = opt.client().call(verbs.add(brokers=brokers, within_ms=within_ms))
+    reply = opt.client().call(verbs.add(brokers=brokers, within_ms=within_ms))
     if as_json:
-        screen.emit(found, schema="brokerdemo.add/1")
+        screen.emit(reply, schema="brokerdemo.add/1")
         return
-    for one in found["added"]:
-        name = screen.look().paint(f"broker {one['broker']}", "strong")
-        screen.out(f"{name} registered after {one['registered_ms']:.1f} ms   port {one['port']}   pid {one['pid']}")
+    for row in reply["added"]:
+        name = screen.look().paint(f"broker {row['broker']}", "strong")
+        screen.out(f"{name} registered after {row['registered_ms']:.1f} ms   port {row['port']}   pid {row['pid']}")
 
 
 def remove_brokers(
@@ -219,12 +219,12 @@ def remove_brokers(
     """
     on_step = None if as_json else screen.say_step
     within_ms = opt.duration_ms(within, "--within")
-    found = opt.client().call(verbs.remove(targets=targets, drain=drain, within_ms=within_ms), on_step)
-    warn_of_lost_records(found.get("given_up", ()))
+    reply = opt.client().call(verbs.remove(targets=targets, drain=drain, within_ms=within_ms), on_step)
+    warn_of_lost_records(reply.get("given_up", ()))
     if as_json:
-        screen.emit(found, schema="brokerdemo.remove/1")
+        screen.emit(reply, schema="brokerdemo.remove/1")
         return
-    for broker in found["removed"]:
+    for broker in reply["removed"]:
         screen.out(f"{screen.look().paint(f'broker {broker}', 'strong')} removed")
     with suppress(ClusterError):  # the brokers are removed all the same
         for line in orphan_lines(opt.client().call(verbs.status())):

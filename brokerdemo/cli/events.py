@@ -151,7 +151,7 @@ def timeline(
 
     recorded, select = _recorded_events(), verbose_timeline_of if verbose else timeline_of
     try:
-        found, reports, incident = _live(fault, verbose) if recorded is None else _replayed(fault, recorded, verbose)
+        own, reports, incident = _live(fault, verbose) if recorded is None else _replayed(fault, recorded, verbose)
     except ClusterError as error:
         if error.code != Code.NOT_FOUND:
             raise
@@ -164,7 +164,7 @@ def timeline(
         (stop, incident), reports = of_stop, []
         shown, name, document = select([stop], incident), stop["stop"], dict(stop)
     else:
-        shown, name, document = select(reports, incident), found["fault"], dict(found)
+        shown, name, document = select(reports, incident), own["fault"], dict(own)
     if svg:
         from brokerdemo.observe.waterfall import draw
 
@@ -188,9 +188,9 @@ def timeline(
         _show_events([event for event in everything if event["t_ns"] >= shown.t0_ns], shown.t0_ns)
     kill.show(shown)
     # Scripts expect the latest fault here, so the later incident of a restart does not replace it.
-    shown_stops = [None, *(one["stop"] for one in incident.get("stops", ()))] if incident else [None]
-    is_followed = fault == "last" and document.get("last_stop") not in shown_stops
-    if is_followed and (of_stop := _find_stop("last", recorded, verbose)):
+    shown_stops = [stop["stop"] for stop in incident.get("stops", ())] if incident else []
+    is_followed = document.get("last_stop") is not None and document["last_stop"] not in shown_stops
+    if fault == "last" and is_followed and (of_stop := _find_stop("last", recorded, verbose)):
         screen.out()
         kill.show(select([of_stop[0]], of_stop[1]))
 
@@ -223,23 +223,23 @@ def _find_stop(
         return None
 
 
-_Found: TypeAlias = tuple["FaultReport", list["FaultReport"], "IncidentReport | None"]
+_Reports: TypeAlias = tuple["FaultReport", list["FaultReport"], "IncidentReport | None"]
 """The report of a fault, the reports of its command, and its incident."""
 
 
-def _live(fault: str, verbose: bool) -> _Found:
+def _live(fault: str, verbose: bool) -> _Reports:
     client = opt.client()
-    found = client.call(verbs.timeline(fault=fault))
-    reports = of_same_command(found, lambda name: client.call(verbs.timeline(fault=name)))
-    incident = kill.live_incident(client, found["fault"], verbose=verbose)
+    own_report = client.call(verbs.timeline(fault=fault))
+    reports = of_same_command(own_report, lambda name: client.call(verbs.timeline(fault=name)))
+    incident = kill.live_incident(client, own_report["fault"], verbose=verbose)
     # The supervisor samples the brokers when it is asked for an incident, but not for a fault's report.
     for sampled in incident["reports"] if incident else ():
-        if sampled["fault"] == found["fault"] and "users" in sampled:
-            found["users"] = sampled["users"]
-    return found, reports, incident
+        if sampled["fault"] == own_report["fault"] and "users" in sampled:
+            own_report["users"] = sampled["users"]
+    return own_report, reports, incident
 
 
-def _replayed(fault: str, events: list[Any], verbose: bool) -> _Found:
+def _replayed(fault: str, events: list[Any], verbose: bool) -> _Reports:
     """Build the supervisor's replies from the recorded events of a stopped cluster."""
     from brokerdemo.observe.incident import incident_of
     from brokerdemo.observe.model.cluster_model import ClusterModel
@@ -250,8 +250,8 @@ def _replayed(fault: str, events: list[Any], verbose: bool) -> _Found:
         known = model.fault(name)
         return {**model.report(known), "events": known.events_of(events), "repair": []}
 
-    found = report_of(fault)
-    return found, of_same_command(found, report_of), incident_of(model, model.fault(fault), verbose=verbose)
+    own_report = report_of(fault)
+    return own_report, of_same_command(own_report, report_of), incident_of(model, model.fault(fault), verbose=verbose)
 
 
 def _show_changes(events: list[Any], verbose: bool) -> bool:
@@ -298,8 +298,8 @@ def find_place() -> state_dir.StateDir:
         named = os.environ.get("BROKERDEMO_CLUSTER")
         if state_dir.running() and not named:
             raise  # several clusters are running, and none was selected
-        found = [state_dir.layout(name) for name in ([named] if named else state_dir.known())]
-        stopped = [cluster for cluster in found if cluster.events.exists()]
+        places = [state_dir.layout(name) for name in ([named] if named else state_dir.known())]
+        stopped = [cluster for cluster in places if cluster.events.exists()]
         if not stopped:
             raise
         return max(stopped, key=lambda cluster: cluster.events.stat().st_mtime_ns)

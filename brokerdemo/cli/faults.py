@@ -134,12 +134,12 @@ def slow(
     """
     if not 2 <= len(words) <= 3:
         raise opt.usage("slow takes one or two ends of a link, and a delay", "brokerdemo slow 1 2 50ms")
-    a, *b, delay = words
+    target, *peers, delay = words
     delay_ms, jitter_ms = opt.duration_ms(delay, "DELAY"), opt.duration_ms(jitter, "--jitter")
     _inject(
         verbs.slow(
-            targets=a,
-            peers=b or None,
+            targets=target,
+            peers=peers or None,
             one_way=one_way,
             delay_ms=delay_ms,
             jitter_ms=jitter_ms,
@@ -287,13 +287,13 @@ def heal(
     """
     ended: list[Mapping[str, Any]] = []
     call = verbs.heal(faults=faults or None, broker=opt.whole_if_given(broker, "--broker"))
-    found = opt.client().call(call, ended.append)
-    if "warning" in found:
-        screen.warn(found["warning"])
+    reply = opt.client().call(call, ended.append)
+    if "warning" in reply:
+        screen.warn(reply["warning"])
     if as_json:
-        screen.emit(found, schema="brokerdemo.heal/1")
+        screen.emit(reply, schema="brokerdemo.heal/1")
         return
-    screen.out(f"healed: {', '.join(found['healed'])}" if found["healed"] else "there was nothing to heal")
+    screen.out(f"healed: {', '.join(reply['healed'])}" if reply["healed"] else "there was nothing to heal")
     from brokerdemo.cluster.health import paused_servers  # slow to import
 
     for answer in ended:

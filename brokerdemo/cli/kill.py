@@ -116,15 +116,15 @@ def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
     verb, args = call.verb, call.arguments
     late: PrintedError | None = None
     try:
-        found: Any = opt.client().call(call)
+        reply: Any = opt.client().call(call)
     except ClusterError as error:
         if error.code != Code.TIMED_OUT or not error.result:
             raise
-        late, found = PrintedError(error.code, error.what, error.why, error.do), error.result
+        late, reply = PrintedError(error.code, error.what, error.why, error.do), error.result
     except Interrupted:
         raise Interrupted(still_down_text(verb, args["targets"], args.get("signal"), args.get("for_ms"))) from None
     # The first release's supervisor responds with a single fault or a plain list.
-    faults: list[FaultReport] = found if isinstance(found, list) else found.get("faults", [found])
+    faults: list[FaultReport] = reply if isinstance(reply, list) else reply.get("faults", [reply])
     if as_json:
         # For backward compatibility, the fields of a single fault also appear at the top level.
         only: Mapping[str, Any] = faults[0] if len(faults) == 1 else {}
@@ -175,7 +175,8 @@ def show_stop(report: "StopReport") -> None:
 
     incident = live_incident(opt.client(), report["stop"])
     has_fault = incident is not None and bool(incident["reports"])
-    show(timeline_of_stop(report), *[f"brokerdemo timeline {report['stop']}"] if has_fault else ())
+    suggested = [f"brokerdemo timeline {report['stop']}"] if has_fault else []
+    show(timeline_of_stop(report), *suggested)
 
 
 def show(timeline: "Timeline", *more: str) -> None:
@@ -190,13 +191,13 @@ def show(timeline: "Timeline", *more: str) -> None:
 
 def resume(targets: opt.Targets, within: opt.Within = "", as_json: opt.Json = False) -> None:
     """Resume paused brokers with SIGCONT."""
-    found: ResumeReply = opt.client().call(verbs.resume(targets=targets, within_ms=opt.duration_ms(within, "--within")))
+    reply: ResumeReply = opt.client().call(verbs.resume(targets=targets, within_ms=opt.duration_ms(within, "--within")))
     if as_json:
-        screen.emit(found, schema="brokerdemo.resume/1")
+        screen.emit(reply, schema="brokerdemo.resume/1")
         return
-    for broker in found["resumed"]:
-        fenced = found["fenced"].get(str(broker))
+    for broker in reply["resumed"]:
+        fenced = reply["fenced"].get(str(broker))
         after = f"; it was fenced and registered again after {fenced['registered_ms']:.1f} ms" if fenced else ""
         screen.out(f"{process_name(broker)} continues{after}")
-    if not found["resumed"]:
+    if not reply["resumed"]:
         screen.out("nothing was paused")

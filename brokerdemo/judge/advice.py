@@ -97,7 +97,7 @@ def _on_wrong_results(findings: Findings, history: ProgramHistory) -> Iterator[A
 
     Example: a service keeps a running total in memory, and begins again at 0 after its restart.
     """
-    if history.killed_ns and any(one.has_wrong_results for one in findings.differences):
+    if history.killed_ns and any(difference.has_wrong_results for difference in findings.differences):
         why = "the values are wrong after a restart"
         if findings.activity.read_twice:
             why += f", at which {records_were(findings.activity.read_twice)} read again"
@@ -112,21 +112,21 @@ def _on_duplicates(findings: Findings) -> Iterator[Advice]:
 
 def portability_warnings(history: ProgramHistory) -> list[Advice]:
     """Return warnings about client behaviour that this cluster accepts but Apache Kafka rejects by default."""
-    warnings: dict[object, Advice] = {}  # the key is the subject, such as a group, so that each is named once
+    warnings: dict[tuple[str, ...], Advice] = {}  # by kind and subject, so that each group or topic is named once
     for entry in history.requests:
         # The timeout is 0 for a request that carries none, such as a Produce.
         if 0 < (timeout_ms := entry.session_timeout_ms) < KAFKA_SESSION_TIMEOUT_MS_MIN:
             why = f"the group {entry.group} uses {timeout_ms}; Apache Kafka rejects less than 6000 by default"
-            warnings[entry.group] = Advice("session.timeout.ms", f"{why} (group.min.session.timeout.ms)")
+            warnings["session", entry.group] = Advice("session.timeout.ms", f"{why} (group.min.session.timeout.ms)")
         if entry.repeats_nonce:
             why = f"the client {entry.client_id} repeats its nonce in SCRAM, which Apache Kafka 4 rejects"
-            warnings[entry.client_id, entry.api] = Advice("", f"{why}; use librdkafka 2.6.1 or later")
+            warnings["nonce", entry.client_id, entry.api] = Advice("", f"{why}; use librdkafka 2.6.1 or later")
         for name, value, spelling in entry.misspelled:
-            warnings[name, value] = Advice(name, f"Apache Kafka rejects the value {value}; write {spelling}")
+            warnings["value", name, value] = Advice(name, f"Apache Kafka rejects the value {value}; write {spelling}")
         for batch in entry.batches:
             now_ms = (entry.t_ns + history.wall_clock_ns) // NS_PER_MS
             if batch.max_timestamp_ms > now_ms + KAFKA_TIMESTAMP_AFTER_MS_MAX:
                 why = f"records for {batch.topic} have timestamps more than an hour ahead, which Apache Kafka 4"
-                # The key is a tuple so that it differs from that of a group with the same name.
-                warnings[batch.topic, 0] = Advice("", f"{why} rejects by default (message.timestamp.after.max.ms)")
+                why += " rejects by default (message.timestamp.after.max.ms)"
+                warnings["timestamps", batch.topic] = Advice("", why)
     return list(warnings.values())

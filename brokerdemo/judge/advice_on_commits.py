@@ -67,8 +67,8 @@ def _has_skipped_beyond_retention(skipped: list[TopicRecord], findings: Findings
     rejected_offset = history.reads.out_of_range.get(partition)
     if rejected_offset is None:
         return False
-    later = (one for one in skipped if one.topic_partition == partition and one.offset > rejected_offset)
-    return any(one not in findings.expired for one in later)
+    later = (record for record in skipped if record.topic_partition == partition and record.offset > rejected_offset)
+    return any(record not in findings.expired for record in later)
 
 
 def _on_jump_to_end(group: Group, partition: TopicPartition) -> Iterator[Advice]:

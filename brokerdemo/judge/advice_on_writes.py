@@ -85,7 +85,7 @@ class _Abandoned:
         if batch.answered_ns:
             return batch.answered_ns - self.history.waits.wanted_ns(batch)
         # Without a response, the producer had moved on by the time of the partition's next acknowledgement.
-        acks_ns = [one.acked_ns for one in self.history.writes.batches if one.partition == batch.partition]
+        acks_ns = [sent.acked_ns for sent in self.history.writes.batches if sent.partition == batch.partition]
         moved_on_ns = min((t_ns for t_ns in acks_ns if t_ns > batch.last_sent_ns), default=inf)
         return moved_on_ns - self.history.waits.wanted_ns(batch)
 

@@ -3,6 +3,7 @@
 import re
 from collections import Counter, defaultdict
 from collections.abc import Container, Hashable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Literal, NamedTuple
 
 from brokerdemo.judge.matching import Match, TopicRecord, parts_of, texts_of
@@ -65,7 +66,7 @@ def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozens
 
     A JSON field whose value is null counts as absent. With `only`, return only those fields.
     """
-    return frozenset(one for one in _fields_in(texts_of(record)) if only is None or one[0] in only)
+    return frozenset((name, text) for name, text in _fields_in(texts_of(record)) if only is None or name in only)
 
 
 def _fields_in(texts: Iterable[tuple[str, str, str]]) -> Iterator[tuple[Field, bytes]]:
@@ -193,14 +194,14 @@ def constant_fields(samples: Sequence[Groups]) -> dict[Field, bytes]:
     if not records:
         return {}
     common = frozenset.intersection(*map(fields, records))
-    exact_ones = {name: text for name, text in common if name.mode == "exact"}
+    exact_fields = {name: text for name, text in common if name.mode == "exact"}
     # Example: `paid at 1700000000` keeps the constant words `paid at`. A mere timestamp keeps nothing.
     with_words = ((name, text) for name, text in common if name.mode == "masked" and text.strip(_MASK))
-    masked_ones = {name: text for name, text in with_words if not re.search(rb"\d", text)}
-    return exact_ones | masked_ones
+    masked_fields = {name: text for name, text in with_words if not re.search(rb"\d", text)}
+    return exact_fields | masked_fields
 
 
-def broken_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[Field, bytes]) -> set[Field]:
+def broken_constants(record_fields: frozenset[tuple[Field, bytes]], constants: Mapping[Field, bytes]) -> set[Field]:
     """Return the fields that are constant in the clean runs, and have another value among a record's fields.
 
     A constant 0 or 1 may be replaced by a larger number, because it may be a counter that only a fault increases. For
@@ -208,7 +209,7 @@ def broken_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[F
     """
     broken = set()
     for name, constant in constants.items():
-        contents = [text for its_name, text in found if its_name == name]
+        contents = [text for its_name, text in record_fields if its_name == name]
         if constant not in contents and not any(_is_grown_counter(constant, text) for text in contents):
             broken.add(name)
     return broken
@@ -240,7 +241,7 @@ def _columns(groups: Groups) -> Mapping[Field, set[tuple[Hashable, bytes]]]:
     """Map each field to the contents that it has in one run, each paired with the group of its record."""
     columns = defaultdict(set)
     for group, records in groups.items():
-        for name, text in (one for record in records for one in fields(record)):
+        for name, text in chain.from_iterable(map(fields, records)):
             columns[name].add((group, text))
     return columns
 

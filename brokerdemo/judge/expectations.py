@@ -122,7 +122,7 @@ def compare(
 ) -> Comparison:
     """Check that each input committed by `until_ns` had a safe output in time. Raises `WrongExpectationError`."""
     _check_topics(expectation, history, logs)
-    inputs = [one for key, log in sorted(logs.items()) if key.topic == expectation.inputs for one in log.records]
+    inputs = [record for key, log in sorted(logs.items()) if key.topic == expectation.inputs for record in log.records]
     by_topic = {topic: outputs_in(topic, history, logs) for topic in expectation.output_topics}
     outputs = {record: output for written in by_topic.values() for record, output in written.items()}
     try:
@@ -143,7 +143,7 @@ def _count_outputs(
     comparison: Comparison, matching: Matching, outputs: Mapping[TopicRecord, Output], history: ProgramHistory
 ) -> None:
     """Add the inputs that have too few outputs for a `read_committed` consumer, and the surplus outputs."""
-    gone = {one.record for one in comparison.gone}
+    gone = {violation.record for violation in comparison.gone}
     cursors = comparison.group.cursors if comparison.group else {}
 
     def is_due(record: TopicRecord) -> bool:
@@ -153,11 +153,11 @@ def _count_outputs(
         return start is None or record.offset >= start or history.reads.written_ns(partition, record.offset) > 0
 
     for inputs, its_outputs in matching.matches:
-        visible = [one for one in its_outputs if not outputs[one].is_in_open_transaction]
-        visible.sort(key=lambda one: outputs[one].safe_ns)
-        comparison.unprocessed += filter(is_due, [one for one in inputs if one not in gone][len(visible) :])
+        visible = [record for record in its_outputs if not outputs[record].is_in_open_transaction]
+        visible.sort(key=lambda record: outputs[record].safe_ns)
+        comparison.unprocessed += filter(is_due, [record for record in inputs if record not in gone][len(visible) :])
         repeated = duplicates_in(Match(inputs, visible), 1 if comparison.is_one_to_one else None)
-        comparison.duplicates += [one for one in repeated if outputs[one].batch]
+        comparison.duplicates += [record for record in repeated if outputs[record].batch]
 
 
 def _check_topics(expectation: Expectation, history: ProgramHistory, logs: Mapping[TopicPartition, Log]) -> None:
@@ -182,18 +182,19 @@ def compare_commits(
     until_ns: int,
 ) -> Comparison:
     """Compare matched inputs and outputs with the commits of the service's consumer group."""
-    groups = _service_groups(expectation, history, [one.batch for one in outputs.values() if one.batch])
+    groups = _service_groups(expectation, history, [output.batch for output in outputs.values() if output.batch])
     # None stands for a service that reads its input without a consumer group.
     candidates: list[Group | None] = [*groups] or [None]
     comparisons = [_compare_group(expectation, group, matching, outputs, until_ns) for group in candidates]
     # The service is the group whose commits best follow the outputs. On a tie, prefer the one with more violations,
     # so that a group which commits nothing does not hide a service whose commits are all too early.
-    best = max(comparisons, key=lambda one: (one.safe, len(one.gone) + len(one.at_risk)))
+    best = max(comparisons, key=lambda comparison: (comparison.safe, len(comparison.gone) + len(comparison.at_risk)))
     best.rivals = [group.name for group in groups if group is not best.group]
     # Both checks need the offsets of the inputs without an output, which mere counting does not show.
     if best.group is not None and not matching.only_counted:
         _add_skipped_by_successor(best, history, matching, outputs)
-        best.before_start = [one for one in matching.missing if _is_new_and_before_start(one, best.group, history)]
+        missing = matching.missing
+        best.before_start = [record for record in missing if _is_new_and_before_start(record, best.group, history)]
     return best
 
 
@@ -248,8 +249,8 @@ def _is_swapped(matching: Matching, sent: Mapping[TopicRecord, Output], history:
         # An input, or an output that no client under test has sent, goes by the time of its acknowledgement.
         return history.reads.written_ns(record.topic_partition, record.offset)
 
-    sample = every_nth([one for one in matching.matches if one.outputs], at_most=200)
-    swapped = [one for one in sample if max(map(written_ns, one.outputs)) < min(map(written_ns, one.inputs))]
+    sample = every_nth([match for match in matching.matches if match.outputs], at_most=200)
+    swapped = [match for match in sample if max(map(written_ns, match.outputs)) < min(map(written_ns, match.inputs))]
     # The limit is a margin: a few matches may have the opposite order, as when an identifier agrees by chance.
     return len(swapped) > 0.9 * len(sample)
 
@@ -305,7 +306,7 @@ def _add_skipped_by_successor(
     restarts = [(old, new) for old, new in pairs if old.last_ns < new.first_ns]
     if not restarts:
         return
-    already_gone = {one.record for one in comparison.gone}
+    already_gone = {violation.record for violation in comparison.gone}
     # With `inf`, outputs of any age count. No retry is awaited, because the old group has ended.
     for record in _left_out(matching, outputs, inf):
         if record in already_gone:
@@ -333,8 +334,8 @@ def _compare_group(
     until_ns: int,
 ) -> Comparison:
     """Check an expectation on the assumption that `group` is the service's."""
-    processed = [one for one in matching.matches if one.outputs]
-    with_several_outputs = [one for one in processed if len(one.outputs) >= 2 * len(one.inputs)]
+    processed = [match for match in matching.matches if match.outputs]
+    with_several_outputs = [match for match in processed if len(match.outputs) >= 2 * len(match.inputs)]
     is_one_to_one = 2 * len(with_several_outputs) <= len(processed)
     comparison = Comparison(expectation, matching.method, group, is_one_to_one)
     if group is None or expectation.inputs not in group.committed_topics:
@@ -343,7 +344,7 @@ def _compare_group(
         return comparison
     for match in matching.matches:
         _pair_commits_with_outputs(comparison, match, _commits_of(match.inputs, group, until_ns), outputs)
-    comparison.commits_ns = {one.committed_ns for one in [*comparison.gone, *comparison.at_risk]}
+    comparison.commits_ns = {violation.committed_ns for violation in [*comparison.gone, *comparison.at_risk]}
     return comparison
 
 
@@ -366,7 +367,7 @@ def _pair_commits_with_outputs(
     Where inputs share an identifier, such as a customer's key, there must be as many safe outputs as commits at any
     time. So the first commit is paired with the first safe output, the second with the second, and so on.
     """
-    earliest = sorted((outputs[one] for one in match.outputs), key=lambda output: output.safe_ns)[: len(commits)]
+    earliest = sorted((outputs[record] for record in match.outputs), key=lambda output: output.safe_ns)[: len(commits)]
     at_risk = []
     for (committed_ns, record), output in zip_longest(commits, earliest):
         if output is None:
@@ -379,7 +380,7 @@ def _pair_commits_with_outputs(
         # One missing output shifts the pairs and makes all later outputs look late. Report at most as many inputs as
         # may lack an output and are not already `gone`.
         unexplained = len(match.inputs) - max(len(match.outputs), len(commits))
-        at_risk = [one._replace(is_certain=False) for one in at_risk[:unexplained]]
+        at_risk = [violation._replace(is_certain=False) for violation in at_risk[:unexplained]]
     comparison.at_risk += at_risk
 
 
@@ -392,7 +393,7 @@ def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_n
     done: defaultdict[int, list[int]] = defaultdict(list)  # by partition: the offsets that have an output
     for inputs, its_outputs in matching.matches:
         # If inputs share an identifier, an output does not show which of them was processed.
-        if len(inputs) == 1 and any(outputs[one].safe_ns < until_ns - RETRY_NS for one in its_outputs):
+        if len(inputs) == 1 and any(outputs[record].safe_ns < until_ns - RETRY_NS for record in its_outputs):
             done[inputs[0].partition].append(inputs[0].offset)
     spans = {partition: range(min(offsets), max(offsets)) for partition, offsets in done.items()}
-    return [one for one in matching.missing if one.offset in spans.get(one.partition, ())]
+    return [record for record in matching.missing if record.offset in spans.get(record.partition, ())]

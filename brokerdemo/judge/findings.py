@@ -62,7 +62,7 @@ class Findings:
         inputs = {record for records in self.skipped.values() for record in records}
         named_by_input: Counter[str] = Counter()  # for each output topic, how many missing records are in `inputs`
         for comparison in self.comparisons:
-            inputs.update(one.record for one in comparison.gone)
+            inputs.update(violation.record for violation in comparison.gone)
             # Of several output topics, the first is taken to lack the output. The others may be dead-letter topics.
             named_by_input[comparison.expectation.output_topics[0]] += len(comparison.gone)
         if self.is_complete:
@@ -82,7 +82,8 @@ class Findings:
     @property
     def at_risk(self) -> list[TopicRecord]:
         """The input records whose offsets were committed before their output was acknowledged."""
-        return sorted({one.record for comparison in self.comparisons for one in comparison.at_risk} - set(self.gone))
+        early = {violation.record for comparison in self.comparisons for violation in comparison.at_risk}
+        return sorted(early - set(self.gone))
 
     @property
     def lost_records(self) -> int:
@@ -101,7 +102,7 @@ class Findings:
     @property
     def may_be_retried(self) -> bool:
         """True if records are missing, and a late retry could still make up for all of them."""
-        is_committed = any(one.committed_ns for comparison in self.comparisons for one in comparison.gone)
+        is_committed = any(violation.committed_ns for comparison in self.comparisons for violation in comparison.gone)
         return bool(self.gone) and not (self.lost or self.skipped or self.at_risk or is_committed)
 
     def limit_losses_to(self, missing: Collection[TopicRecord], counted: Collection[str]) -> None:
@@ -110,7 +111,7 @@ class Findings:
             self.lost = [batch for batch in self.lost if batch.partition.topic not in counted]
             self.given_up, self.skipped = [], {}
         for comparison in self.comparisons:
-            comparison.gone = [one for one in comparison.gone if one.record in missing]
+            comparison.gone = [violation for violation in comparison.gone if violation.record in missing]
 
     def lines(self) -> list[str]:
         """Return one line for each kind of loss, naming the first few records."""
@@ -118,19 +119,20 @@ class Findings:
         lines += finding(_records_of(self.lost), "acknowledged and then lost")
         lines += finding(_records_of(self.given_up), "given up by the producer")
         for group, records in self.skipped.items():
-            passed = [one for one in records if one not in self.expired]
+            passed = [record for record in records if record not in self.expired]
             lines += finding(passed, f"passed by the group {group} and never fetched")
-            expired = [one for one in records if one in self.expired]
+            expired = [record for record in records if record in self.expired]
             lines += finding(expired, f"deleted before the group {group} had fetched them")
         for comparison in self.comparisons:
             topic = comparison.expectation.outputs
             # `committed_ns` is 0 for an input that the service has skipped without committing it.
-            verb = "committed" if any(one.committed_ns for one in comparison.gone) else "left out"
-            lines += finding(sorted(one.record for one in comparison.gone), f"{verb} with no output in {topic}")
-            early = f"committed before the copy in {topic} was acknowledged"
-            lines += finding(sorted(one.record for one in comparison.at_risk if one.is_certain), early)
-            outnumbered = f"committed while {topic} had too few outputs, of which some were missing or late"
-            lines += finding(sorted(one.record for one in comparison.at_risk if not one.is_certain), outnumbered)
+            verb = "committed" if any(violation.committed_ns for violation in comparison.gone) else "left out"
+            gone = sorted(violation.record for violation in comparison.gone)
+            lines += finding(gone, f"{verb} with no output in {topic}")
+            early = sorted(violation.record for violation in comparison.at_risk if violation.is_certain)
+            lines += finding(early, f"committed before the copy in {topic} was acknowledged")
+            unsure = sorted(violation.record for violation in comparison.at_risk if not violation.is_certain)
+            lines += finding(unsure, f"committed while {topic} had too few outputs, of which some were missing or late")
         return lines
 
     def as_json(self) -> dict[str, Any]:
@@ -160,13 +162,13 @@ def _records_of(batches: Sequence[SentBatch]) -> list[TopicRecord]:
     return [record for batch in batches for record in batch.named_records()]
 
 
-def finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
+def finding(records: Sequence[TopicRecord], description: str) -> Iterator[str]:
     """Yield one line that counts the records and names the first few, or nothing if there are none."""
     if records:
         # Records that were never stored have no offset, so several of them can have the same name.
         names = list(dict.fromkeys(map(str, records[:RECORDS_SHOWN])))
         more = ", ..." if len(records) > RECORDS_SHOWN else ""
-        yield f"{records_were(len(records))} {what}: {', '.join(names)}{more}"
+        yield f"{records_were(len(records))} {description}: {', '.join(names)}{more}"
 
 
 class Judge:
@@ -194,7 +196,7 @@ class Judge:
     @property
     def topics(self) -> set[str]:
         """The topics whose logs `findings` needs."""
-        expected = {topic for one in self.expectations for topic in (one.inputs, *one.output_topics)}
+        expected = {topic for rule in self.expectations for topic in (rule.inputs, *rule.output_topics)}
         written = {topic for topic, _ in self.history.writes.partitions}
         return expected | written | {key.topic for group in self.history.reads.groups.values() for key in group.cursors}
 
@@ -209,7 +211,8 @@ class Judge:
         findings = Findings(self.history.waits.activity)
         # Before the program has read or written, every expectation would look like a mistake.
         if self.history.reads.topics or self.history.writes.batches:
-            findings.comparisons = [self._new_violations(one, logs, until_ns) for one in self.expectations]
+            for expectation in self.expectations:
+                findings.comparisons.append(self._new_violations(expectation, logs, until_ns))
         if self.references is not None:
             self._compare_with_clean_runs(self.references, logs, until_ns, findings)
         # The comparisons come first, because they decide whether a failed write matters.
@@ -226,12 +229,12 @@ class Judge:
         comparison = self._compare(expectation, logs, until_ns)
 
         def unreported(violations: list[Violation]) -> list[Violation]:
-            return [one for one in violations if (expectation, one.record) not in self._reported]
+            return [violation for violation in violations if (expectation, violation.record) not in self._reported]
 
         # The deletion of an output topic has removed the outputs of the inputs that were committed before.
         # Without a deletion, -1 also keeps the inputs that were skipped without a commit, whose `committed_ns` is 0.
         deleted_ns = max(self.history.deleted_ns.get(topic, -1) for topic in expectation.output_topics)
-        gone = [one for one in comparison.gone if one.committed_ns > deleted_ns]
+        gone = [violation for violation in comparison.gone if violation.committed_ns > deleted_ns]
         duplicates = [record for record in comparison.duplicates if (expectation, record) not in self._reported]
         return replace(comparison, gone=unreported(gone), at_risk=unreported(comparison.at_risk), duplicates=duplicates)
 
@@ -326,13 +329,14 @@ class Judge:
             findings.outputs[topic] = [
                 record for record, output in written.items() if not output.is_in_open_transaction
             ]
-        findings.differences = [one.compare(findings.outputs.get(one.topic, ())) for one in references]
+        for reference in references:
+            findings.differences.append(reference.compare(findings.outputs.get(reference.topic, ())))
         self._accept_dead_letters(references, findings)
         for reference, difference in zip(references, findings.differences, strict=True):
             # The clean runs show which inputs need an output, which is all that `--expect` would say.
             # A match has no inputs left if a dead letter has replaced its output. There are no matches at all if the
             # outputs cannot be tied to single inputs.
-            matches = [one for one in difference.matches if one.inputs]
+            matches = [match for match in difference.matches if match.inputs]
             if not matches:
                 continue
             input_topic = matches[0].inputs[0].topic
@@ -349,8 +353,9 @@ class Judge:
         record is then neither missing in the one topic nor unexpected in the other.
         """
         # All records of a topic are surplus if the clean runs did not write to it.
-        surplus = findings.outputs | {one.topic: one.unexpected for one in findings.differences}
-        with_failed_write = {one.partition.topic for one in self.history.writes.batches if one.lacks_acknowledgement}
+        surplus = findings.outputs | {difference.topic: difference.unexpected for difference in findings.differences}
+        batches = self.history.writes.batches
+        with_failed_write = {batch.partition.topic for batch in batches if batch.lacks_acknowledgement}
         for reference, difference in zip(references, findings.differences, strict=True):
             if reference.topic not in with_failed_write:
                 continue
@@ -387,16 +392,15 @@ class Judge:
             # An expired record has lost its content.
             self._reported.update((group, record.position) for record in records)
         for comparison in findings.comparisons:
-            expectation = comparison.expectation
-            self._reported.update((expectation, one.record) for one in [*comparison.gone, *comparison.at_risk])
-            self._reported.update((expectation, record) for record in comparison.duplicates)
+            violated = [violation.record for violation in [*comparison.gone, *comparison.at_risk]]
+            self._reported.update((comparison.expectation, record) for record in [*violated, *comparison.duplicates])
         self._stored_twice += findings.stored_twice
         self._stored_twice_by_retries += findings.stored_twice_by_retries
 
 
 def _lacks_records(topic: str, findings: Findings) -> bool:
     """Return whether a topic lacks records that the clean runs wrote."""
-    return any(one.topic == topic and one.missing for one in findings.differences)
+    return any(difference.topic == topic and difference.missing for difference in findings.differences)
 
 
 def _identity(batch: SentBatch) -> object:

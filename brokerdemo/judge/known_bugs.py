@@ -34,34 +34,34 @@ class KnownBug(NamedTuple):
 
 # --- the patterns of requests
 #
-# Each is the `shown_by` of a `KnownBug`. It gets the fault's point and `strike`, the request that triggered the fault,
+# Each is the `shown_by` of a `KnownBug`. It gets the fault's point and `trigger`, the request that triggered the fault,
 # and returns the id of the client that shows the pattern, or None.
 
 
-def _offsets_are_never_fetched_again(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _offsets_are_never_fetched_again(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a consumer that is told at OffsetFetch that its coordinator has moved, and never asks or fetches again."""
     has_moved = point.request == "OffsetFetch" and point.error in ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
     if not has_moved:
         return None
-    others = _topics_of_other_consumers(strike, history)
-    for entry in [*history.sent("OffsetFetch", strike.t_ns), *history.sent("Fetch", strike.t_ns)]:
+    others = _topics_of_other_consumers(trigger, history)
+    for entry in [*history.sent("OffsetFetch", trigger.t_ns), *history.sent("Fetch", trigger.t_ns)]:
         topics = {result.topic for result in (*entry.positions, *entry.fetched)}
         # A response without topics, such as an OffsetFetch that failed again, may be the affected consumer's own.
         is_of_another_consumer = bool(topics) and topics <= others
         if not is_of_another_consumer:
             return None
-    return strike.client_id
+    return trigger.client_id
 
 
-def _topics_of_other_consumers(strike: LogEntry, history: ProgramHistory) -> set[str]:
+def _topics_of_other_consumers(trigger: LogEntry, history: ProgramHistory) -> set[str]:
     """Return the topics that the program reads only with other consumers than the one whose request the fault hit.
 
     For example, a program that joins two topics may have a consumer for each. Requests for the other topic do not show
     that the affected consumer has recovered.
     """
-    earlier = [entry for entry in history.requests if entry.t_ns < strike.t_ns]
+    earlier = [entry for entry in history.requests if entry.t_ns < trigger.t_ns]
     # The entry of an OffsetFetch has no `group` from version 8 on, but the JoinGroup on the same connection has.
-    on_its_connection = (entry for entry in earlier if entry.connection == strike.connection)
+    on_its_connection = (entry for entry in earlier if entry.connection == trigger.connection)
     own_groups = {entry.group for entry in on_its_connection if entry.group}
     # If the consumer's group is not known, as when it has not joined one, any topic may be its own.
     if not own_groups:
@@ -76,49 +76,49 @@ def _topics_of_other_consumers(strike: LogEntry, history: ProgramHistory) -> set
     return topics - own_topics
 
 
-def _sequence_is_reused_after_abort(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _sequence_is_reused_after_abort(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer that aborts after the fault, and then gives a new batch the sequence number of an old one."""
-    aborts_ns = [end.asked_ns for end in history.sent("EndTxn", strike.t_ns) if not end.commits]
+    aborts_ns = [end.asked_ns for end in history.sent("EndTxn", trigger.t_ns) if not end.commits]
     if not aborts_ns:
         return None
     later = (batch for batch in history.writes.batches if batch.first_sent_ns > aborts_ns[0])
     return next((batch.client_id for batch in later if history.writes.reuses_sequence(batch)), None)
 
 
-def _commit_follows_rejection(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _commit_follows_rejection(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer that commits a transaction although a write in it got an error such as MESSAGE_TOO_LARGE."""
     # After a retriable error the client sends the batch again, so it may be right to commit.
     if point.request != "Produce" or not point.error or ErrorCode[point.error].retriable:
         return None
-    ends = [end for end in history.sent("EndTxn", strike.t_ns) if end.transactional_id == strike.transactional_id]
+    ends = [end for end in history.sent("EndTxn", trigger.t_ns) if end.transactional_id == trigger.transactional_id]
     # The first EndTxn after the fault ends the transaction that had the rejected write.
-    return strike.client_id if ends and ends[0].commits else None
+    return trigger.client_id if ends and ends[0].commits else None
 
 
-def _sequence_stays_out_of_order(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _sequence_stays_out_of_order(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer without transactions that still gets OUT_OF_ORDER_SEQUENCE_NUMBER long after a rejection."""
-    if point.request != "Produce" or not point.error or strike.transactional_id:
+    if point.request != "Produce" or not point.error or trigger.transactional_id:
         return None
-    answered = [batch for batch in history.writes.batches if batch.answered_ns > strike.t_ns + HANG_NS]
+    answered = [batch for batch in history.writes.batches if batch.answered_ns > trigger.t_ns + HANG_NS]
     # Only the last batch counts: a program that has since replaced its producer has got past the bug.
     if answered and answered[-1].error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
         return answered[-1].client_id
     return None
 
 
-def _broker_dies_in_transaction(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _broker_dies_in_transaction(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match any transactional request at which a broker dies. The bug's `message` has to supply the proof."""
-    return strike.client_id if point.kills_broker and strike.transactional_id else None
+    return trigger.client_id if point.kills_broker and trigger.transactional_id else None
 
 
-def _new_coordinator_is_never_asked(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _new_coordinator_is_never_asked(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer whose transaction coordinator dies at a request, and that sends none to its successor."""
     if not point.kills_broker or point.request not in _TRANSACTION_REQUESTS:
         return None
-    return None if any(history.sent(api, strike.t_ns) for api in _TRANSACTION_REQUESTS) else strike.client_id
+    return None if any(history.sent(api, trigger.t_ns) for api in _TRANSACTION_REQUESTS) else trigger.client_id
 
 
-def _offsets_are_never_sent(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _offsets_are_never_sent(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer that stops between AddOffsetsToTxn and TxnOffsetCommit in a run in which a broker has died."""
     return _client_with_unsent_offsets(history) if point.kills_broker else None
 
@@ -131,30 +131,30 @@ def _client_with_unsent_offsets(history: ProgramHistory, since_ns: int = 0) -> s
     return added.client_id
 
 
-def _offsets_are_never_sent_after_lookup(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _offsets_are_never_sent_after_lookup(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match the same as `_offsets_are_never_sent`, if the client has still looked up a coordinator in between."""
-    client_id = _offsets_are_never_sent(point, strike, history)
+    client_id = _offsets_are_never_sent(point, trigger, history)
     if client_id is None or not history.sent("FindCoordinator", history.sent("AddOffsetsToTxn")[-1].arrived_ns):
         return None
     return client_id
 
 
-def _split_batch_is_never_finished(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _split_batch_is_never_finished(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer that splits a rejected batch down to a single record, and then never ends its transaction."""
     rejected_sizes = {batch.records for batch in history.writes.batches if batch.error == ErrorCode.MESSAGE_TOO_LARGE}
     is_split = 1 in rejected_sizes and len(rejected_sizes) > 1
-    if not is_split or not strike.transactional_id:
+    if not is_split or not trigger.transactional_id:
         return None
-    return None if history.sent("EndTxn", strike.t_ns) else strike.client_id
+    return None if history.sent("EndTxn", trigger.t_ns) else trigger.client_id
 
 
-def _rejoin_is_never_finished(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+def _rejoin_is_never_finished(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a consumer that does not retry a failed SyncGroup in a rejoin.
 
     The first SyncGroup belongs to the initial join. The bug is known only for a rejoin after a change of metadata.
     """
     is_rejoin = point.request == "SyncGroup" and point.nth > 1
-    return strike.client_id if is_rejoin and not history.sent("SyncGroup", strike.t_ns) else None
+    return trigger.client_id if is_rejoin and not history.sent("SyncGroup", trigger.t_ns) else None
 
 
 # --- the attribution of failures
@@ -251,17 +251,17 @@ def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> 
 
     `output` is the program's last output. A failed check may follow from the bug's own symptom.
     """
-    if (strike := history.strike) is None:
+    if (trigger := history.strike) is None:
         return ""
     for bug in KNOWN_BUGS:
-        client_id = bug.shown_by(Point.parse(strike.struck), strike, history)
+        client_id = bug.shown_by(Point.parse(trigger.struck), trigger, history)
         if client_id is None or bug.message not in output:
             continue
         if not set(symptoms) <= {bug.symptom, "check"}:
             continue  # a hang does not excuse a loss in the same run
         # A bug that makes the client hang explains a failure only if the run was stuck, or lasted long enough to show
         # the hang. The bugs with other symptoms are already proved by the requests or by the program's output.
-        if bug.symptom == "stuck" and "stuck" not in symptoms and not _has_hung(client_id, strike, history):
+        if bug.symptom == "stuck" and "stuck" not in symptoms and not _has_hung(client_id, trigger, history):
             continue
         if _is_affected(bug, client_id, history):
             versions = " to ".join(f"{major}.{minor}" for major, minor in sorted(set(bug.versions)))
@@ -269,7 +269,7 @@ def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> 
     return ""
 
 
-def _has_hung(client_id: str, strike: LogEntry, history: ProgramHistory) -> bool:
+def _has_hung(client_id: str, trigger: LogEntry, history: ProgramHistory) -> bool:
     """Return whether a test with the `explore` marker ran long enough after the fault to show that a client hangs.
 
     Such a test fails by its own assertion, not as "stuck". Only a group member or a transactional producer counts.
@@ -278,7 +278,7 @@ def _has_hung(client_id: str, strike: LogEntry, history: ProgramHistory) -> bool
     # Any other client, such as one that only looks up a group's offsets, may be silent because it has finished.
     is_at_work = any(entry.member or entry.transactional_id for entry in requests)
     # Only the marker sets `observed_until_ns`, so the result is False for a run of the `explore` command.
-    return is_at_work and history.observed_until_ns > strike.t_ns + HANG_NS
+    return is_at_work and history.observed_until_ns > trigger.t_ns + HANG_NS
 
 
 def _is_affected(bug: KnownBug, client_id: str, history: ProgramHistory) -> bool:
@@ -287,7 +287,8 @@ def _is_affected(bug: KnownBug, client_id: str, history: ProgramHistory) -> bool
     if name != bug.library:
         return False
     # aiokafka reveals its version only in the default client id of a consumer.
-    version = version or max(one.library.version for one in history.clients.values() if one.library.name == name)
+    libraries = (client.library for client in history.clients.values())
+    version = version or max(library.version for library in libraries if library.name == name)
     # So an aiokafka program without such a consumer has no version, and is assumed to have the bug.
     if bug.is_proved_by_requests or (name == "aiokafka" and not version):
         return True

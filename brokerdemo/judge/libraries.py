@@ -137,5 +137,5 @@ class Client:
 
 def _version(text: str) -> tuple[int, ...]:
     """Return the first major and minor version in a text, or () if it has none."""
-    found = re.search(r"(\d+)\.(\d+)", text)
-    return tuple(map(int, found.groups())) if found else ()
+    match = re.search(r"(\d+)\.(\d+)", text)
+    return tuple(map(int, match.groups())) if match else ()

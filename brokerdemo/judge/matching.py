@@ -109,10 +109,10 @@ class Matching:
         Example: the orders 1 and 3 have the key `a`, and only order 1 has an invoice. A dead letter that is tied to
         them only by that key goes to order 3.
         """
-        match_of = {record: one for one in self.matches for record in one.inputs}
+        match_of = {record: match for match in self.matches for record in match.inputs}
         for inputs, outputs in other.matches:
             candidates = [match_of[record] for record in inputs]
-            lacking = (one for one in candidates if len(one.outputs) < len(one.inputs))
+            lacking = (match for match in candidates if len(match.outputs) < len(match.inputs))
             for output in outputs:
                 receiver = next(lacking, candidates[0])
                 receiver.outputs.append(output)
@@ -148,7 +148,7 @@ class Matcher:
     def match(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> Matching:
         """Match output records to input records. Raises `UnknownFieldError` if the id field links none."""
         if not inputs or not outputs:
-            return Matching("by nothing: there are no records to compare", [Match([one], []) for one in inputs])
+            return Matching("by nothing: there are no records to compare", [Match([record], []) for record in inputs])
         if not self._is_settled:
             self._choice = _choose(inputs, outputs, self._id_field)
             self._is_settled = len(outputs) >= SETTLED_OUTPUTS
@@ -248,7 +248,7 @@ def _values(record: TopicRecord, place: _Place) -> Sequence[str]:
         texts = [(part, name, text) for part, name, text in texts if (part, name) == (place.part, place.name)]
     if not place.token:
         return [text for _, _, text in texts]
-    return [token for one in texts for its_place, token in _tokens(*one) if its_place == place]
+    return [token for text in texts for its_place, token in _tokens(*text) if its_place == place]
 
 
 def texts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
@@ -347,18 +347,18 @@ class _Candidate:
             matches[identifiers[0] if identifiers else None].inputs.append(record)
         for record in outputs:
             # One output may cover several inputs, as `{"orders": [0, 1, 2]}` does.
-            known: list[str | None] = [one for one in {*values(record, self.output_place)} if one in matches]
+            known: list[str | None] = [text for text in {*values(record, self.output_place)} if text in matches]
             for identifier in known or [None]:
                 matches[identifier].outputs.append(record)
         # This drops the unmatched outputs if every input has an identifier.
-        return [one for one in matches.values() if one.inputs]
+        return [match for match in matches.values() if match.inputs]
 
     def pairs(
         self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents
     ) -> list[tuple[TopicRecord, ...]]:
         """Return the first input and the first output of each identifier."""
         matches = self.matches(inputs, outputs, lambda record, place: contents[record].get(place, ()))
-        return [(one.inputs[0], one.outputs[0]) for one in matches if one.outputs]
+        return [(match.inputs[0], match.outputs[0]) for match in matches if match.outputs]
 
     def rank(
         self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents
@@ -370,7 +370,8 @@ class _Candidate:
         source, target = self.input_place, self.output_place
         pairs = self.pairs(inputs, every_nth(outputs, at_most=_SAMPLE), contents)
         # There are no pairs if the sample misses all of the outputs that this candidate matches.
-        common_words = mean([len(_words(contents[one]) & _words(contents[other])) for one, other in pairs] or [0])
+        common_words = mean([len(_words(contents[cause]) & _words(contents[effect])) for cause, effect in pairs] or [0])
+        whole_parts = [place for place in (source, target) if not place.token]
         # The most important criterion comes first. Rounding leaves near ties to the later ones.
         return (
             self.explained >= 0.9,  # nearly every output names an input
@@ -380,7 +381,7 @@ class _Candidate:
             _singular(inputs[0].topic) in target.name.casefold(),  # the field `order_no` for the topic `orders`
             bool(source.name) and target.is_field(source.name),  # the field has the same name on both sides
             len(self.shared),
-            -(bool(source.token) + bool(target.token)),  # a whole field is better than a word in a field
+            len(whole_parts),  # a whole field is better than a word in a field
         )
 
 
@@ -424,7 +425,7 @@ def _candidates(
         uniqueness = len(identifiers) / max(len(inputs), identifiers.total())
         for target, values in targets.items():
             if shared := identifiers.keys() & values.keys():
-                explained = sum(values[one] for one in shared) / len(outputs)
+                explained = sum(values[identifier] for identifier in shared) / len(outputs)
                 yield _Candidate(source, target, shared, uniqueness, explained)
 
 
@@ -456,7 +457,7 @@ def _could_identify(candidate: _Candidate, in_inputs: Counter[str], in_outputs: 
     if len(in_inputs) == 1 and inputs > 1:
         return False
     # A category has far more outputs than inputs: one input has the value `a`, and so have 21 outputs.
-    if sum(in_outputs[one] for one in shared) > FAN_OUT_MAX * sum(in_inputs[one] for one in shared):
+    if sum(in_outputs[value] for value in shared) > FAN_OUT_MAX * sum(in_inputs[value] for value in shared):
         return False
     # Mostly unique values count in any place. So do 20 or more that recur, such as 20 customers with 3 orders each.
     if candidate.uniqueness > 0.5 or len(shared) >= 20:
@@ -493,7 +494,7 @@ def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
     ascending = [early <= late for offsets in samples for early, late in combinations(offsets, 2)]
     if len(ascending) < 15:
         return True  # too few to tell: it takes six records to make 15 pairs
-    return sum(ascending) >= 0.8 * len(ascending)  # in a random order, about half of the pairs ascend
+    return ascending.count(True) >= 0.8 * len(ascending)  # in a random order, about half of the pairs ascend
 
 
 def every_nth(items: Sequence[_T], *, at_most: int) -> Sequence[_T]:

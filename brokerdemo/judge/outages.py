@@ -56,13 +56,13 @@ class ProgramInOutage:
 def headline(warnings: Iterable[OutageWarning]) -> str:
     """Return one clause for a verdict's line, such as `it exits if a failover takes 10s, ...; check ...`."""
     warnings = list(warnings)
-    reactions = " or ".join(dict.fromkeys(one.reaction for one in warnings))
+    reactions = " or ".join(dict.fromkeys(warning.reaction for warning in warnings))
     # The warnings may come from outages of different lengths. The shortest is already enough to cause a reaction.
-    outage_ms = min(one.outage_ms for one in warnings)
+    outage_ms = min(warning.outage_ms for warning in warnings)
     text = f"it {reactions} if a failover takes {format_ms(outage_ms)}"
     if outage_ms == KAFKA_OUTAGE_MS:
         text += ", as on Apache Kafka"
-    if settings := " and ".join(dict.fromkeys(one.setting for one in warnings if one.setting)):
+    if settings := " and ".join(dict.fromkeys(warning.setting for warning in warnings if warning.setting)):
         text += f"; check {settings}"
     return text
 
@@ -113,10 +113,9 @@ def _write_was_abandoned(outage: ProgramInOutage) -> Advice | None:
     # No request shows when a write was given up, so it counts as waiting until the exit, or else the end of the outage.
     until_ns = outage.ended_ns if outage.exited_ns is None else outage.exited_ns
     # A write that was sent just before the broker died may still have been waiting for its response.
-    writes = (
-        one for one in outage.history.writes.batches if outage.began_ns - TIMEOUT_NS_MIN < one.first_sent_ns < until_ns
-    )
-    batch = next((one for one in writes if _missed_acknowledgement(one, outage.exited_ns)), None)
+    since_ns = outage.began_ns - TIMEOUT_NS_MIN
+    writes = (write for write in outage.history.writes.batches if since_ns < write.first_sent_ns < until_ns)
+    batch = next((write for write in writes if _missed_acknowledgement(write, outage.exited_ns)), None)
     if batch is None:
         return None
     waited_ns = until_ns - batch.first_sent_ns
@@ -142,8 +141,8 @@ def _session_timeout_is_shorter(outage: ProgramInOutage) -> Advice | None:
     Example: JoinGroup asks for 6 s. After 6 s without a response to a heartbeat, the consumer gives up its partitions,
     and its commit raises an exception.
     """
-    joins = (one for one in outage.history.sent("JoinGroup") if one.broker == outage.broker)
-    join = next((one for one in joins if one.t_ns < outage.began_ns and one.session_timeout_ms), None)
+    joins = (entry for entry in outage.history.sent("JoinGroup") if entry.broker == outage.broker)
+    join = next((entry for entry in joins if entry.t_ns < outage.began_ns and entry.session_timeout_ms), None)
     if join is None:
         return None  # the dead broker was not the group's coordinator
     # The group lacks a coordinator only until the outage ends, even if the program exits later than that.

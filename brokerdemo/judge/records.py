@@ -193,8 +193,8 @@ class Log:
 
     def has(self, batch: SentBatch) -> bool:
         """Return whether the log has a batch at any offset. Without an acknowledgement, its offset is not known."""
-        signatures = (one.signature for one in (batch, *batch.restamped))
-        return any(batch.is_stored_as(header) for one in signatures for header in self._by_signature.get(one, ()))
+        similar = (self._by_signature.get(attempt.signature, ()) for attempt in (batch, *batch.restamped))
+        return any(batch.is_stored_as(header) for headers in similar for header in headers)
 
     @cached_property
     def _by_signature(self) -> Mapping[Signature, list[BatchHeader]]:
@@ -213,7 +213,7 @@ class Log:
             header = batch.header
             if header.is_control:
                 # A broker writes a marker as a batch of one record, which always has a key.
-                commits = all((one.key or b"")[2:4] == _COMMIT_MARKER for one in batch.records)
+                commits = all((marker.key or b"")[2:4] == _COMMIT_MARKER for marker in batch.records)
                 next_marker_commits[header.producer_id] = commits
                 continue
             is_open = header.is_transactional and header.producer_id not in next_marker_commits
@@ -347,11 +347,13 @@ class Writes:
 
         Of several identical batches, prefer the one that was acknowledged with this offset.
         """
-        return max(self._stored_as(partition, header), key=lambda one: one.offset == header.base_offset, default=None)
+        identical = self._stored_as(partition, header)
+        return max(identical, key=lambda batch: batch.offset == header.base_offset, default=None)
 
     def _stored_as(self, partition: TopicPartition, header: BatchHeader) -> list[SentBatch]:
         """Return all sent batches that a stored batch with this header could be."""
-        return [one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)]
+        similar = self._by_signature.get((partition, _signature(header)), ())
+        return [batch for batch in similar if batch.is_stored_as(header)]
 
     def reuses_sequence(self, batch: SentBatch) -> bool:
         """Return whether an earlier batch of the same producer had the same sequence number in this partition.
@@ -361,8 +363,8 @@ class Writes:
         if batch.producer is None:
             return False
         # The lists of attempts compare by their first element, the time at which each batch was first sent.
-        earlier = (one for one in self.batches if one.partition == batch.partition and one.sent_ns < batch.sent_ns)
-        return any(one.producer == batch.producer and one.fields.sequence == batch.fields.sequence for one in earlier)
+        earlier = (old for old in self.batches if old.partition == batch.partition and old.sent_ns < batch.sent_ns)
+        return any(old.producer == batch.producer and old.fields.sequence == batch.fields.sequence for old in earlier)
 
     def unsettled(self, now_ns: int) -> list[SentBatch]:
         """Return the unacknowledged batches that their client may still retry."""

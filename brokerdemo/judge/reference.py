@@ -81,7 +81,7 @@ class _Group(NamedTuple):
     """One group of records, such as the outputs of one input, in a run and in the clean runs."""
 
     key: Hashable
-    found: list[TopicRecord]
+    actual: list[TopicRecord]
     required: list[TopicRecord]
     """One entry for each record that the group must have: its input if that is known, or else a clean run's record."""
     most: int
@@ -125,7 +125,7 @@ class Reference:
         self._compares_exactly = self._is_exact and not may_renumber
         self._last_fields = stable_fields(list(map(_last_records_by_key, samples)))
         """The fields in which the clean runs agree on the last record of every key."""
-        self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
+        self._has_last_values = all(record.key for record in self._clean) and _agree(map(self._last_values, samples))
         """True if every record has a key, and each key ends with the same `_last_fields` in all clean runs."""
         self._by_input = _by_identifier(inputs, self._clean, id_field)
         """The method that ties outputs to inputs, or None if they share no identifier."""
@@ -153,7 +153,7 @@ class Reference:
         # The checks need the fields of each record several times. The cache holds the records of about eight runs.
         self._results = lru_cache(8 * len(self._clean))(partial(self._shapes.fields, only=self._result_fields))
         """Returns the result fields of a record, with their contents."""
-        self._clean_results = {result for one in self._clean for result in self._results(one)}
+        self._clean_results = {result for record in self._clean for result in self._results(record)}
 
     @property
     def size(self) -> int:
@@ -244,10 +244,10 @@ class Reference:
         """Return whether the current method notices it if one record and its copies are removed from a clean run."""
         # Each trial compares a whole run, and `BY_LAST_VALUE` has a trial for every key, so their number is limited.
         losses = list(islice(self._trial_losses(sample), 20))
-        differences = (self.compare([one for one in sample if one not in lost]) for lost in losses)
+        differences = (self.compare([record for record in sample if record not in lost]) for lost in losses)
         # An empty clean run has nothing to lose, and so proves nothing. If a key of an aggregate loses its last record,
         # it ends with an earlier value, which is reported as changed and not as missing.
-        return bool(losses) and all(one.missing or one.changed for one in differences)
+        return bool(losses) and all(difference.missing or difference.changed for difference in differences)
 
     def _trial_losses(self, sample: Records) -> Iterator[Records]:
         """Yield the records to remove from a clean run in each trial of the self-test.
@@ -273,7 +273,7 @@ class Reference:
             return difference
         groups = list(self._groups(records))
         difference.matches = [
-            Match(one.required, one.found) for one in groups if self._is_of_one_input(one.key, one.most)
+            Match(group.required, group.actual) for group in groups if self._is_of_one_input(group.key, group.most)
         ]
         _check_nothing_is_missing(difference, groups)
         _check_nothing_is_repeated(difference, groups)
@@ -305,7 +305,7 @@ class Reference:
             if isinstance(key, TopicRecord) and self._is_of_one_input(key, most):
                 # An input needs two outputs if it had two in every clean run. If it had two in only one of them, the
                 # second was a duplicate.
-                is_number_fixed = all(len(one) == most for one in in_samples)
+                is_number_fixed = all(len(in_run) == most for in_run in in_samples)
                 required = [key] * (most if is_number_fixed else 1)
             yield _Group(key, actual.get(key, []), required, most)
 
@@ -323,26 +323,26 @@ class Reference:
             # The group None of a method by input holds the records that name no input. A group that the clean run
             # lacks has no content to compare with.
             is_tied = self._method.is_counted or (self._method.is_by_input and group.key is not None)
-            if is_tied and self._clean_groups.get(group.key) and len(group.found) >= len(group.required):
+            if is_tied and self._clean_groups.get(group.key) and len(group.actual) >= len(group.required):
                 yield group
 
     def _check_results_are_right(self, difference: Difference, groups: Sequence[_Group]) -> None:
         """Check that each record has the results that the clean runs have computed for its input."""
         for group in self._with_comparable_content(groups):
-            difference.changed += self._wrong_contents(group.key, group.found)
+            difference.changed += self._wrong_contents(group.key, group.actual)
         difference.compared = set(self._result_fields)
         if self._compares_exactly:  # then any field of the records may be the one that differs
-            difference.compared |= {name for pair in difference.changed for one in pair for name, _ in fields(one)}
+            difference.compared |= {name for record in chain(*difference.changed) for name, _ in fields(record)}
 
     def _check_constants_are_kept(self, difference: Difference, groups: Sequence[_Group]) -> None:
         """Check that a field which never varies in the clean runs has that value, except in surplus copies."""
         if difference.changed:
             return  # wrong results explain more
         constants, difference.compared = self._constants, set()
-        for key, found, required, _ in self._with_comparable_content(groups):
-            broken = [broken_constants(self._shapes.fields(one, constants), constants) for one in found]
-            wrong = list(compress(found, broken))
-            has_enough_right_ones = len(found) - len(wrong) >= len(required)
+        for key, actual, required, _ in self._with_comparable_content(groups):
+            broken = [broken_constants(self._shapes.fields(record, constants), constants) for record in actual]
+            wrong = list(compress(actual, broken))
+            has_enough_right_ones = len(actual) - len(wrong) >= len(required)
             if not has_enough_right_ones:
                 difference.changed += [WrongContent(record, self._clean_groups[key][0]) for record in wrong]
                 difference.compared.update(*broken)
@@ -367,33 +367,34 @@ class Reference:
     @property
     def _are_distinct(self) -> bool:
         """True if the records of each group all differ in content, so that a duplicate cannot hide a lost record."""
-        return all(len(self._needed(group, self._results)) == len(one) for group, one in self._clean_groups.items())
+        groups = self._clean_groups
+        return all(len(self._needed(key, self._results)) == len(records) for key, records in groups.items())
 
     def _needed(self, group: Hashable, content: Content) -> dict[Hashable, TopicRecord]:
         """Map each content that all clean runs wrote for a group, such as one input, to a record that has it."""
         common = set.intersection(*(set(map(content, groups.get(group, ()))) for groups in self._sample_groups))
-        return {content(one): one for one in self._clean_groups[group] if content(one) in common}
+        return {content(record): record for record in self._clean_groups[group] if content(record) in common}
 
-    def _wrong_contents(self, group: Hashable, found: Records) -> list[WrongContent]:
+    def _wrong_contents(self, group: Hashable, actual: Records) -> list[WrongContent]:
         """Return the records of a group whose content is wrong, each with the record that the clean runs have."""
         content = exact if self._compares_exactly else self._results
-        written, needed = set(map(content, found)), self._needed(group, content)
+        written, needed = set(map(content, actual)), self._needed(group, content)
         # With `--id-field`, the user allows the content to differ from the clean runs. The group is then wrong only if
         # it has nothing but known contents and lacks one of them, such as line 1 of an order twice and no line 2.
         if self._id_field and not written <= needed.keys():
             return []
-        if lacking := [one for key, one in needed.items() if key not in written]:
-            wrong = [one for one in found if content(one) not in needed]
+        if lacking := [record for key, record in needed.items() if key not in written]:
+            wrong = [record for record in actual if content(record) not in needed]
             if not wrong:  # a copy has taken the place of the lacking record: `reserved` twice, and no `billed`
-                wrong = [found[-1]]
+                wrong = [actual[-1]]
             return list(map(WrongContent, cycle(wrong), lacking))
         # All needed records are there, so only duplicates are left to check. A duplicate may carry a result that the
         # clean runs have for another input, such as a later running total. A result that no clean run has at all shows
         # that an input was applied twice.
         return [
-            WrongContent(one, self._clean_groups[group][0])
-            for one in found
-            if not self._results(one) <= self._clean_results
+            WrongContent(record, self._clean_groups[group][0])
+            for record in actual
+            if not self._results(record) <= self._clean_results
         ]
 
     def _last_content(self, record: TopicRecord) -> Hashable:
@@ -455,7 +456,7 @@ class Reference:
         complete_keys = {final.key for final in finals if self._last_content(final) in written}
         # A key without its final value gets no allowed content. This is skipped above if records are missing, because
         # the final value may be among them.
-        return {self._last_content(one) for one in self._clean if one.key in complete_keys}
+        return {self._last_content(record) for record in self._clean if record.key in complete_keys}
 
     def reordered(self, records: Records) -> list[Reordering]:
         """Return the pairs of records with the same key whose outputs were written in the wrong order.
@@ -515,7 +516,7 @@ class Reference:
             difference.doubt = f"the records in {records[0].topic} cannot be tied to those missing from {self.topic}"
         accepted = []
         for originals, replacements in matching.matches:
-            missing = [one for one in difference.missing if one in originals]
+            missing = [record for record in difference.missing if record in originals]
             for original, replacement in zip(missing, replacements, strict=False):
                 _stop_requiring(original, difference)
                 accepted.append(replacement)
@@ -530,30 +531,30 @@ def _drop_intermediate_values(
     Example: the clean runs wrote only the count 6 for a key, and this run writes 3 and then 6. The 3 is not unexpected.
     """
     # A key with a wrong last value is reported once, as changed, and not also as missing.
-    difference.missing = [one for one in difference.missing if one.key not in wrong_keys]
+    difference.missing = [record for record in difference.missing if record.key not in wrong_keys]
     if difference.missing and not wrong_keys:
         return  # missing and unexpected records together suggest regrouped input, which is a doubt and no loss
-    difference.unexpected = [one for one in difference.unexpected if one.key not in known_keys]
+    difference.unexpected = [record for record in difference.unexpected if record.key not in known_keys]
 
 
 def _stop_requiring(missing: TopicRecord, difference: Difference) -> None:
     """Take a record off the missing ones, and off the inputs whose commit needs an output in this topic."""
     difference.missing.remove(missing)
-    for one in difference.matches:
-        if missing in one.inputs:
-            one.inputs.remove(missing)
+    for inputs, _ in difference.matches:
+        if missing in inputs:
+            inputs.remove(missing)
             return
 
 
 def _check_nothing_is_missing(difference: Difference, groups: Sequence[_Group]) -> None:
     """Check that each group has all of its required records."""
-    difference.missing = [name for group in groups for name in group.required[len(group.found) :]]
+    difference.missing = [name for group in groups for name in group.required[len(group.actual) :]]
 
 
 def _check_nothing_is_repeated(difference: Difference, groups: Sequence[_Group]) -> None:
     """Check that no group has more records than in a clean run. A group is named once for each surplus record."""
     for group in groups:
-        surplus = len(group.found) - group.most
+        surplus = len(group.actual) - group.most
         # A group that requires nothing is in no clean run, so its records are unexpected and not repeated.
         if group.required and surplus > 0:
             difference.twice += [group.required[0]] * surplus
@@ -561,7 +562,7 @@ def _check_nothing_is_repeated(difference: Difference, groups: Sequence[_Group])
 
 def _check_nothing_is_unexpected(difference: Difference, groups: Sequence[_Group]) -> None:
     """Check that each record belongs to a group that a clean run has."""
-    difference.unexpected = [record for group in groups if not group.required for record in group.found]
+    difference.unexpected = [record for group in groups if not group.required for record in group.actual]
 
 
 def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> _Method | None:
@@ -576,12 +577,12 @@ def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> 
     def groups(records: Records) -> Groups:
         """Group records under the first anchor with their identifier, and the remaining ones under None."""
         matched: dict[Hashable, list[TopicRecord]]
-        matched = {one.inputs[0]: one.outputs for one in matcher.match(anchors, records).matches if one.outputs}
+        matched = {match.inputs[0]: match.outputs for match in matcher.match(anchors, records).matches if match.outputs}
         known = {record for group in matched.values() for record in group}
         return matched | {None: [record for record in records if record not in known]}
 
     # Inputs without an output, such as those that a filter drops, may share an identifier.
-    is_unique = all(len(one.inputs) == 1 for one in matching.matches if one.outputs)
+    is_unique = all(len(match.inputs) == 1 for match in matching.matches if match.outputs)
     return _Method(matching.method, groups, is_by_input=is_unique, is_counted=not is_unique)
 
 

@@ -102,7 +102,7 @@ class Routine:
         # A pause takes two writes. A program that has written only once, as at its start, need not write again.
         has_written_repeatedly = self._writing.pause_ns > 0
         self.expects_writes = has_written_repeatedly and self._writing.is_alive(now_ns)
-        self.expected_fetches = [partition for partition, one in self._fetching.items() if one.is_alive(now_ns)]
+        self.expected_fetches = [partition for partition, fetches in self._fetching.items() if fetches.is_alive(now_ns)]
         self._expects_commits = any(group.committed_topics for group in self.groups)
 
     @property
@@ -160,7 +160,7 @@ class Routine:
         if lacks_commit:
             missing.append("to commit what it reads")
         missing += self._unresumed_fetches(
-            [one for one in self.expected_fetches if one not in with_new_input], since_ns
+            [partition for partition in self.expected_fetches if partition not in with_new_input], since_ns
         )
         missing += self._unsettled_writes(since_ns, now_ns)
         return missing

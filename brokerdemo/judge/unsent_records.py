@@ -59,8 +59,8 @@ def _first_fetched_ns(record: TopicRecord, history: ProgramHistory) -> int | Non
     """Return when a Fetch response first contained a record, or None if none has."""
     for entry in history.requests:
         # The `key` of a fetched range is its topic and partition, which are also the first two fields of a record.
-        fetches = (one for one in entry.fetched if one.topic_partition == record.topic_partition)
-        if any(one.offset <= record.offset < one.next_offset for one in fetches):
+        fetches = (fetch for fetch in entry.fetched if fetch.topic_partition == record.topic_partition)
+        if any(fetch.offset <= record.offset < fetch.next_offset for fetch in fetches):
             return entry.t_ns
     return None
 
@@ -78,11 +78,10 @@ def _has_lost_its_memory(comparison: Comparison, history: ProgramHistory, downti
 
 def _has_written_everywhere(outputs: list[SentBatch], downtime: Downtime) -> bool:
     """Return whether every output partition in use has accepted a write during the outage, so none had to wait."""
-    accepting = {
-        one.partition for one in outputs if downtime.includes(one.first_sent_ns) and downtime.includes(one.acked_ns)
-    }
+    sent = (batch for batch in outputs if downtime.includes(batch.first_sent_ns))
+    accepting = {batch.partition for batch in sent if downtime.includes(batch.acked_ns)}
     # If no output was sent at all, the two empty sets are equal, but no partition has accepted anything.
-    return bool(outputs) and accepting == {one.partition for one in outputs}
+    return bool(outputs) and accepting == {batch.partition for batch in outputs}
 
 
 def _has_kept_older_record(
@@ -94,4 +93,5 @@ def _has_kept_older_record(
     the oldest ones first.
     """
     # The last attempt counts: a batch that is retried after the outage has not expired, whenever it was first sent.
-    return any(history.waits.wanted_ns(one) < fetched_ns and one.last_sent_ns > downtime.ended_ns for one in outputs)
+    sent_later = (batch for batch in outputs if batch.last_sent_ns > downtime.ended_ns)
+    return any(history.waits.wanted_ns(batch) < fetched_ns for batch in sent_later)

@@ -113,7 +113,8 @@ class Waits:
         """
         if batch.client_id not in self._sets_timestamps:
             return self._created_ns(batch)
-        sent_ns = min(self._first_sent_ns.get((batch.partition, one), batch.first_sent_ns) for one in batch.fields.ids)
+        keys = ((batch.partition, record_id) for record_id in batch.fields.ids)
+        sent_ns = min(self._first_sent_ns.get(key, batch.first_sent_ns) for key in keys)
         # A client that cannot reach the leader sends nothing, so its first attempt may come long after the write.
         return min(sent_ns, self._routine.next_write_ns) if self._routine.expects_writes else sent_ns
 

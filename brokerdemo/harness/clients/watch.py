@@ -190,7 +190,8 @@ class Seen:
         elif self.unprocessed:
             hint = "" if self._is_drained else " yet, which `drain` would wait for"
             counts += f"; {plural(self.unprocessed, 'input has', 'inputs have')} no output{hint}"
-        return [f"{self.verdict}: {counts}" if self._is_observed else self.verdict, *(f"  {x}" for x in self._notes())]
+        heading = f"{self.verdict}: {counts}" if self._is_observed else self.verdict
+        return [heading, *(f"  {note}" for note in self._notes())]
 
     def _notes(self) -> list[str]:
         unobserved = [] if self._is_observed else ["no client wrote or read a record: had the service started?"]
@@ -272,7 +273,7 @@ async def judge(
     await cluster.led(within=DefaultTimeout("30s"))  # a partition without a leader shows no records
     end_ns = time.monotonic_ns()
     expected = expectations((expect or {}).items(), id_field, group)
-    expected = [replace(one, covers_unread=drain_s is not None) for one in expected]
+    expected = [replace(expectation, covers_unread=drain_s is not None) for expectation in expected]
     logs = follow(cluster, start, expected, await cluster.events(since=start.seq))
     history = logs.history
     if not (status := cluster.view.status)["certificates"]:
@@ -311,8 +312,9 @@ async def _await_outputs(logs: RequestLogs, until_ns: int, within_s: float) -> N
     with trio.move_on_after(within_s):
         while True:
             with suppress(ClusterError):  # the service may not have read its input or created its output topic yet
-                found = await logs.preview(time.monotonic_ns(), may_retry=lambda _: True)
-                if found.comparisons and not found.may_be_retried and not _unprocessed(found, logs.history, until_ns):
+                findings = await logs.preview(time.monotonic_ns(), may_retry=lambda _: True)
+                is_final = findings.comparisons and not findings.may_be_retried
+                if is_final and not _unprocessed(findings, logs.history, until_ns):
                     return
             await trio.sleep(RECHECK_S)
 
@@ -320,7 +322,7 @@ async def _await_outputs(logs: RequestLogs, until_ns: int, within_s: float) -> N
 def _unprocessed(findings: Findings, history: ProgramHistory, until_ns: int) -> list[TopicRecord]:
     """Return the unprocessed inputs from before `until_ns`. A producer may go on writing after the block."""
     written_ns = history.reads.written_ns
-    return [one for one in findings.unprocessed if written_ns(one.topic_partition, one.offset) <= until_ns]
+    return [record for record in findings.unprocessed if written_ns(record.topic_partition, record.offset) <= until_ns]
 
 
 class Watch(AbstractAsyncContextManager[Seen]):

@@ -124,7 +124,7 @@ class Clients:
         findings = self.judge.findings(self.read_logs(), self.now_ns)
         self.judge.mark_reported(findings)
         advice = advise(findings, self.history, self.events)
-        self.advice, self.settings = "\n".join(map(str, advice)), [one.setting for one in advice]
+        self.advice, self.settings = "\n".join(map(str, advice)), [item.setting for item in advice]
         assert "None" not in repr(advice), "each piece of advice has its evidence"
         return findings
 

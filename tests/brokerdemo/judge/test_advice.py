@@ -443,7 +443,9 @@ def test_the_wait_for_a_dead_member_is_quoted(billing):
 def failover(clients, kind, *events):
     """Let broker 1 fail under a producer, after the faults in `events`. Return the time of the write that must wait."""
     clients.write("invoices", "first")
-    clients.events += [{"event": "fault_injected", "fault": "f0", "t_ns": clients.now_ns, **one} for one in events]
+    clients.events += [
+        {"event": "fault_injected", "fault": "f0", "t_ns": clients.now_ns, **fields} for fields in events
+    ]
     clients.fail_over(kind)
     return clients.now_ms
 
@@ -542,8 +544,8 @@ def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, wa
     clients.software = "librdkafka 2.16"
     begin_ns = failover(clients, "kill", {"broker": 2, "kind": "kill"}) * NS_PER_MS
     wait = Wait("write", TopicPartition("invoices", 0), begin_ns, begin_ns + waited_ms * NS_PER_MS, False, "app")
-    found = advise(Findings(Activity(longest_wait=wait)), clients.history, clients.events)
-    assert [one.setting for one in found] == settings
+    advice = advise(Findings(Activity(longest_wait=wait)), clients.history, clients.events)
+    assert [item.setting for item in advice] == settings
 
 
 @pytest.mark.parametrize(
@@ -554,7 +556,7 @@ def test_each_symptom_of_a_failed_run_gets_its_advice(clients, symptoms, setting
     clients.write("audit", "a", acks=1, stored=False)
     for error in (None, 0):
         clients.write("invoices", "a", made_ms=1, error=error, stored=True)
-    assert [one.setting for one in advise_on_symptoms(clients.findings(), clients.history, symptoms)] == settings
+    assert [item.setting for item in advise_on_symptoms(clients.findings(), clients.history, symptoms)] == settings
 
 
 # --- what Apache Kafka would reject
@@ -579,4 +581,6 @@ def test_a_repeated_nonce_and_a_misspelled_value_are_named(clients):
 def test_timestamps_may_be_an_hour_ahead_of_the_wall_clock(clients, ahead_ms, warnings):
     clients.history.wall_clock_ns = 10**15
     clients.write("invoices", "a", made_ms=10**9 + clients.now_ms + 1 + ahead_ms, error=NOT_ENOUGH_REPLICAS)
-    assert [one.why[:20] for one in portability_warnings(clients.history)] == ["records for invoices"] * warnings
+    assert [warning.why[:20] for warning in portability_warnings(clients.history)] == [
+        "records for invoices"
+    ] * warnings

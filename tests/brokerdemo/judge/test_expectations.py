@@ -37,7 +37,7 @@ def comparison(clients):
 def test_a_wrong_expectation_lists_the_topics_and_groups_in_use(clients, topics, groups, error):
     clients.expect(group="billing")
     clients.ask(
-        "Fetch", fetched=[{"topic": one, "partition": 0, "offset": 0, "next_offset": 1} for one in topics.split()]
+        "Fetch", fetched=[{"topic": topic, "partition": 0, "offset": 0, "next_offset": 1} for topic in topics.split()]
     )
     read_by(clients, *groups.split())
     clients.write("invoices", *invoices([0]))
@@ -79,7 +79,7 @@ def test_a_record_that_a_new_group_skipped_is_gone_once_and_was_never_committed(
     read_by(clients, "random", begin=2)
     clients.write("invoices", *invoices([2]))
     clients.step("heartbeat", "random")
-    assert [(one.record.offset, one.committed_ns) for one in comparison(clients).gone] == [(1, 0)]
+    assert [(violation.record.offset, violation.committed_ns) for violation in comparison(clients).gone] == [(1, 0)]
 
 
 def test_inputs_that_share_a_key_may_have_one_output_each_in_one_transaction(clients):
@@ -91,6 +91,6 @@ def test_inputs_that_share_a_key_may_have_one_output_each_in_one_transaction(cli
         clients.write("invoices", "paid", key=key, header=TRANSACTION | {"base_sequence": sequence})
     clients.commit(4, producer=[7, 0])
     clients.end_transaction(commits=True)
-    found = comparison(clients)
-    assert found.safe == 4
-    assert found.is_one_to_one is True
+    result = comparison(clients)
+    assert result.safe == 4
+    assert result.is_one_to_one is True

@@ -92,16 +92,16 @@ def test_a_partition_without_a_log_is_left_out_and_the_others_are_judged(billing
 @pytest.mark.parametrize("how", [{"acks": 0, "stored": False}, {"acks": 1, "stored": False}, {"error": None}])
 def test_a_write_counts_from_the_moment_of_its_last_entry_in_the_request_log(clients, how):
     clients.write("invoices", "a", **how)
-    found = [clients.judge.findings(clients.read_logs(), clients.now_ns + late_ns).gone for late_ns in (-1, 0)]
-    assert list(map(len, found)) == [0, 1]
+    gone = [clients.judge.findings(clients.read_logs(), clients.now_ns + late_ns).gone for late_ns in (-1, 0)]
+    assert list(map(len, gone)) == [0, 1]
 
 
 def test_a_commit_counts_from_its_arrival(billing):
     billing.expect()
     arrived_ns = billing.now_ns
     billing.commit(1)
-    found = [billing.judge.findings(billing.read_logs(), arrived_ns + late_ns).gone for late_ns in (-1, 0)]
-    assert list(map(len, found)) == [0, 1]
+    gone = [billing.judge.findings(billing.read_logs(), arrived_ns + late_ns).gone for late_ns in (-1, 0)]
+    assert list(map(len, gone)) == [0, 1]
 
 
 # --- retries
@@ -235,8 +235,8 @@ def test_a_log_hides_aborted_transactions_and_marks_open_ones(clients, end, visi
     if end is not None:
         clients.end_transaction(commits=end)
     batches = clients.read_logs()["invoices", 0].data_batches
-    found = [(batch.records[0].value, is_open) for batch, is_open in batches]
-    assert found == ([(b"a", is_open), (b"plain", False), (b"b", is_open)] if visible else [(b"plain", False)])
+    values = [(batch.records[0].value, is_open) for batch, is_open in batches]
+    assert values == ([(b"a", is_open), (b"plain", False), (b"b", is_open)] if visible else [(b"plain", False)])
 
 
 def test_only_the_new_batches_of_a_growing_log_are_parsed():
@@ -411,7 +411,7 @@ def test_a_restart_in_a_new_group_skips_only_the_uncommitted_records_before_its_
     billing.read(4, 10, "restarted")
     billing.write("invoices", *invoices([5]))
     gone = billing.findings().comparisons[0].gone
-    assert [(one.record.offset, bool(one.committed_ns)) for one in gone] == [(1, True), (3, False)]
+    assert [(violation.record.offset, bool(violation.committed_ns)) for violation in gone] == [(1, True), (3, False)]
 
 
 def test_a_service_without_a_group_is_judged_by_the_gaps_in_its_outputs(clients):
@@ -432,7 +432,7 @@ def test_new_input_before_the_start_of_a_group_without_offsets_is_named(clients,
     clients.read(2, 10)
     clients.write("invoices", *invoices([3, 4]))
     assert offsets(clients.findings().comparisons[0].before_start) == named
-    assert clients.settings == ["auto.offset.reset=earliest"] * bool(named)
+    assert clients.settings == (["auto.offset.reset=earliest"] if named else [])
 
 
 # --- the comparison with clean runs
@@ -455,7 +455,7 @@ def test_a_missing_output_counts_once_and_only_if_it_was_committed_or_all_work_i
     assert [batch.partition[0] for batch in findings.given_up] == ["invoices"]
     assert str(findings.comparisons[0]) == "invoices was matched to orders by key and value"
     findings.is_complete = True
-    assert [str(record) for record in findings.gone] == [f"orders/0 offset {at} key 'k'" for at in (0, 8, 9)]
+    assert [str(record) for record in findings.gone] == [f"orders/0 offset {offset} key 'k'" for offset in (0, 8, 9)]
 
 
 @pytest.mark.parametrize(("acks", "is_redone", "lost"), [(0, True, 0), (0, False, 1), (1, True, 1)])

@@ -177,9 +177,9 @@ def test_a_slow_consumer_has_resumed_unless_it_ignores_a_partition(first, second
 def test_a_record_that_still_waits_counts_while_the_program_runs(script, runs, wait):
     program = Program(script)
     program.history.waits.note_open([], program.now_ns, runs=runs)
-    found = program.history.waits.activity.longest_wait
-    assert (found and (found.verb, found.partition, found.ms, found.client_id)) == wait
-    assert not (found and found.is_over)
+    longest = program.history.waits.activity.longest_wait
+    assert (longest and (longest.verb, longest.partition, longest.ms, longest.client_id)) == wait
+    assert not (longest and longest.is_over)
 
 
 @pytest.mark.parametrize(("error", "waited_ms"), [(NOT_ENOUGH_REPLICAS, 2006), (None, 2003)])

@@ -181,9 +181,9 @@ def test_a_known_bug_explains_its_symptom_and_a_failed_check_and_names_its_versi
     requests, clients.software, symptom, text = BUGS[name]
     assert not known_bug(clients.history, [symptom], TRACEBACK), "no fault was triggered"
     requests(clients)
-    found = known_bug(clients.history, [symptom, "check"], TRACEBACK)
-    assert text in found
-    assert clients.software.split()[1] in found.partition("(seen in ")[2]
+    description = known_bug(clients.history, [symptom, "check"], TRACEBACK)
+    assert text in description
+    assert clients.software.split()[1] in description.partition("(seen in ")[2]
     assert not known_bug(clients.history, [symptom, "twice"], TRACEBACK)
     assert bool(known_bug(clients.history, [symptom], "KeyError")) is (name != "lookup")
 

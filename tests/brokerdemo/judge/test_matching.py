@@ -10,7 +10,7 @@ from brokerdemo.judge.matching import Matcher, TopicRecord, UnknownFieldError, m
 from brokerdemo.kafka.record_batch import Record
 
 LOST, TWICE = [7, 8, 40], [3, 20, 21, 22]
-PROCESSED = [n for n in range(60) if n not in LOST for _ in range(1 + (n in TWICE))]
+PROCESSED = sorted(n for n in [*range(60), *TWICE] if n not in LOST)
 
 
 def topic(name, rows):
@@ -70,10 +70,12 @@ def test_a_counter_is_not_mistaken_for_the_identifier():
     assert [record.offset for record in match(orders, invoices).missing] == LOST
 
 
-@pytest.mark.parametrize("note", [lambda n: "abcdefg"[n % 7], lambda n: "x " * 30 + "abcdefg"[n % 7] * (n % 3 == 0)])
+@pytest.mark.parametrize(
+    "note", [lambda n: "abcdefg"[n % 7], lambda n: "x " * 30 + ("" if n % 3 else "abcdefg"[n % 7])]
+)
 def test_a_counter_loses_to_the_identifier_whose_records_have_other_words_in_common(note):
     orders = topic("orders", ({"id": n, "by": note(n)} for n in range(60)))
-    invoices = topic("invoices", ({"no": at, "for": n, "to": f"x {note(n)}"} for at, n in enumerate(PROCESSED)))
+    invoices = topic("invoices", ({"no": index, "for": n, "to": f"x {note(n)}"} for index, n in enumerate(PROCESSED)))
     assert [record.offset for record in match(orders, invoices).missing] == LOST
 
 
@@ -170,11 +172,11 @@ def test_the_most_plausible_of_several_identifiers_is_chosen(order, invoice, cho
         (list("abcd"), list("abcwxyz"), True),
         (list("abcdef"), list("fedcba"), True),
         (list("abcdef"), [list("abcdef")], True),
-        (list("abcdef"), [{"of": one} for one in "fedcba"], False),
-        (list("abcde"), [{"of": one} for one in "edcba"], True),
-        (list("abcdef"), [{"of": one} for one in "cbadef"], True),
-        ([one * 5 for one in "abcdef"], [{"of": one * 5} for one in "fedcba"], False),
-        ([one * 6 for one in "abcdef"], [{"of": one * 6} for one in "fedcba"], True),
+        (list("abcdef"), [{"of": letter} for letter in "fedcba"], False),
+        (list("abcde"), [{"of": letter} for letter in "edcba"], True),
+        (list("abcdef"), [{"of": letter} for letter in "cbadef"], True),
+        ([letter * 5 for letter in "abcdef"], [{"of": letter * 5} for letter in "fedcba"], False),
+        ([letter * 6 for letter in "abcdef"], [{"of": letter * 6} for letter in "fedcba"], True),
     ],
 )
 def test_values_that_may_agree_by_chance_are_no_identifier(orders, invoices, is_tied):
@@ -210,7 +212,7 @@ def test_a_dead_letter_goes_to_an_input_that_lacks_an_output():
     orders = topic("orders", [(key, number) for key, number in zip("abab", "1234", strict=True)])
     matching = match(orders, topic("invoices", "124"))
     matching.add(match(orders, topic("rejected", [("a", "x"), ("b", "x")])))
-    assert [len(one.outputs) for one in matching.matches] == [1, 2, 1, 1]
+    assert [len(match.outputs) for match in matching.matches] == [1, 2, 1, 1]
 
 
 def test_a_settled_identifier_is_kept_and_reconsidered_only_once():

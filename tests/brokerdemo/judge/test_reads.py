@@ -30,12 +30,12 @@ def cursor(clients, group="billing"):
     ],
 )
 def test_ranges_that_touch_are_merged(added, ranges, missing):
-    found = OffsetRanges()
+    offset_ranges = OffsetRanges()
     for begin, end in added:
-        found.add(begin, end)
-    assert list(found) == ranges
-    assert found.missing(1, 6) == missing
-    assert found.common(1, 6) == 5 - sum(end - begin for begin, end in missing)
+        offset_ranges.add(begin, end)
+    assert list(offset_ranges) == ranges
+    assert offset_ranges.missing(1, 6) == missing
+    assert offset_ranges.common(1, 6) == 5 - sum(end - begin for begin, end in missing)
 
 
 @pytest.mark.parametrize(("joins", "offset", "skipped"), [(True, 0, [0, 1]), (True, -1, []), (False, 0, [])])
@@ -67,9 +67,11 @@ def test_a_returned_offset_is_an_unlogged_commit_only_if_it_is_new_and_was_fetch
 
 
 def test_a_rejected_commit_counts_only_for_its_other_partitions(clients):
-    results = [{"topic": "orders", "partition": number, "offset": 5, "error": 3 * (number == 0)} for number in (0, 1)]
+    results = [
+        {"topic": "orders", "partition": number, "offset": 5, "error": error} for number, error in [(0, 3), (1, 0)]
+    ]
     clients.ask("OffsetCommit", group="billing", committed=results)
-    assert [partition for partition, one in clients.history.routine.groups[0].cursors.items() if one.commits] == [
+    assert [partition for partition, cursor in clients.history.routine.groups[0].cursors.items() if cursor.commits] == [
         ("orders", 1)
     ]
 

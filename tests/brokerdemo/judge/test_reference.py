@@ -14,7 +14,9 @@ from tests.brokerdemo.judge.examples import INPUTS, NUMBERS, reference
 
 
 def topic(values, key=lambda value: None):
-    return [TopicRecord("out", 0, at, key(value), json.dumps(value).encode()) for at, value in enumerate(values)]
+    return [
+        TopicRecord("out", 0, offset, key(value), json.dumps(value).encode()) for offset, value in enumerate(values)
+    ]
 
 
 @pytest.fixture(autouse=True)
@@ -29,7 +31,7 @@ def invoices(numbers, *, random=False):
 
 def counts(*values, stamped=False):
     """Return the updates of a running count for each customer. A value is a customer and a count, such as `a3`."""
-    updates = ({"of": one[0], "count": int(one[1:]), "at": time.time() if stamped else 0} for one in values)
+    updates = ({"of": update[0], "count": int(update[1:]), "at": time.time() if stamped else 0} for update in values)
     return topic(updates, lambda update: update["of"].encode())
 
 
@@ -49,10 +51,10 @@ def offsets(records):
 @pytest.mark.parametrize("inputs", [INPUTS, []])
 def test_a_duplicate_does_not_hide_a_loss(inputs, random):
     clean = reference(invoices(NUMBERS, random=random), invoices(NUMBERS, random=random), inputs=inputs)
-    found = clean.compare(invoices([*NUMBERS[:4], *NUMBERS[5:], NUMBERS[0]], random=random))
-    assert offsets(found.missing) == [4]
-    assert offsets(found.twice) == [0]
-    assert found.missing[0].topic == ("orders" if inputs else "out")
+    difference = clean.compare(invoices([*NUMBERS[:4], *NUMBERS[5:], NUMBERS[0]], random=random))
+    assert offsets(difference.missing) == [4]
+    assert offsets(difference.twice) == [0]
+    assert difference.missing[0].topic == ("orders" if inputs else "out")
     assert clean.method == BY_CONTENT if not random else "'order'" in clean.method
 
 
@@ -82,10 +84,10 @@ def test_outputs_that_are_not_tied_to_inputs_are_left_to_the_check():
 
 
 def test_sums_of_regrouped_input_are_neither_lost_nor_judged():
-    found = reference(topic([21, 57]), topic([21, 57])).compare(topic([3, 75]))
-    assert found.missing == []
-    assert found.doubt
-    assert found.may_depend_on_timing is True
+    difference = reference(topic([21, 57]), topic([21, 57])).compare(topic([3, 75]))
+    assert difference.missing == []
+    assert difference.doubt
+    assert difference.may_depend_on_timing is True
 
 
 def test_counting_proves_nothing_once_there_are_duplicates():
@@ -104,12 +106,12 @@ def test_counting_proves_nothing_once_there_are_duplicates():
 )
 def test_an_aggregate_is_compared_by_the_last_value_of_each_key(written, missing, changed, stamped):
     clean = reference(counts("a3", "b3", "a6", "b6", stamped=stamped), counts("b5", "a6", "b6", stamped=stamped))
-    found = clean.compare(counts(*written.split(), stamped=stamped))
+    difference = clean.compare(counts(*written.split(), stamped=stamped))
     assert clean.method == BY_LAST_VALUE == "by the last value of each key"
-    assert len(found.missing) == missing
-    assert len(found.changed) == changed
-    assert found.unexpected == []
-    assert found.doubt == ""
+    assert len(difference.missing) == missing
+    assert len(difference.changed) == changed
+    assert difference.unexpected == []
+    assert difference.doubt == ""
 
 
 def test_an_aggregate_whose_clean_runs_wrote_only_final_values_may_write_intermediate_ones():
@@ -128,7 +130,9 @@ def test_last_values_that_hide_what_changes_are_no_comparison():
 @pytest.mark.parametrize("stamped", [False, True])
 def test_a_running_total_that_starts_again_is_wrong_although_each_input_has_an_output(stamped):
     def running(restart_at):
-        rows = ({"order": n, "total": at % restart_at, "at": stamped and time.time()} for at, n in enumerate(NUMBERS))
+        rows = (
+            {"order": n, "total": index % restart_at, "at": stamped and time.time()} for index, n in enumerate(NUMBERS)
+        )
         return topic(rows, lambda _: b"anna")
 
     clean = reference(running(99), running(99))
@@ -145,10 +149,10 @@ def test_the_field_that_the_user_names_is_the_identifier(inputs):
 
 
 def test_a_check_replaces_counting_but_not_a_comparison_by_key():
-    inputs = [one._replace(key=b"customer-%d" % (one.offset % 2)) for one in INPUTS]
+    inputs = [record._replace(key=b"customer-%d" % (record.offset % 2)) for record in INPUTS]
 
     def by_key():
-        return [one._replace(key=source.key) for one, source in zip(opaque(12), inputs, strict=True)]
+        return [record._replace(key=source.key) for record, source in zip(opaque(12), inputs, strict=True)]
 
     assert reference(opaque(12), opaque(12), has_check=True).method == BY_CHECK
     assert reference(by_key(), by_key(), inputs=inputs, has_check=True).method.startswith("by the key, which several")
@@ -156,10 +160,10 @@ def test_a_check_replaces_counting_but_not_a_comparison_by_key():
 
 def test_every_output_of_an_input_is_required_if_the_clean_runs_agree_on_their_number():
     clean = reference(invoices([*NUMBERS] * 2, random=True), invoices([*NUMBERS] * 2, random=True))
-    found = clean.compare(invoices([*NUMBERS, *NUMBERS[1:], NUMBERS[5]], random=True))
-    assert found.topic == "out"
-    assert offsets(found.missing) == [0]
-    assert offsets(found.twice) == [5]
+    difference = clean.compare(invoices([*NUMBERS, *NUMBERS[1:], NUMBERS[5]], random=True))
+    assert difference.topic == "out"
+    assert offsets(difference.missing) == [0]
+    assert offsets(difference.twice) == [5]
 
 
 @pytest.mark.parametrize(("second", "changed"), [("reserved", [1]), ("billed", []), ("cancelled", [1])])
@@ -167,7 +171,7 @@ def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(
     def events(second="billed"):
         names = ["reserved", second, *["reserved", "billed"] * 11]
         return topic(
-            {"order": NUMBERS[at // 2], "event": name, "id": uuid.uuid4().hex} for at, name in enumerate(names)
+            {"order": NUMBERS[index // 2], "event": name, "id": uuid.uuid4().hex} for index, name in enumerate(names)
         )
 
     assert [old.offset for _, old in reference(events(), events()).compare(events(second)).changed] == changed
@@ -192,7 +196,10 @@ def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(
 )
 def test_the_fields_that_depend_on_the_input_are_compared_beside_a_timestamp(value, changed):
     def outputs(restart_at=99):
-        rows = (value(order, at % restart_at, at >= restart_at) | {"order": order} for at, order in enumerate(NUMBERS))
+        rows = (
+            value(order, index % restart_at, index >= restart_at) | {"order": order}
+            for index, order in enumerate(NUMBERS)
+        )
         return topic(row | {"at": time.time()} for row in rows)
 
     assert len(reference(outputs(), outputs()).compare(outputs(restart_at=6)).changed) == changed
@@ -208,11 +215,11 @@ def test_a_timestamp_is_compared_if_the_clean_runs_agree_on_it():
 
 def test_each_output_with_other_content_is_changed():
     clean = reference(invoices(NUMBERS), invoices(NUMBERS))
-    wrong = topic({"order": number, "id": "x" * (number in NUMBERS[2:4])} for number in NUMBERS)
-    found = clean.compare(wrong)
-    assert [(new.offset, old.offset) for new, old in found.changed] == [(2, 2), (3, 3)]
-    assert found.missing == []
-    assert found.may_depend_on_timing is True
+    wrong = topic({"order": number, "id": "x" if number in NUMBERS[2:4] else ""} for number in NUMBERS)
+    difference = clean.compare(wrong)
+    assert [(new.offset, old.offset) for new, old in difference.changed] == [(2, 2), (3, 3)]
+    assert difference.missing == []
+    assert difference.may_depend_on_timing is True
 
 
 @pytest.mark.parametrize(
@@ -240,30 +247,30 @@ def test_without_input_the_identifier_is_what_the_clean_runs_share():
 
 
 def test_an_aggregate_is_not_counted_by_key_and_may_repeat_its_last_value():
-    inputs = [one._replace(key=b"ab"[one.offset % 2 :][:1]) for one in INPUTS]
+    inputs = [record._replace(key=b"ab"[record.offset % 2 :][:1]) for record in INPUTS]
     samples = counts("a3", "a6", "a6", "b6"), counts("a2", "a4", "a6", "b6")
     assert reference(*samples, inputs=inputs).method == BY_LAST_VALUE
 
 
 def test_the_last_value_of_a_key_does_not_matter_if_each_record_is_compared():
     keyed = topic("ab", str.encode)
-    found = reference(keyed, keyed, inputs=[]).compare([keyed[0], keyed[1]._replace(value=b"x")])
-    assert len(found.missing) == 1
-    assert found.changed == []
+    difference = reference(keyed, keyed, inputs=[]).compare([keyed[0], keyed[1]._replace(value=b"x")])
+    assert len(difference.missing) == 1
+    assert difference.changed == []
     assert reference(*[counts("a1", "a2")] * 2, inputs=[]).compare(counts("a2", "a1")).changed == []
 
 
 def test_clean_runs_that_differ_only_in_long_identifiers_disagree():
-    inputs = [one._replace(value=b"%d" % (10**10 + one.offset)) for one in INPUTS]
+    inputs = [record._replace(value=b"%d" % (10**10 + record.offset)) for record in INPUTS]
     samples = (invoices(range(10**10 + first, 10**10 + first + 11)) for first in (0, 1))
     assert reference(*samples, inputs=inputs).method == ""
 
 
 def test_outputs_that_share_a_key_with_several_inputs_are_counted_for_each_key():
     def by_key(keys):
-        return [one._replace(key=b"customer-%c" % key) for one, key in zip(opaque(len(keys)), keys, strict=True)]
+        return [record._replace(key=b"customer-%c" % key) for record, key in zip(opaque(len(keys)), keys, strict=True)]
 
-    inputs = [one._replace(key=b"customer-%c" % key) for one, key in zip(INPUTS, b"abab", strict=False)]
+    inputs = [record._replace(key=b"customer-%c" % key) for record, key in zip(INPUTS, b"abab", strict=False)]
     clean = reference(by_key(b"abab"), by_key(b"abab"), inputs=inputs)
     assert clean.method.startswith("by the key,")
     assert len(clean.compare(by_key(b"aaab")).missing) == 1
@@ -271,19 +278,19 @@ def test_outputs_that_share_a_key_with_several_inputs_are_counted_for_each_key()
 
 def test_a_topic_without_a_method_shows_no_difference():
     clean = reference(opaque(3), opaque(4))
-    found = clean.compare([])
+    difference = clean.compare([])
     assert clean.method == ""
-    assert found.missing == []
-    assert found.may_depend_on_timing is False
+    assert difference.missing == []
+    assert difference.may_depend_on_timing is False
     assert clean.reordered(opaque(3)) == []
 
 
 def test_all_records_that_no_clean_run_wrote_are_unexpected_and_each_copy_counts_once():
     clean = reference(topic("aab"), topic("aab"), inputs=[])
-    found = clean.compare(topic("aaabxy"))
-    assert offsets(found.twice) == [0]
-    assert offsets(found.unexpected) == [4, 5]
-    assert found.doubt == ""
+    difference = clean.compare(topic("aaabxy"))
+    assert offsets(difference.twice) == [0]
+    assert offsets(difference.unexpected) == [4, 5]
+    assert difference.doubt == ""
 
 
 @pytest.mark.parametrize(
@@ -312,9 +319,9 @@ def test_the_order_is_that_of_the_input_or_else_of_the_clean_runs(inputs):
 @pytest.mark.parametrize("inputs", [INPUTS, []])
 def test_a_dead_letter_replaces_only_the_record_that_it_names(inputs):
     clean = reference(invoices(NUMBERS), invoices(NUMBERS), inputs=inputs)
-    found, letters = clean.compare(invoices(NUMBERS[2:])), invoices([NUMBERS[1], NUMBERS[5]])
-    assert clean.divert(found, letters) == letters[:1]
-    assert offsets(found.missing) == [0]
+    difference, letters = clean.compare(invoices(NUMBERS[2:])), invoices([NUMBERS[1], NUMBERS[5]])
+    assert clean.divert(difference, letters) == letters[:1]
+    assert offsets(difference.missing) == [0]
 
 
 @pytest.mark.parametrize("stamped", [False, True])
@@ -325,10 +332,10 @@ def test_a_large_total_is_not_taken_for_a_timestamp(stamped):
 
 
 def test_a_duplicate_casts_doubt_on_outputs_that_share_only_a_key_with_their_inputs():
-    inputs = [one._replace(key=b"customer-%c" % b"ab"[one.offset % 2]) for one in INPUTS]
+    inputs = [record._replace(key=b"customer-%c" % b"ab"[record.offset % 2]) for record in INPUTS]
 
     def outputs(inputs):
-        return [TopicRecord("out", 0, at, one.key, noise().encode()) for at, one in enumerate(inputs)]
+        return [TopicRecord("out", 0, offset, record.key, noise().encode()) for offset, record in enumerate(inputs)]
 
     clean = reference(outputs(inputs), outputs(inputs), inputs=inputs)
     assert not clean.compare(outputs(inputs)).doubt
@@ -337,7 +344,7 @@ def test_a_duplicate_casts_doubt_on_outputs_that_share_only_a_key_with_their_inp
 
 @pytest.mark.parametrize(("written", "changed"), [("a1 b1 a1 b2", 1), ("a2 b1 a1 b2", 0), ("a1 b1 b2", 0)])
 def test_a_total_that_falls_back_to_an_earlier_value_is_wrong_although_its_key_has_enough_records(written, changed):
-    inputs = [one._replace(key=key) for one, key in zip(INPUTS, [b"a", b"b"] * 2, strict=False)]
+    inputs = [record._replace(key=key) for record, key in zip(INPUTS, [b"a", b"b"] * 2, strict=False)]
     clean = reference(*(counts("a1", "b1", "a2", "b2", stamped=True) for _ in range(2)), inputs=inputs)
     assert clean.method.startswith("by the key")
     assert len(clean.compare(counts(*written.split(), stamped=True)).changed) == changed
@@ -351,9 +358,9 @@ def test_each_part_of_a_record_has_fields_and_need_not_be_valid_unicode():
 
 def test_a_single_clean_run_without_input_is_a_reference_whose_records_are_no_inputs():
     clean = reference(invoices(NUMBERS, random=True), inputs=[], id_field="order")
-    found = clean.compare(invoices(NUMBERS[1:], random=True))
-    assert offsets(found.missing) == [0]
-    assert found.matches == []
+    difference = clean.compare(invoices(NUMBERS[1:], random=True))
+    assert offsets(difference.missing) == [0]
+    assert difference.matches == []
 
 
 @pytest.mark.parametrize(
@@ -368,7 +375,7 @@ def test_duplicates_among_counted_outputs_hide_no_loss_if_each_has_its_own_conte
     def outputs(names):
         return topic((f"{name} {uuid.uuid4()}" for name in names), lambda text: b"anna" if text[0] in "wy" else b"bert")
 
-    inputs = [one._replace(key=key) for one, key in zip(INPUTS, [b"anna", b"bert"] * 2, strict=False)]
+    inputs = [record._replace(key=key) for record, key in zip(INPUTS, [b"anna", b"bert"] * 2, strict=False)]
     clean = reference(outputs(first), outputs(second), inputs=inputs)
     assert bool(clean.compare(outputs(written)).doubt) is is_doubtful
     assert clean.compare(outputs("wxwwz")).changed or clean.compare(outputs("wxwwz")).doubt
@@ -407,15 +414,15 @@ def totals(*rows):
 @pytest.mark.parametrize(("copy", "changed"), [(70, []), (90, []), (140, [(2, 0)])])
 def test_a_copy_may_repeat_any_result_of_the_clean_runs_but_no_other(copy, changed):
     clean = reference(totals((0, 70), (1, 90)), totals((0, 70), (1, 90)), inputs=INPUTS[:2])
-    found = clean.compare(totals((0, 70), (1, 90), (0, copy)))
-    assert [tuple(offsets(pair)) for pair in found.changed] == changed
+    difference = clean.compare(totals((0, 70), (1, 90), (0, copy)))
+    assert [tuple(offsets(pair)) for pair in difference.changed] == changed
 
 
 def test_the_wrong_one_of_several_outputs_is_named():
     rows = [(0, 10), (0, 30), (1, 50), (1, 70)]
-    found = reference(totals(*rows), totals(*rows), inputs=INPUTS[:2]).compare(totals((0, 11), *rows[1:]))
-    assert [tuple(offsets(pair)) for pair in found.changed] == [(0, 0)]
-    assert found.is_counted is False
+    difference = reference(totals(*rows), totals(*rows), inputs=INPUTS[:2]).compare(totals((0, 11), *rows[1:]))
+    assert [tuple(offsets(pair)) for pair in difference.changed] == [(0, 0)]
+    assert difference.is_counted is False
 
 
 def test_the_content_of_an_output_that_belongs_to_no_input_is_not_compared():
@@ -429,7 +436,7 @@ def test_the_content_of_an_output_that_belongs_to_no_input_is_not_compared():
 def test_a_word_that_always_differs_does_not_hide_the_other_words(separator):
     def lines(price):
         texts = (separator.join([str(number), noise(), str(price * number), "EUR"]) for number in NUMBERS)
-        return [TopicRecord("out", 0, at, None, text.encode()) for at, text in enumerate(texts)]
+        return [TopicRecord("out", 0, offset, None, text.encode()) for offset, text in enumerate(texts)]
 
     assert len(reference(lines(3), lines(3)).compare(lines(4)).changed) == 12
 
@@ -439,12 +446,14 @@ def test_a_word_that_always_differs_does_not_hide_the_other_words(separator):
     [
         (lambda order, factor: f"{order} {noise()} {factor * order * 10**6}", 12),
         (lambda order, factor: f"{order} {noise()} {factor * order}@{time.time()}", 12),
-        (lambda order, factor: f"{order} {noise()}" + " paid" * (factor == 3), 12),
+        (lambda order, factor: f"{order} {noise()}" + (" paid" if factor == 3 else ""), 12),
     ],
 )
 def test_a_word_is_compared_with_and_without_its_long_numbers(text, changed):
     def lines(factor):
-        return [TopicRecord("out", 0, at, None, text(order, factor).encode()) for at, order in enumerate(NUMBERS)]
+        return [
+            TopicRecord("out", 0, offset, None, text(order, factor).encode()) for offset, order in enumerate(NUMBERS)
+        ]
 
     assert len(reference(lines(3), lines(3)).compare(lines(4)).changed) == changed
 
@@ -472,17 +481,17 @@ def test_outputs_without_a_key_are_compared_if_their_content_tells_them_apart(ev
 def test_a_header_is_compared_if_it_depends_on_the_input():
     def outputs(price, attempt):
         headers = [(("total", b"%d" % (price * number)), ("attempt", b"%d" % attempt)) for number in NUMBERS]
-        return [one._replace(key=b"k", headers=its) for one, its in zip(invoices(NUMBERS), headers, strict=True)]
+        return [record._replace(key=b"k", headers=its) for record, its in zip(invoices(NUMBERS), headers, strict=True)]
 
     clean = reference(outputs(3, 1), outputs(3, 1))
-    assert [len(clean.compare(one).changed) for one in (outputs(3, 2), outputs(4, 1))] == [0, 12]
+    assert [len(clean.compare(run).changed) for run in (outputs(3, 2), outputs(4, 1))] == [0, 12]
 
 
 @pytest.mark.parametrize(("key", "rate", "changed"), [(b"a", 2, []), (b"a", None, [0]), (None, 1, [0])])
 def test_a_constant_of_1_may_grow_but_not_vanish_and_a_key_must_stay(key, rate, changed):
     def outputs(key=b"a", rate=1):
         rows = topic({"order": n, "rate": rate if n == NUMBERS[0] else 1, "at": noise()} for n in NUMBERS)
-        return [one._replace(key=its) for one, its in zip(rows, [key, *[b"a", b"b"] * 6], strict=False)]
+        return [record._replace(key=its) for record, its in zip(rows, [key, *[b"a", b"b"] * 6], strict=False)]
 
     assert [new.offset for new, _ in reference(outputs(), outputs()).compare(outputs(key, rate)).changed] == changed
 

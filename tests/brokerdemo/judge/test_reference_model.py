@@ -67,7 +67,7 @@ def process(shape, batch, totals):
         latest[record.key] = common | {"total": totals[record.key]}
         outputs = {
             "fee": [common | {"fee": 3 * order["amount"]}],
-            "filter": [common | {"fee": 3 * order["amount"]}] * (order["amount"] > 40),
+            "filter": [common | {"fee": 3 * order["amount"]}] if order["amount"] > 40 else [],
             "two events": [common | {"event": event, "fee": 3 * order["amount"]} for event in ("reserved", "billed")],
             "total": [latest[record.key]],
         }
@@ -90,7 +90,8 @@ def run(rng, shape, its_batches, fault=""):
     rows = [(key, fields | {"stamp": STAMPS[shape.stamp](rng)}) for key, fields in outputs]
     texts = [(key, json.dumps(row) if shape.is_json else ",".join(map(str, row.values()))) for key, row in rows]
     return [
-        TopicRecord("out", 0, at, key if shape.has_key else None, text.encode()) for at, (key, text) in enumerate(texts)
+        TopicRecord("out", 0, offset, key if shape.has_key else None, text.encode())
+        for offset, (key, text) in enumerate(texts)
     ]
 
 
@@ -100,9 +101,15 @@ def verdict(rng, shape, records):
     samples = [run(rng, shape, batches(rng, inputs, split)) for split in (6, 11, 12, 1)]
     for count in (2, 3, 4):
         reference = Reference("out", inputs, samples[:count], None, has_check=False)
-        if not (found := reference.compare(records)).may_depend_on_timing:
+        if not (difference := reference.compare(records)).may_depend_on_timing:
             break
-    return "failed" if found.missing or found.changed else "passed" if reference.method and not found.doubt else "doubt"
+    return (
+        "failed"
+        if difference.missing or difference.changed
+        else "passed"
+        if reference.method and not difference.doubt
+        else "doubt"
+    )
 
 
 @settings(max_examples=at_most(60), derandomize=True, deadline=None)

@@ -75,7 +75,7 @@ def test_the_failed_run_of_an_exploration_gets_that_advice_although_another_comm
     billing.commit_order_2_while_its_output_waits(after_ms=2000)
     downtime = Downtime(1, *(event["t_ns"] for event in billing.events))
     advice = advise_on_symptoms(billing.findings(), billing.history, ["lost"], [downtime])
-    assert [one.setting for one in advice] == ["delivery.timeout.ms", ""]
+    assert [item.setting for item in advice] == ["delivery.timeout.ms", ""]
 
 
 @pytest.mark.parametrize(("after_ms", "names_timeout"), [(2000, True), (5, False)])
