@@ -19,16 +19,16 @@ USUAL_ANSWERS = 3
 def answer_line(statements: Iterable[t.Statement]) -> list[tuple[str, str]]:
     """Return the text and the colour role of each answer. Of those about clients, keep the worst of each type."""
     kept: list[t.Statement] = []
-    for one in statements:
-        if isinstance(one, t.MoreProducers):
+    for answer in statements:
+        if isinstance(answer, t.MoreProducers):
             continue  # its numbers are for a report that names several producers
-        is_of_client = isinstance(one, t.ProducerGap | t.ProducerSilent | t.GroupsOut)
-        is_brief = isinstance(one, t.GroupsOut) and one.longest_ms < answers.NOTABLE_MS
-        if not is_brief and not (is_of_client and type(one) in map(type, kept)):
-            kept.append(one)
+        is_of_client = isinstance(answer, t.ProducerGap | t.ProducerSilent | t.GroupsOut)
+        is_brief = isinstance(answer, t.GroupsOut) and answer.longest_ms < answers.NOTABLE_MS
+        if not is_brief and not (is_of_client and type(answer) in map(type, kept)):
+            kept.append(answer)
     if len(kept) > USUAL_ANSWERS:  # the font would get too small
-        kept = [one._replace(others=()) if isinstance(one, t.ProducerGap) else one for one in kept]
-    return [(as_sentence(one), role_of(one)) for one in kept]
+        kept = [answer._replace(others=()) if isinstance(answer, t.ProducerGap) else answer for answer in kept]
+    return [(as_sentence(answer), role_of(answer)) for answer in kept]
 
 
 def harm_of(losses: Sequence[t.Statement]) -> Values:
@@ -39,13 +39,13 @@ def harm_of(losses: Sequence[t.Statement]) -> Values:
 def stop_summary(report: StopReport) -> Values:
     """Return the value `stop ID`. It has the fields of a fault's summary that the line and the banner need."""
     statements = answers.answers([report])
-    losses = [one for one in statements if isinstance(one, t.RecordsLost)]
+    losses = [answer for answer in statements if isinstance(answer, t.RecordsLost)]
     return {
         "name": f"{report['action']} {processes_name([row['broker'] for row in report['stops']])}",
         "faults": [report["stop"]],
         "t_ms": round(report["t_ns"] / 1e6, 3),
         "answers": answer_line(statements),
         **harm_of(losses),
-        "lost": sum(one.records for one in losses) or None,
+        "lost": sum(loss.records for loss in losses) or None,
         "table": cells(report["stops"], most_topics=1),
     }

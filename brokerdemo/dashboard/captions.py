@@ -1,10 +1,10 @@
 """Selects the captions of a replay. The title is a statement, and the detail explains its term."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import islice, zip_longest
+from itertools import zip_longest
 from typing import Final, NamedTuple, TypeAlias
 
-from brokerdemo.dashboard.restarts import Progress
+from brokerdemo.dashboard.restarts import RestartProgress
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a
@@ -49,7 +49,7 @@ _Captioned: TypeAlias = tuple[BaseEvent, t.Statement]
 class Caption(NamedTuple):
     """The text that a replay shows at an event, and how long the replay pauses there."""
 
-    statement: t.Statement | Progress
+    statement: t.Statement | RestartProgress
     title: str
     detail: str
     label: str
@@ -79,7 +79,7 @@ def captions_of(
     `has_writers` is True if a user's producer was writing when the faults began.
     """
     assert is_a(events[0], ev.FaultInjected), "a replay begins with its fault"
-    changes = [one for one in observed_in(history, state) if one.evidence["t_ns"] >= reports[0]["t_ns"]]
+    changes = [change for change in observed_in(history, state) if change.evidence["t_ns"] >= reports[0]["t_ns"]]
     selected: list[_Captioned] = [
         (events[0], opening(reports)),
         *_of_changes(reports, changes, state),
@@ -110,10 +110,10 @@ def captions_of(
 
 def losses_in(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     """Yield the total so far at each loss. Losses that are found together share a caption."""
-    found = [event for event in events if is_a(event, ev.RecordsLost)]
-    for number, (event, following) in enumerate(zip_longest(found, found[1:]), 1):
+    losses = [event for event in events if is_a(event, ev.RecordsLost)]
+    for number, (event, following) in enumerate(zip_longest(losses, losses[1:]), 1):
         if following is None or following["t_ns"] - event["t_ns"] > BURST_NS:
-            yield event, answers.total_of(lost for earlier in found[:number] for lost in earlier["records"])
+            yield event, answers.total_of(lost for earlier in losses[:number] for lost in earlier["records"])
 
 
 def _final_answers(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
@@ -125,7 +125,7 @@ def _final_answers(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) 
     ends_ns = [event["t_ns"] for event in events if is_a(event, ev.RecordsLost)]
     for report in reports:
         outages = report["users"]["outages"].values()
-        ends_ns += (report["t_ns"] + round((one["began_ms"] + one["ms"]) * NS_PER_MS) for one in outages)
+        ends_ns += (report["t_ns"] + round((outage["began_ms"] + outage["ms"]) * NS_PER_MS) for outage in outages)
     final_ns = max(ends_ns, default=0)
     later = (event for event in events if is_a(event, ev.BrokersSampled) and event["t_ns"] >= final_ns)
     # Without such a sample they come last, but before a fault that overlaps.
@@ -134,11 +134,12 @@ def _final_answers(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) 
         return  # the replay ends with the next fault, and the outage goes on in the replay of that one
     event = next((sample for sample in later if _has_gap(sample, gap)), last)
     longest = answers.partitions_out(reports)[:1]
-    yield from ((event, one) for one in longest if not one.is_ongoing and not one.is_after_fault)
+    yield from ((event, outage) for outage in longest if not outage.is_ongoing and not outage.is_after_fault)
     if not gap.is_ongoing:
         yield event, gap
-    silences = (one for one in answers.answers(reports) if isinstance(one, t.ProducerSilent) and one.state == "ended")
-    yield from ((event, one) for one in islice(silences, 1))
+    silences = (answer for answer in answers.answers(reports) if isinstance(answer, t.ProducerSilent))
+    if ended := next((silence for silence in silences if silence.state == "ended"), None):
+        yield event, ended
     if lost is not None and lost is not t.NoLoss.SO_FAR:
         yield event, lost
 
@@ -159,8 +160,8 @@ def _is_prober_without_loss(statement: t.Statement) -> bool:
 def _of_changes(reports: Sequence[FaultReport], changes: Sequence[Observed], state: State) -> Iterator[_Captioned]:
     """Select the changes that a class needs in order to follow the picture. Each step applies one rule."""
     own = {report["fault"] for report in reports}
-    selected: Iterable[_Captioned] = [(one.evidence, one.statement) for one in changes if _can_be_caption(one, own)]
-    selected = _without_end_of_unseen_outage(selected)
+    candidates = [(change.evidence, change.statement) for change in changes if _can_be_caption(change, own)]
+    selected = _without_end_of_unseen_outage(candidates)
     selected = _without_old_leaders_leaving_isr(selected)
     is_unfenced = bool(state.started and state.started.get("unsafe"))
     cut_off = {report["target"] for report in reports if report["kind"] == "cut"}
@@ -171,7 +172,7 @@ def _of_changes(reports: Sequence[FaultReport], changes: Sequence[Observed], sta
 def _without_end_of_unseen_outage(selected: Iterable[_Captioned]) -> Iterator[_Captioned]:
     """Leave out "all partitions take writes" unless a caption has said that some do not.
 
-    Example: after a kill, the outage has no caption of its own, and "broker 3 leads demo/2" ends the story.
+    Example: after a kill, the outage has no caption of its own, and "broker 3 leads demo/2" is the last caption.
     """
     shows_outage = False
     for event, statement in selected:

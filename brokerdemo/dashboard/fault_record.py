@@ -128,8 +128,9 @@ class FaultRecord:
         A cut of several brokers may cost only some of them their session. Once one has failed over, the faults of links
         and disks that nobody has detected are not waited for.
         """
-        awaited = [one for one in self._faults if one.detected_by or not kind_of(one.injected).affects_link_or_disk]
-        return all(fault.settled for fault in awaited or self._faults)
+        faults = self._faults
+        awaited = [fault for fault in faults if fault.detected_by or not kind_of(fault.injected).affects_link_or_disk]
+        return all(fault.settled for fault in awaited or faults)
 
     def _reports(self, now_ns: int | None = None) -> list[FaultReport]:
         return [self._model.report(fault, now_ns) for fault in self._faults]
@@ -141,14 +142,14 @@ class FaultRecord:
             update_delays(users, self.id, producers or {})
         first, incident = reports[0], self._faults[0].incident
         recovery = measurements.recovery(
-            reports, [one.id for one in incident[-NAMED_FAULTS_MAX:] if isinstance(one, Fault)]
+            reports, [member.id for member in incident[-NAMED_FAULTS_MAX:] if isinstance(member, Fault)]
         )
         outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
         stages = _stages(reports, recovery)
 
         loss, gap = answers.loss(reports), next(iter(answers.gaps(reports)), None)
         answered: list[t.Statement] = [*answers.answers(reports)]
-        self.is_ongoing = any(getattr(one, "is_ongoing", False) for one in answered)
+        self.is_ongoing = any(getattr(answer, "is_ongoing", False) for answer in answered)
         # The prober is the subject only while nobody else writes.
         if gap is None and (probed := answers.prober(reports, recovery.overlapping)):
             answered.append(probed)
@@ -195,17 +196,17 @@ class FaultRecord:
         if isinstance(loss, t.RecordsLost):
             of_users = [loss]  # it includes what those two say about users' partitions
         of_users += answers.later_losses([report["users"] for report in reports if "users" in report])
-        statements = (one for one in (*of_users, measurements.records(reports)) if one is not None)
-        return [one for one in statements if not isinstance(one, t.RecordsChecked) or _count_of(one)]
+        counts = (count for count in (*of_users, measurements.records(reports)) if count is not None)
+        return [count for count in counts if not isinstance(count, t.RecordsChecked) or _count_of(count)]
 
     def frames(self) -> list[Frame]:
         return list(frames_of(self._faults, self._reports(), self._start, self._events))
 
     def replay(self) -> dict[str, Any]:
         """Return the replay as JSON for the page."""
-        checks = [one for one in self._events if is_a(one, ev.RecordsChecked) and one.get("fault") in self._ids]
+        checks = [event for event in self._events if is_a(event, ev.RecordsChecked) and event.get("fault") in self._ids]
         frames, wait = self.frames(), measurements.longest_wait(self._reports())
-        gaps = (one for one in frames if one.caption and isinstance(one.caption.statement, t.ProducerGap))
+        gaps = (frame for frame in frames if frame.caption and isinstance(frame.caption.statement, t.ProducerGap))
         return {
             "fault": self.id,
             "t0_ms": round(self._faults[0].t0_ns / 1e6, 3),
@@ -237,7 +238,7 @@ def _count_of(loss: t.Statement) -> int:
 def _name(reports: Sequence[FaultReport]) -> str:
     """Return the fault's name in the list of faults, such as `kill broker 3` or `power cut of broker 3`."""
     report = reports[0]
-    kind, target = kind_of(report), named_clients(report) or processes_name([one["target"] for one in reports])
+    kind, target = kind_of(report), named_clients(report) or processes_name([fault["target"] for fault in reports])
     if is_znode_deletion(report):
         return f"delete {report['znode']}"
     if report["signal"] in GRACEFUL and report["kind"] == "kill":

@@ -1,14 +1,14 @@
 """The headline of the live page: the most important statement, and the problems that `brokerdemo status` lists."""
 
 import textwrap
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, TypedDict
+from collections.abc import Iterator, Sequence
+from typing import Final, TypedDict
 
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import Status
 from brokerdemo.dashboard.captions import title_of
-from brokerdemo.dashboard.page_state import named
-from brokerdemo.dashboard.restarts import Progress
+from brokerdemo.dashboard.page_state import Values, named
+from brokerdemo.dashboard.restarts import RestartProgress
 from brokerdemo.dashboard.traffic import has_writers
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.statements import conditions
@@ -42,10 +42,7 @@ class Headline(TypedDict):
 
 
 def headline(
-    values: Mapping[str, Any],
-    status: Status | None,
-    current: Sequence[t.Statement] = (),
-    restart: Progress | None = None,
+    values: Values, status: Status | None, current: Sequence[t.Statement] = (), restart: RestartProgress | None = None
 ) -> Headline:
     """Return the headline for the page's `values` and the supervisor's latest `status`, which is None if unknown.
 
@@ -58,17 +55,18 @@ def headline(
     subject, troubles = select(values, status, current, restart)
     troubles = list(_unplanned(troubles, values))
     problems = [*_lines(troubles), *status.get("stalls", ())]
-    if isinstance(subject, Progress):
+    if isinstance(subject, RestartProgress):
         return {"title": subject.title, "detail": subject.detail, "more": problems}
     title = title_of(subject)
     if explain(subject) or not problems:
         return {"title": title, "detail": explain(subject), "more": problems}
-    reasons = _lines([one for one in troubles if _is_reason_for(subject, one)]) or problems
+    reasons = _lines([trouble for trouble in troubles if _is_reason_for(subject, trouble)]) or problems
     detail, omitted = _fitted(reasons)
-    return {"title": title, "detail": detail, "more": [*omitted, *(one for one in problems if one not in reasons)]}
+    others = [problem for problem in problems if problem not in reasons]
+    return {"title": title, "detail": detail, "more": omitted + others}
 
 
-def lasting_sessions(values: Mapping[str, Any], now_ns: int) -> list[t.SessionLasts]:
+def lasting_sessions(values: Values, now_ns: int) -> list[t.SessionLasts]:
     """Return one statement about all brokers whose sessions are running out, or none if there is no such broker."""
     silent = {int(number): broker for number, broker in named(values, "broker").items() if broker["session"]}
     if not silent:
@@ -80,12 +78,12 @@ def lasting_sessions(values: Mapping[str, Any], now_ns: int) -> list[t.SessionLa
     return [t.SessionLasts(tuple(sorted(silent)), state, left_ms if left_ms > 0 else None)]
 
 
-def _unplanned(troubles: Sequence[t.Condition], values: Mapping[str, Any]) -> Iterator[t.Condition]:
+def _unplanned(troubles: Sequence[t.Condition], values: Values) -> Iterator[t.Condition]:
     """Leave out that a broker is suspect or dead, and that its replicas will move, while it restarts or shuts down."""
     for trouble in troubles:
         match trouble:
             case t.ProcessesAre(processes, state) if state not in ("fenced", "draining"):
-                if others := tuple(one for one in processes if not _is_planned(one, values)):
+                if others := tuple(process for process in processes if not _is_planned(process, values)):
                     yield trouble._replace(subjects=others)
             case t.MovesDue(broker, is_lost=True) if _is_planned(broker, values):
                 continue
@@ -93,7 +91,7 @@ def _unplanned(troubles: Sequence[t.Condition], values: Mapping[str, Any]) -> It
                 yield trouble
 
 
-def _is_planned(broker: int | str, values: Mapping[str, Any]) -> bool:
+def _is_planned(broker: int | str, values: Values) -> bool:
     return f"restart {broker}" in values or "is_stopping" in values.get(f"broker {broker}", {})
 
 
@@ -126,35 +124,35 @@ def _fitted(problems: list[str]) -> tuple[str, list[str]]:
 
 
 def select(
-    values: Mapping[str, Any], status: Status, current: Sequence[t.Statement] = (), restart: Progress | None = None
-) -> tuple[t.Statement | Progress, list[t.Condition]]:
+    values: Values, status: Status, current: Sequence[t.Statement] = (), restart: RestartProgress | None = None
+) -> tuple[t.Statement | RestartProgress, list[t.Condition]]:
     """Return the statement for the title, and the conditions below it. Users' producers displace the prober."""
     model, total = health.as_model(status), len(health.partitions_of(status["topics"]))
     # Like Kafka's metric, the page does not call a partition under-replicated while its new replica fills.
-    moves = {(one.subjects, one.brokers) for one in conditions.moving(model)}
-    behind = (one for one in conditions.under_replicated(model) if (one.subjects, one.brokers) not in moves)
+    moves = {(move.subjects, move.brokers) for move in conditions.moving(model)}
+    behind = (lag for lag in conditions.under_replicated(model) if (lag.subjects, lag.brokers) not in moves)
     stalled, troubles = health.stalled(status), [*health.unhealthy(status, model), *behind]
     # The reason why clients cannot write comes first, so that it always fits.
-    troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
+    troubles.sort(key=lambda trouble: not (isinstance(trouble, t.Unwritable) and trouble.effect != "offline"))
     prober = [] if has_writers(values) else stalled
     planned = list(health.planned(status, model))
     outages = _outages(values, status, troubles, current, total)
     # A handover holds writes back for some milliseconds. The status may have caught that, but the events are newer.
     is_handing_over = restart is not None or t.ProcessStep.STOPPING in map(t.variant_of, current)
-    is_outdated = is_handing_over and not any(one["outage"] for one in named(values, "problems").values())
-    titles: list[t.Statement | Progress] = [  # the first one wins, and the last one always applies
-        *(one for one in outages if not (is_outdated and isinstance(one, t.Availability))),
+    is_outdated = is_handing_over and not any(problem["outage"] for problem in named(values, "problems").values())
+    titles: list[t.Statement | RestartProgress] = [  # the first one wins, and the last one always applies
+        *(outage for outage in outages if not (is_outdated and isinstance(outage, t.Availability))),
         *filter(None, [restart]),
-        *(one for kind in _PRECEDENCE for one in current if kind in (type(one), t.variant_of(one))),
+        *(news for kind in _PRECEDENCE for news in current if kind in (type(news), t.variant_of(news))),
         *prober,
-        *(one for one in planned if isinstance(one, t.MovesDue) and one.is_lost),
+        *(condition for condition in planned if isinstance(condition, t.MovesDue) and condition.is_lost),
         t.Availability("led" if troubles or stalled or status.get("stalls") else "served", total, total),
     ]
-    return titles[0], [one for one in (*troubles, *prober, *planned) if one is not titles[0]]
+    return titles[0], [condition for condition in (*troubles, *prober, *planned) if condition is not titles[0]]
 
 
 def _outages(
-    values: Mapping[str, Any],
+    values: Values,
     status: Status,
     troubles: Sequence[t.Condition],
     current: Sequence[t.Statement],
@@ -164,23 +162,23 @@ def _outages(
     if status["coordination"]["state"] != "connected":
         yield t.Missing.COORDINATION
     # A silent follower or a cut stops no write with acks=1, so the records that are at risk matter more.
-    at_risk = [one for one in current if isinstance(one, t.AckedOnlyOn)]
-    if sessions := [one for one in current if isinstance(one, t.SessionLasts)]:
+    at_risk = [statement for statement in current if isinstance(statement, t.AckedOnlyOn)]
+    if sessions := [statement for statement in current if isinstance(statement, t.SessionLasts)]:
         yield from at_risk
         yield from sessions
     if offline := health.degraded(health.partitions_of(status["topics"]).values())[1]:
         yield t.Availability("offline", offline, total)
     # A broker that hangs or has died keeps its registration, and its partitions, until its session ends.
-    registered = (one for one in status["brokers"] if one["state"] != "live" and one["epoch"] is not None)
-    if silent := [one for one in registered if one.get("fenced") or not _is_heard(one["id"], values)]:
-        state = "fenced" if all(one.get("fenced") for one in silent) else "silent"
-        yield t.ProcessesAre(tuple(one["id"] for one in silent), state)
-    if blocked := sum(len(one.subjects) for one in troubles if isinstance(one, t.Unwritable)):
+    registered = (broker for broker in status["brokers"] if broker["state"] != "live" and broker["epoch"] is not None)
+    if silent := [broker for broker in registered if broker.get("fenced") or not _is_heard(broker["id"], values)]:
+        state = "fenced" if all(broker.get("fenced") for broker in silent) else "silent"
+        yield t.ProcessesAre(tuple(broker["id"] for broker in silent), state)
+    if blocked := sum(len(trouble.subjects) for trouble in troubles if isinstance(trouble, t.Unwritable)):
         yield from at_risk
         yield t.Availability("not writable", blocked, total)
 
 
-def _is_heard(broker: int, values: Mapping[str, Any]) -> bool:
+def _is_heard(broker: int, values: Values) -> bool:
     """Return True if the events explain a broker that `status` calls suspect: it starts, restarts or shuts down."""
     return f"restart {broker}" in values or values.get(f"broker {broker}", {}).get("state") in ("live", "starting")
 

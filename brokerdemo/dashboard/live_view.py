@@ -67,7 +67,7 @@ class LiveView:
         of_groups = (change for change in self._traffic.changes if change[0] >= since_ns)
         recent = sorted([*self._changes(since_ns), *of_groups], key=lambda change: change[0])
         current = [*lasting_sessions(values, now_ns), *self._traffic.conditions, *_news(recent, now_ns)]
-        if stopping := tuple(int(name) for name, one in named(values, "broker").items() if "is_stopping" in one):
+        if stopping := tuple(int(name) for name, broker in named(values, "broker").items() if "is_stopping" in broker):
             current.append(t.ProcessChanged(stopping, t.ProcessStep.STOPPING))
         restart = progress_of(values)
         if restart and restart.step is Step.DONE and now_ns - restart.at_ms * NS_PER_MS > TITLE_FOR_NS:

@@ -65,7 +65,18 @@ def named(values: Mapping[str, Any], kind: str) -> Values:
 
 def differences(old: Values, new: Values) -> Values:
     """Return the changes that turn the `old` values into the `new` ones."""
-    return dict.fromkeys(old.keys() - new.keys()) | {key: one for key, one in new.items() if old.get(key) != one}
+    return dict.fromkeys(old.keys() - new.keys()) | {key: value for key, value in new.items() if old.get(key) != value}
+
+
+def store(values: Values, key: str, value: Any) -> bool:
+    """Set a value, or delete it with None. Return False if that changes nothing."""
+    if values.get(key) == value:
+        return False
+    if value is None:
+        del values[key]
+    else:
+        values[key] = value
+    return True
 
 
 class PageState:
@@ -75,6 +86,7 @@ class PageState:
         self.values: Values = {}
         self._state = state
         self._changed: Values = {}
+        self._links: Values = {}
         self._latest_loss: object = None
         self._show_conditions()
         self._show_controller()
@@ -93,7 +105,9 @@ class PageState:
                     self._show_partition(key)
                 case BrokerChange(broker):
                     self._show_broker(broker)
-                    self._show_problems(key for key, one in self._state.partitions.items() if broker in one.replicas)
+                    self._show_problems(
+                        key for key, partition in self._state.partitions.items() if broker in partition.replicas
+                    )
                 case ServerChange(name):
                     self._show_server(name)
                 case ControllerChange():
@@ -109,19 +123,16 @@ class PageState:
         if self.values.get("cluster", {}).get("state") in (None, "stopped"):
             return False
         self.values["cluster"] = self.values["cluster"] | {"state": "stopped"}
-        for key in (*(f"broker {b}" for b in self._state.brokers), *(f"server {s}" for s in self._state.servers)):
+        for key in (
+            *(f"broker {broker}" for broker in self._state.brokers),
+            *(f"server {s}" for s in self._state.servers),
+        ):
             self.values[key] = self.values[key] | {"state": "dead", "session": None}
         return True
 
     def _set(self, key: str, value: Any) -> None:
-        """Set a value, or delete it with None, and remember the change if it is one."""
-        if self.values.get(key) == value:
-            return  # this includes deleting a key that does not exist
-        self._changed[key] = value
-        if value is None:
-            del self.values[key]
-        else:
-            self.values[key] = value
+        if store(self.values, key, value):
+            self._changed[key] = value
 
     def _show_conditions(self) -> None:
         """Show what concerns the whole cluster: its phase, its settings, and the faults of brokers and links."""
@@ -152,17 +163,18 @@ class PageState:
 
     def _show_links(self) -> None:
         """Show the worst fault of each link."""
-        # Every link is deleted unless a fault sets it again. The worst fault comes last, and a cut has no `delay_ms`.
-        links: Values = dict.fromkeys(key for key in self.values if key.startswith("link "))
+        links: Values = {}
         faults = [fault for fault in self._state.faults.values() if "peers" in fault]
+        # The worst fault comes last, and a cut has no `delay_ms`.
         for fault in sorted(faults, key=lambda fault: fault.get("delay_ms", math.inf)):
             for peer in fault["peers"]:
                 if str(peer).startswith("client:"):
                     continue  # the page draws one end for all clients
                 ends = " ".join(sorted(map(str, (fault["target"], peer))))
                 links[f"link {ends}"] = {"delay_ms": fault.get("delay_ms"), "one_way": fault["direction"] != "both"}
-        for key, link in links.items():
+        for key, link in differences(self._links, links).items():
             self._set(key, link)
+        self._links = links
 
     def _show_problems(self, keys: Iterable[TopicPartition]) -> None:
         for key in keys:
@@ -213,8 +225,8 @@ class PageState:
             serving = partition.is_served or self._is_served_without_takeover(key, partition)
             shown = {"leader": leader, "epoch": epoch, "serving": serving, "isr": isr}
             shown["replicas"] = sorted(partition.replicas)
-            who = "no leader" if leader == NO_LEADER else f"leader {leader}"
-            text = f"{who}, epoch {epoch}, isr {','.join(map(str, sorted(isr)))}"
+            led_by = "no leader" if leader == NO_LEADER else f"leader {leader}"
+            text = f"{led_by}, epoch {epoch}, isr {','.join(map(str, sorted(isr)))}"
             if partition.moving:
                 move = {"adding": partition.adding, "removing": partition.removing}
         self._set(f"partition {key}", shown)

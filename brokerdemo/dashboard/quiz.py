@@ -1,5 +1,6 @@
 """The questions of the mode "Predict first", which a class answers before a fault is replayed."""
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
@@ -36,7 +37,7 @@ def questions(reports: Sequence[FaultReport], before: State, clients: Clients | 
     the actual outcome `was`. `before` is the state before the fault. Without `clients`, they are about the prober.
     """
     # Of the faults of one command, ask about one that has caused a failover.
-    report = next((one for one in reports if one["detected_by"]), reports[0])
+    report = next((report for report in reports if report["detected_by"]), reports[0])
     quiz = [_who_leads(report, before) or _who_notices(report)]
     if clients:
         gap_ms = clients.gap.ms if clients.gap and not clients.gap.is_ongoing else None
@@ -72,7 +73,7 @@ def _who_notices(report: FaultReport) -> dict[str, Any]:
     answer = _DETECTED.get(report["detected_by"]) if report["settled"] and is_known else None
     truth = None if answer is None else answers.index(answer)
     if report.get("damage") == POWER_CUT:
-        was = "after a real power cut, the others would, when its session ends" if truth == 0 else ""
+        was = "after a real power cut, the others would, when its session ends" if answer == _DETECTED["exit"] else ""
         return _question("Who notices first, in this simulation?", answers, truth, was)
     return _question("Who notices first?", answers, truth)
 
@@ -80,11 +81,10 @@ def _who_notices(report: FaultReport) -> dict[str, Any]:
 def _how_long(ask: str, report: FaultReport, ms: float | None) -> dict[str, Any]:
     """Return the question about the longest client wait. Its ranges are scaled to the session timeout."""
     limits = [round((report["session_timeout_ms"] or 1500) / 1000 * share, 1) for share in (0.2, 0.6, 2)]
-    answers = [f"less than {limits[0]:g} s", *(f"{a:g} to {b:g} s" for a, b in pairwise(limits)), "longer"]
+    answers = [f"less than {limits[0]:g} s", *(f"{low:g} to {high:g} s" for low, high in pairwise(limits)), "longer"]
     if ms is None:
         return _question(ask, answers, None)
-    limits_reached = sum(ms / 1000 >= limit for limit in limits)
-    return _question(ask, answers, limits_reached, readable_ms(ms))
+    return _question(ask, answers, bisect_right(limits, ms / 1000), readable_ms(ms))
 
 
 def _how_many_acknowledged(loss: RecordsLost | NoLoss | None) -> dict[str, Any]:
@@ -104,8 +104,7 @@ def _how_many(ask: str, count: int | None, suffix: str = "") -> dict[str, Any]:
     answers = ["none", f"up to {_FEW}", "more"]
     if count is None:
         return _question(ask, answers, None)
-    truth = "none" if count == 0 else f"up to {_FEW}" if count <= _FEW else "more"
-    return _question(ask, answers, answers.index(truth), f"{count}{suffix}")
+    return _question(ask, answers, bisect_left([0, _FEW], count), f"{count}{suffix}")
 
 
 def _question(ask: str, answers: list[str], truth: int | None, was: str = "") -> dict[str, Any]:

@@ -32,6 +32,14 @@ class _Owner(NamedTuple):
     position: int | None = None
 
 
+class _SilentConsumer(NamedTuple):
+    group: str
+    coordinator: int | None
+    state: str
+    session: Values | None
+    at_ms: float
+
+
 def state_of(member: Values, values: Values) -> Literal["live", "silent", "dead", "paused"]:
     """Return `dead` or `paused` for a demo consumer that is, `silent` if heartbeats are overdue, and else `live`."""
     state: DemoClientState = values.get(f"demo {member['client_id']}", {}).get("state", "live")
@@ -42,19 +50,31 @@ class Rebalances:
     """The page's `values` for the consumers. Call `observe` after each sample."""
 
     def __init__(self) -> None:
-        self.values: Values = {}
+        self._consumers: dict[str, _SilentConsumer] = {}
+        """By letter."""
+        self._takeovers: dict[tuple[str, str], Values] = {}
+        """By group and partition."""
         self._owners: dict[tuple[str, str], _Owner] = {}
         """By group and partition."""
 
+    @property
+    def values(self) -> Values:
+        consumers = {f"consumer {letter}": consumer._asdict() for letter, consumer in self._consumers.items()}
+        return consumers | {f"taken {partition} {group}": move for (group, partition), move in self._takeovers.items()}
+
     def observe(self, values: Values, now_ms: float) -> list[t.Statement]:
         """Update the values from those of a new sample, and return the sessions that have expired and the moves."""
-        groups, consumers = named(values, "group"), named(self.values, "consumer")
-        current = (item for item in self.values.items() if item[1]["group"] in groups)
-        self.values = {key: one for key, one in current if now_ms - one["at_ms"] < KEPT_MS}
+        groups, consumers = named(values, "group"), self._consumers
+
+        def is_kept(group: str, at_ms: float) -> bool:
+            return group in groups and now_ms - at_ms < KEPT_MS
+
+        self._consumers = {letter: old for letter, old in consumers.items() if is_kept(old.group, old.at_ms)}
+        self._takeovers = {key: move for key, move in self._takeovers.items() if is_kept(move["group"], move["at_ms"])}
         self._owners = {key: owner for key, owner in self._owners.items() if key[0] in groups}
         changes: list[t.Statement] = []
         for name, group in groups.items():
-            running_down = {letter: one for letter, one in consumers.items() if one["group"] == name and one["session"]}
+            running_down = {letter: old for letter, old in consumers.items() if old.group == name and old.session}
             for member in group["members"]:
                 running_down.pop(member["letter"], None)
                 self._note_silence(name, member, values, now_ms)
@@ -63,32 +83,26 @@ class Rebalances:
         return changes
 
     def _note_silence(self, group: str, member: Values, values: Values, now_ms: float) -> None:
-        key, state = f"consumer {member['letter']}", state_of(member, values)
+        letter, state = member["letter"], state_of(member, values)
         if state == "live":
-            self.values.pop(key, None)
+            self._consumers.pop(letter, None)
             return
-        coordinator, before = values[f"group {group}"].get("coordinator"), self.values.get(key)
+        coordinator, before = values[f"group {group}"].get("coordinator"), self._consumers.get(letter)
         if overdue := member.get("session"):
             session = {"until_ms": overdue[0], "timeout_ms": overdue[1]}
-        elif before and before["session"] and before["coordinator"] == coordinator:
-            session = before["session"]
+        elif before and before.session and before.coordinator == coordinator:
+            session = before.session
         else:  # a demo consumer has just stopped, or a new coordinator has begun its session again
             session = {"until_ms": now_ms + DEMO_TIMEOUT_MS, "timeout_ms": DEMO_TIMEOUT_MS}
-        self.values[key] = {
-            "group": group,
-            "coordinator": coordinator,
-            "state": state,
-            "session": session,
-            "at_ms": now_ms,
-        }
+        self._consumers[letter] = _SilentConsumer(group, coordinator, state, session, now_ms)
 
-    def _expiries(self, group: str, gone: Values, now_ms: float) -> Iterator[t.MemberExpired]:
+    def _expiries(self, group: str, gone: dict[str, _SilentConsumer], now_ms: float) -> Iterator[t.MemberExpired]:
         """Note the silent members that are `gone`. One whose session has not run out has left by itself."""
         for letter, consumer in gone.items():
-            self.values.pop(f"consumer {letter}", None)
-            if consumer["session"]["until_ms"] <= now_ms:
-                self.values[f"consumer {letter}"] = consumer | {"session": None, "at_ms": now_ms}
-                yield t.MemberExpired((letter,), group, consumer["session"]["timeout_ms"])
+            self._consumers.pop(letter, None)
+            if consumer.session and consumer.session["until_ms"] <= now_ms:
+                self._consumers[letter] = consumer._replace(session=None, at_ms=now_ms)
+                yield t.MemberExpired((letter,), group, consumer.session["timeout_ms"])
 
     def _moves(self, name: str, group: Values, values: Values, now_ms: float) -> Iterator[t.OwnerChanged]:
         """Note the owner of each partition, and yield those that it has taken over. The first owner takes over none."""
@@ -101,8 +115,8 @@ class Rebalances:
                     taken.append(partition)
                     again = None if old.offset is None or old.position is None else max(0, old.position - old.offset)
                     move = {"from": old.letter, "to": letter, "offset": old.offset, "again": again}
-                    self.values[f"taken {partition} {name}"] = {"group": name, **move, "at_ms": now_ms}
-                offset = group["offsets"].get(partition) if f"consumer {letter}" in self.values else None
+                    self._takeovers[name, partition] = {"group": name, **move, "at_ms": now_ms}
+                offset = group["offsets"].get(partition) if letter in self._consumers else None
                 self._owners[name, partition] = _Owner(letter, offset, positions.get(partition))
             if taken:
                 yield t.OwnerChanged(tuple(taken), letter, name)

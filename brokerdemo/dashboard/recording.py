@@ -118,8 +118,7 @@ class Recording:
                 del self._restarts[next(iter(self._restarts))]
 
     def _start(self, state: State, event: BaseEvent) -> Start:
-        restarts = {key: one for key, one in self._reactions.values.items() if key.startswith("restart ")}
-        return Start(state, self._sampled.at_fault(event["t_ns"]), restarts)
+        return Start(state, self._sampled.at_fault(event["t_ns"]), self._reactions.restarts)
 
     def _find(self, name: str) -> FaultRecord | None:
         """Return the record that has the fault with this id, or None if it is unknown or was dropped."""
@@ -130,7 +129,7 @@ class Recording:
         """Update the times "so far" of the latest fault and stops once a second, as they grow without an event."""
         if now_ns - self._advanced_ns < NS_PER_S:
             return {}
-        changes = self._show_stops((one for one in self.model.open_stops if one.over_ns == inf), now_ns, producers)
+        changes = self._show_stops((stop for stop in self.model.open_stops if stop.over_ns == inf), now_ns, producers)
         if (record := self._latest) is not None and record.is_ongoing:
             key = f"fault {record.id}"
             changes[key] = self._summaries[key] = record.summary(now_ns, producers)
@@ -207,7 +206,8 @@ def page_with(
                 values[f"{kind} {prefix}{name}"] = {**value, "run": run}
             else:
                 values[key] = value
-        replays |= {prefix + name: one for name, one in {**recording.replays(), **recording.restart_replays()}.items()}
+        by_id = {**recording.replays(), **recording.restart_replays()}
+        replays |= {prefix + name: replay for name, replay in by_id.items()}
     # The page expects every field, even if it is empty.
     outcome = {
         "status": status,

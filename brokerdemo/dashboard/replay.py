@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
+from brokerdemo.dashboard.restarts import Restarts, restart_values
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic, has_writers
 from brokerdemo.durations import NS_PER_MS
@@ -72,14 +73,14 @@ class _Sampled(NamedTuple):
 
 
 class Start(NamedTuple):
-    """The cluster as it was before a fault or a restart. `restarts` has the values of those that were under way."""
+    """The cluster as it was before a fault or a restart. `restarts` are those that were under way."""
 
     state: State
     sampled: SampleValues
-    restarts: Values
+    restarts: Restarts
 
     def values(self) -> Values:
-        return PageState(self.state).values | self.sampled.values | self.restarts
+        return PageState(self.state).values | self.sampled.values | restart_values(self.restarts)
 
 
 class Applied(NamedTuple):
@@ -132,9 +133,9 @@ def _key_moments(conditions: Sequence[_Sampled]) -> dict[int, Caption]:
     """Return a caption for each kind of key moment, by the `id` of the sample that shows it best. A sample gets one."""
     captions: dict[int, Caption] = {}
     for kind, label in _KEY_MOMENTS.items():
-        if candidates := [one for one in conditions if t.variant_of(one.condition) == kind]:
+        if candidates := [sampled for sampled in conditions if t.variant_of(sampled.condition) == kind]:
             # That is the last sample with the most records, such as the one before a slow follower leaves the ISR.
-            event, condition = max(reversed(candidates), key=lambda one: getattr(one.condition, "records", 0))
+            event, condition = max(reversed(candidates), key=lambda sampled: getattr(sampled.condition, "records", 0))
             caption = Caption(condition, title_of(condition), explain(condition), label, READING_S)
             captions.setdefault(id(event), caption)
     return captions
@@ -198,8 +199,8 @@ def in_order(events: Iterable[BaseEvent], t0_ns: int, faults: Sequence[Fault] = 
     known = list(events)
     ids = {fault.id for fault in faults}
     serving_ns = max((fault.failover.stages.serving or 0 for fault in faults), default=0)
-    checks_ns = [one["t_ns"] for one in known if is_a(one, ev.RecordsChecked) and one.get("fault") in ids]
-    moves_ns = [one["t_ns"] for one in known if is_a(one, ev.AssignmentPlanned) and one["moves"]]
+    checks_ns = [event["t_ns"] for event in known if is_a(event, ev.RecordsChecked) and event.get("fault") in ids]
+    moves_ns = [event["t_ns"] for event in known if is_a(event, ev.AssignmentPlanned) and event["moves"]]
     # The delay is shown once the failover is over and checked, or with the moves. Without moves, it keeps its time.
     delay_ns = min(max(serving_ns, min(checks_ns, default=0)), min(moves_ns, default=0))
     acted, followed_ns = _first_acted_ns(known), _first_followed_ns(known)

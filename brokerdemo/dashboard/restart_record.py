@@ -53,7 +53,8 @@ class RestartRecord:
         t0_ns, before = self._events[0]["t_ns"], self._start.values()
         frames = applied(self._start, in_order(self._events, t0_ns)).frames
         captions = _captions(frames, before)
-        shown = [one._replace(caption=captions.get(number)) for number, one in enumerate(frames[: max(captions) + 1])]
+        last = max(captions)
+        shown = [frame._replace(caption=captions.get(number)) for number, frame in enumerate(frames[: last + 1])]
         return {
             "fault": self.id,
             "t0_ms": round(t0_ns / NS_PER_MS, 3),
@@ -67,11 +68,11 @@ class RestartRecord:
 
 def _captions(frames: Sequence[Frame], before: Values) -> dict[int, Caption]:
     """Return a caption for each step and each loss, by the number of its frame."""
-    values = {key: one for key, one in before.items() if key.startswith("restart ")}
+    values = {key: value for key, value in before.items() if key.startswith("restart ")}
     captions: dict[int, Caption] = {}
     shown: list[Step] = []
     for number, frame in enumerate(frames):
-        values = {key: one for key, one in (values | frame.changes).items() if key.startswith("restart ") and one}
+        values = {key: value for key, value in (values | frame.changes).items() if key.startswith("restart ") and value}
         if (progress := progress_of(values)) is None:
             continue
         if [progress.step] != shown[-1:]:

@@ -1,12 +1,10 @@
 """Follows each broker through the steps of a `restart`, so that the page does not draw it as a crash.
 
-    restart N   {stop, step, at_ms, pid}   the id of the command, the `Step` and its beginning, and the old process
-
-A broker has this value only while the restart explains its state. If it is killed or paused meanwhile, or its new
-process exits, it is drawn like any other broker again.
+A broker has a `BrokerRestart` only while the restart explains its state. If it is killed or paused meanwhile, or its
+new process exits, it is drawn like any other broker again.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
@@ -38,7 +36,22 @@ _WORDS: Final = {
 }
 
 
-class Progress(NamedTuple):
+class BrokerRestart(NamedTuple):
+    """The restart of one broker. The page gets it as the value `restart N`."""
+
+    stop: str
+    """The id of the command."""
+    step: Step
+    at_ms: float
+    """When the step began."""
+    pid: int | None
+    """The process that the restart replaces."""
+
+
+Restarts = Mapping[int, BrokerRestart]
+
+
+class RestartProgress(NamedTuple):
     """The brokers that are restarting, and the step of the slowest. When none is, those that are done."""
 
     brokers: tuple[int, ...]
@@ -54,61 +67,63 @@ class Progress(NamedTuple):
         return _WORDS[self.step][1]
 
 
-def progress_of(values: Mapping[str, Any]) -> Progress | None:
+def restart_values(restarts: Restarts) -> Values:
+    return {f"restart {broker}": restart._asdict() for broker, restart in restarts.items()}
+
+
+def progress_of(values: Mapping[str, Any]) -> RestartProgress | None:
     """Return the progress of the restart in the page's values, or None if they have none."""
-    restarts = {int(broker): one for broker, one in named(values, "restart").items()}
-    shown = {broker: one for broker, one in restarts.items() if one["step"] != Step.DONE} or restarts
+    restarts = {int(broker): BrokerRestart(**value) for broker, value in named(values, "restart").items()}
+    shown = {broker: restart for broker, restart in restarts.items() if restart.step != Step.DONE} or restarts
     if not shown:
         return None
-    step = min((one["step"] for one in shown.values()), key=list(Step).index)
-    return Progress(tuple(sorted(shown)), step, max(one["at_ms"] for one in shown.values()))
+    step = min((restart.step for restart in shown.values()), key=list(Step).index)
+    return RestartProgress(tuple(sorted(shown)), step, max(restart.at_ms for restart in shown.values()))
 
 
-def restart_updates(
-    values: Values, state: State, event: BaseEvent, changes: Sequence[Change]
-) -> Iterator[tuple[str, Values | None]]:
-    """Yield the keys and the new values that an event and its changes of the `state` bring. None deletes a key."""
+def restarts_after(before: Restarts, state: State, event: BaseEvent, changes: Sequence[Change]) -> Restarts:
+    """Return the restarts after an event, which has made these `changes` to the `state`."""
     at_ms = event["t_ns"] / NS_PER_MS
-    if is_a(event, ev.FaultInjected | ev.StopBegan | ev.ClusterStopping):
-        yield from ((f"restart {broker}", None) for broker in _outdated_by(event, named(values, "restart")))
+    restarts = {broker: restart for broker, restart in before.items() if not _is_outdated(broker, restart, event)}
+
+    def advance(broker: int, step: Step | None) -> None:
+        if step is None:
+            del restarts[broker]
+        elif step is not restarts[broker].step:
+            restarts[broker] = restarts[broker]._replace(step=step, at_ms=at_ms)
+
     if is_a(event, ev.StopBegan) and event["action"] == "restart":
-        began = {"stop": event["stop"], "step": Step.STOPPING, "at_ms": at_ms}
-        yield from ((f"restart {broker}", began | {"pid": state.broker(broker).pid}) for broker in event["brokers"])
-    for broker, step in _steps(values, event, changes):
-        if step != (restart := values[f"restart {broker}"])["step"]:
-            yield f"restart {broker}", None if step is None else restart | {"step": step, "at_ms": at_ms}
-
-
-def _outdated_by(event: BaseEvent, restarts: Values) -> list[str]:
-    """Return the brokers that an earlier command has finished restarting, and those that this event interrupts."""
-    interrupted: Sequence[int | str] = list(restarts)
-    if is_a(event, ev.FaultInjected):
-        interrupted = [] if kind_of(event).affects_link_or_disk else [event["target"]]
-    elif is_a(event, ev.StopBegan):
-        interrupted = event["brokers"]
-    finished = [name for name, one in restarts.items() if one["step"] == Step.DONE and one["stop"] != event.get("stop")]
-    return [*finished, *map(str, interrupted)]
-
-
-def _steps(values: Values, event: BaseEvent, changes: Sequence[Change]) -> Iterator[tuple[int, Step | None]]:
-    """Yield each restarting broker that an event concerns, with its step. None ends its restart."""
+        for broker in event["brokers"]:
+            restarts[broker] = BrokerRestart(event["stop"], Step.STOPPING, at_ms, state.broker(broker).pid)
     for change in changes:
         match change:
-            case BrokerChange(broker, _, after) if restart := values.get(f"restart {broker}"):
-                yield broker, after and _step_of(after, restart)
-            case PartitionChange(_, before) if before and change.elected is not None:
-                if values.get(f"restart {before.leader}", {}).get("step") == Step.STOPPING:
-                    yield before.leader, Step.HANDOVER
-    if is_a(event, ev.BrokerInSync) and f"restart {event['broker']}" in values:
-        yield event["broker"], Step.DONE
+            case BrokerChange(broker, _, after) if broker in restarts:
+                advance(broker, None if after is None else _step_of(after, restarts[broker]))
+            case PartitionChange(_, old) if old and old.leader in restarts and change.elected is not None:
+                if restarts[old.leader].step is Step.STOPPING:
+                    advance(old.leader, Step.HANDOVER)
+    if is_a(event, ev.BrokerInSync) and event["broker"] in restarts:
+        advance(event["broker"], Step.DONE)
+    return restarts
 
 
-def _step_of(broker: Broker, restart: Values) -> Step | None:
+def _is_outdated(broker: int, restart: BrokerRestart, event: BaseEvent) -> bool:
+    """Return True if an event interrupts a broker's restart, or begins another command after the restart is done."""
+    if is_a(event, ev.FaultInjected):
+        is_interrupted = event["target"] == broker and not kind_of(event).affects_link_or_disk
+    elif is_a(event, ev.StopBegan):
+        is_interrupted = broker in event["brokers"]
+    else:
+        return is_a(event, ev.ClusterStopping)
+    return is_interrupted or (restart.step is Step.DONE and restart.stop != event.get("stop"))
+
+
+def _step_of(broker: Broker, restart: BrokerRestart) -> Step | None:
     """Return the step that a broker's process and registration show, or None if its restart does not explain them."""
-    step = Step(restart["step"])
+    step = restart.step
     if step is Step.DONE:
         return step if broker.state == "live" else None
-    if broker.pid == restart["pid"]:
+    if broker.pid == restart.pid:
         return step if broker.is_registered and broker.is_running else Step.AWAY
     if broker.process is Process.DEAD:
         return None  # the new process has failed

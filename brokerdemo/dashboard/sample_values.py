@@ -18,9 +18,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
 from itertools import count, product
 from string import ascii_uppercase
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
-from brokerdemo.dashboard.page_state import Values, differences
+from brokerdemo.dashboard.page_state import Values, differences, named
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
@@ -32,6 +32,14 @@ CURRENT_NS: Final = NS_PER_S
 """A replay starts from the latest sample only if that was taken at most this long before the fault."""
 TRUNCATION_SHOWN_NS: Final = 45 * NS_PER_S
 LETTERS_MAX: Final = 10_000
+
+
+class _Replica(NamedTuple):
+    partition: str
+    broker: int
+
+    def __str__(self) -> str:
+        return f"{self.partition} {self.broker}"
 
 
 class Letters:
@@ -62,25 +70,26 @@ class SampleValues:
         self._letters = letters or Letters()
         self._sampled_ns = 0
         self._brokers: list[int] = []
-        self._exact_ns: dict[str, int] = {}
-        """The times of the values that events have set. An earlier sample does not replace them."""
+        self._exact_ns: dict[_Replica, int] = {}
+        """When an event has set the `log` of a replica. An earlier sample does not replace that value."""
+        self._truncated_ns: dict[_Replica, int] = {}
 
     def at_fault(self, t_ns: int) -> Self:
         """Return the values from which a fault's replay starts, without the effects of earlier faults."""
         if t_ns - self._sampled_ns > CURRENT_NS:
-            self.values, self._exact_ns = {}, {}
+            self.values, self._exact_ns, self._truncated_ns = {}, {}, {}
         other = self.copy()
-        for key, value in self.values.items():
-            if key.startswith("truncated "):
-                del other.values[key], other._exact_ns[key]
-            elif key.startswith("producer "):
-                other.values[key] = {**value, "longest_gap": None}
-                other.values[key].pop("delays", None)
+        for replica in self._truncated_ns:
+            del other.values[f"truncated {replica}"], other._truncated_ns[replica]
+        for name, producer in named(self.values, "producer").items():
+            other.values[f"producer {name}"] = without_waits = {**producer, "longest_gap": None}
+            without_waits.pop("delays", None)
         return other
 
     def copy(self) -> Self:
         other = copy(self)
-        other.values, other._exact_ns = dict(self.values), dict(self._exact_ns)
+        other.values = dict(self.values)
+        other._exact_ns, other._truncated_ns = dict(self._exact_ns), dict(self._truncated_ns)
         return other
 
     def apply(self, event: BaseEvent) -> Values:
@@ -110,7 +119,9 @@ class SampleValues:
         new |= {f"producer {name}": producer for name, producer in sample["producers"].items()}
         if demo_clients:
             # The supervisor forgets a dead consumer when it adds another, but the group keeps it as a member.
-            new |= self._demo_members_as_dead(sample) | {f"demo {name}": one for name, one in demo_clients.items()}
+            new |= self._demo_members_as_dead(sample) | {
+                f"demo {name}": client for name, client in demo_clients.items()
+            }
         self._brokers = [logs["broker"] for logs in sample["logs"]]
         old, self.values, self._sampled_ns = self.values, new, t_ns
         return differences(old, new)
@@ -125,35 +136,36 @@ class SampleValues:
 
         Example: a broker is sampled, then truncates its log, and the event arrives before the sample.
         """
-        read_ns = {str(logs["broker"]): logs["t_ns"] for logs in sample["logs"]}
-        for key, exact_ns in list(self._exact_ns.items()):
-            if key.startswith("truncated "):  # no sample has this value, so it stays for a while
-                is_kept = t_ns - exact_ns < TRUNCATION_SHOWN_NS
+        read_ns = {logs["broker"]: logs["t_ns"] for logs in sample["logs"]}
+        for replica, exact_ns in list(self._exact_ns.items()):
+            if exact_ns > read_ns.get(replica.broker, t_ns):
+                new[f"log {replica}"] = self.values[f"log {replica}"]
+                new.pop(f"writes {replica}", None)  # they were counted in an outdated log
             else:
-                broker = key.rpartition(" ")[2]
-                is_kept = exact_ns > read_ns.get(broker, t_ns)
-            if not is_kept:
-                del self._exact_ns[key]
-                continue
-            new[key] = self.values[key]
-            if key.startswith("log "):
-                new.pop(f"writes {key.removeprefix('log ')}", None)  # they were counted in an outdated log
+                del self._exact_ns[replica]
+        for replica, truncated_ns in list(self._truncated_ns.items()):
+            if t_ns - truncated_ns < TRUNCATION_SHOWN_NS:  # no sample has this value, so it stays for a while
+                new[f"truncated {replica}"] = self.values[f"truncated {replica}"]
+            else:
+                del self._truncated_ns[replica]
 
     def _set_log(self, event: ev.LeaderStarted | ev.FollowerStarted | ev.LogTruncated, end: int) -> Values:
         """Apply an event that says where a replica's log ends. A log's `epochs` are pairs of epoch and first offset."""
         if event["topic"] in OWN_TOPICS:
             return {}
-        replica = f"{partition_of(event)} {event['broker']}"
+        replica = _Replica(partition_of(event), event["broker"])
         start, known_end, _high_watermark, epochs = self.values.get(f"log {replica}", (None, 0, 0, []))
         epochs = [entry for entry in epochs if entry[1] < end]
         if is_a(event, ev.LeaderStarted):
             epochs = [*(entry for entry in epochs if entry[0] < event["leader_epoch"]), [event["leader_epoch"], end]]
-        changes: Values = {f"log {replica}": [start and min(start, end), end, event["high_watermark"], epochs]}
-        if is_a(event, ev.LogTruncated):
-            changes[f"truncated {replica}"] = [end, event["to_offset"]]
+        log = [start and min(start, end), end, event["high_watermark"], epochs]
         # If this log has grown since the sample, it may have the records that were only on another broker then.
         outdated = self._brokers if end > known_end else [event["broker"]]
-        return self._set_exactly(changes, event["t_ns"], partition_of(event), outdated)
+        changes = self._set_exactly(replica.partition, {replica.broker: log}, event["t_ns"], outdated)
+        if is_a(event, ev.LogTruncated):
+            self._truncated_ns[replica] = event["t_ns"]
+            changes[f"truncated {replica}"] = self.values[f"truncated {replica}"] = [end, event["to_offset"]]
+        return changes
 
     def _move_high_watermark(self, event: ev.IsrChanged) -> Values:
         """Apply the leader's offsets after a change of the ISR. Each member has the log up to the high watermark."""
@@ -161,23 +173,28 @@ class SampleValues:
         if (log := self.values.get(f"log {name} {leader}")) is None:
             return {}
         start, _end, _high_watermark, epochs = log
-        changes: Values = {f"log {name} {leader}": [start, event["log_end_offset"], high_watermark, epochs]}
-        for key in (f"log {name} {broker}" for broker in event["isr"] if broker != leader):
-            if key in self.values and self.values[key][1] < high_watermark:
-                follower_start, _end, follower_high_watermark, _epochs = self.values[key]
-                changes[key] = [follower_start, high_watermark, follower_high_watermark, epochs]
-        return self._set_exactly(changes, event["t_ns"], name, [leader])
+        logs = {leader: [start, event["log_end_offset"], high_watermark, epochs]}
+        for broker in event["isr"]:
+            if broker != leader and (follower_log := self.values.get(f"log {name} {broker}")):
+                follower_start, follower_end, follower_high_watermark, _epochs = follower_log
+                if follower_end < high_watermark:
+                    logs[broker] = [follower_start, high_watermark, follower_high_watermark, epochs]
+        return self._set_exactly(name, logs, event["t_ns"], [leader])
 
-    def _set_exactly(self, changes: Values, t_ns: int, partition: str, outdated: Sequence[int]) -> Values:
-        """Store the offsets of an event, and delete the partition's sampled `writes` on the `outdated` brokers."""
+    def _set_exactly(self, partition: str, logs: Mapping[int, object], t_ns: int, outdated: Sequence[int]) -> Values:
+        """Store a partition's `logs` from an event, and delete its sampled `writes` on the `outdated` brokers."""
+        changes: Values = {f"log {partition} {broker}": log for broker, log in logs.items()}
         self.values |= changes
-        self._exact_ns |= dict.fromkeys(changes, t_ns)
+        self._exact_ns |= {_Replica(partition, broker): t_ns for broker in logs}
         keys = (f"writes {partition} {broker}" for broker in outdated)
         return changes | {key: None for key in keys if self.values.pop(key, None) is not None}
 
     def _with_letters(self, name: str, group: GroupSample) -> Values:
         members = sorted(group["members"], key=lambda member: member["client_id"])
-        return {**group, "members": [{**one, "letter": self._letters.of(name, one["member_id"])} for one in members]}
+        return {
+            **group,
+            "members": [{**member, "letter": self._letters.of(name, member["member_id"])} for member in members],
+        }
 
 
 def _writes_of(brokers: Sequence[BrokerLogs]) -> Iterator[tuple[str, Values]]:
@@ -188,7 +205,7 @@ def _writes_of(brokers: Sequence[BrokerLogs]) -> Iterator[tuple[str, Values]]:
             log = _start, _end, high_watermark, _epochs = logs["partitions"][name]
             # The acknowledged records end at `acked_end`, and those that any other replica has at `copied_end`.
             acked_end = max(acked_ends.get(name, 0), high_watermark)
-            others = (one["partitions"][name] for one in brokers if one is not logs and name in one["partitions"])
+            others = (peer["partitions"][name] for peer in brokers if peer is not logs and name in peer["partitions"])
             copied_end = max([high_watermark, *(_common_end(log, other) for other in others)])
             counts = {"acked": acked_end - high_watermark, "only_here": max(0, acked_end - copied_end)}
             yield f"writes {name} {logs['broker']}", {"waiting": waiting.get(name, 0), **counts}

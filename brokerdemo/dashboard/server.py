@@ -227,9 +227,9 @@ def _known_link(fd: int) -> dict[str, Any]:
 
 def _listen(port: int | None, usual: int) -> socket.socket:
     """Listen on `port`. Without one, take the first that is free of `usual`, the default port and any port."""
-    for one in [usual, DEFAULT_PORT, 0] if port is None else [port]:
+    for candidate in [usual, DEFAULT_PORT, 0] if port is None else [port]:
         try:
-            return socket.create_server((OWN_ADDRESS, one))
+            return socket.create_server((OWN_ADDRESS, candidate))
         except OSError as error:
             reason = str(error.strerror)
         except OverflowError as error:  # the port number is out of range
@@ -255,7 +255,7 @@ def run(
     """
     config = Config()
     share = shared.getsockname()[0] if shared else ""
-    config.bind = [f"fd://{one.detach()}" for one in (listener, shared) if one]
+    config.bind = [f"fd://{listening.detach()}" for listening in (listener, shared) if listening]
     config.accesslog = config.errorlog = None
     config.include_server_header = False
     config.graceful_timeout = 0.0

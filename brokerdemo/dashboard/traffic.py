@@ -23,9 +23,12 @@ Dated = tuple[int, t.Statement]
 
 def has_writers(values: Mapping[str, Any]) -> bool:
     """Return True if a user's producer is writing, or was until a fault that still holds it up."""
-    producers = named(values, "producer").values()
-    waits = any(one.get("ongoing_gaps") or (one["longest_gap"] or {}).get("is_ongoing") for one in producers)
-    return waits or any(one["records_per_s"] != 0 for one in producers)
+    return any(map(_is_writing, named(values, "producer").values()))
+
+
+def _is_writing(producer: Values) -> bool:
+    is_held_up = producer.get("ongoing_gaps") or (producer["longest_gap"] or {}).get("is_ongoing")
+    return bool(is_held_up) or producer["records_per_s"] != 0
 
 
 def update_delays(users: UsersReport, name: str, producers: Mapping[str, ProducerSample]) -> None:
@@ -61,19 +64,19 @@ class Traffic:
         """Compare the page's values after a sample with those before it. Return the changes of `rebalances.values`."""
         leaders = {  # by partition: the log of its leader, if that is live and sampled
             name: log
-            for name, one in named(values, "partition").items()
-            if (log := values.get(f"log {name} {one['leader']}"))
-            and values.get(f"broker {one['leader']}", {}).get("state") == "live"
+            for name, partition in named(values, "partition").items()
+            if (log := values.get(f"log {name} {partition['leader']}"))
+            and values.get(f"broker {partition['leader']}", {}).get("state") == "live"
         }
         watermarks = self._waiting_watermarks(leaders, values, now_ns)
         self.conditions = [
             *_silent_members(named(values, "group"), leaders, values),
             *_copies(leaders, values),
             *watermarks,
-            *_unreplicated_writes(values, {name for one in watermarks for name in one.subjects}),
+            *_unreplicated_writes(values, {name for condition in watermarks for name in condition.subjects}),
             *self._open_transactions(leaders, values, now_ns),
         ]
-        before = dict(self.rebalances.values)
+        before = self.rebalances.values
         self.changes.extend((now_ns, change) for change in self.rebalances.observe(values, now_ns / NS_PER_MS))
         return differences(before, self.rebalances.values)
 
@@ -94,7 +97,7 @@ class Traffic:
             if now_ns - since_ns >= WATERMARK_WAITS_NS:
                 # A follower may have the records while its next fetch is delayed, which only the leader knows.
                 lagging = values.get(f"lagging {name} {partition['leader']}", ())
-                ends = {b: (values.get(f"log {name} {b}") or log)[END] for b in sorted(partition["isr"])}
+                ends = {broker: (values.get(f"log {name} {broker}") or log)[END] for broker in sorted(partition["isr"])}
                 behind = (broker for broker, end in ends.items() if end < offset or broker in lagging)
                 waiting.append((t.PartitionsAre((), t.PartitionState.WATERMARK_WAITS, tuple(behind)), name))
         return [condition._replace(subjects=names) for condition, names in grouped(waiting)]
@@ -103,9 +106,8 @@ class Traffic:
         """Yield the partitions whose last stable offset an open transaction has held back for `TRANSACTION_OPEN_NS`."""
         # A sample has this offset only while it is below the high watermark, so an idle partition has none.
         offsets = ((name, values.get(f"stable {name} {values[f'partition {name}']['leader']}")) for name in leaders)
-        self._stable_ns = {
-            (name, at): self._stable_ns.get((name, at), now_ns) for name, at in offsets if at is not None
-        }
+        held = [(name, offset) for name, offset in offsets if offset is not None]
+        self._stable_ns = {key: self._stable_ns.get(key, now_ns) for key in held}
         if names := tuple(name for (name, _), t_ns in self._stable_ns.items() if now_ns - t_ns >= TRANSACTION_OPEN_NS):
             yield t.PartitionsAre(names, t.PartitionState.TRANSACTION_OPEN)
 
@@ -117,8 +119,9 @@ def _silent_members(groups: Values, leaders: Values, values: Values) -> Iterator
             if (state := state_of(member, values)) == "live":
                 continue
             owned, offsets = member["partitions"], group["offsets"]
-            is_known = all(one in leaders and one in offsets for one in owned)
-            lag = sum(max(0, leaders[one][HIGH_WATERMARK] - offsets[one]) for one in owned) if is_known else None
+            lag = None
+            if all(partition in leaders and partition in offsets for partition in owned):
+                lag = sum(max(0, leaders[partition][HIGH_WATERMARK] - offsets[partition]) for partition in owned)
             yield t.MemberSilent(member["letter"], name, state, lag)
 
 
@@ -129,9 +132,8 @@ def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedO
     """
     only_on: defaultdict[int, dict[str, int]] = defaultdict(dict)
     unanswered: dict[str, int] = {}
-    backlog = {
-        name: count for one in named(values, "producer").values() for name, count in one.get("backlog", {}).items()
-    }
+    producers = named(values, "producer").values()
+    backlog = {name: count for producer in producers for name, count in producer.get("backlog", {}).items()}
     for name, partition in named(values, "partition").items():
         leader = partition["leader"]
         writes = values.get(f"writes {name} {leader}")

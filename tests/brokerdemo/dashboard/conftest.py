@@ -26,8 +26,8 @@ def browser(starts_processes: None) -> Iterator[Any]:
     with playwright.sync_playwright() as running:
         with running.chromium.launch(executable_path=chromium, args=options) as default:
             options.append(option_without_unused_renderers(default))
-        with running.chromium.launch(executable_path=chromium, args=options) as found:
-            yield found
+        with running.chromium.launch(executable_path=chromium, args=options) as launched:
+            yield launched
 
 
 def option_without_unused_renderers(default: Any) -> str:

@@ -13,7 +13,7 @@ def status(states=("live",) * 3, *, registered=(1, 2, 3), leaders=None, **fields
         for broker, state in zip(STATUS["brokers"], states, strict=True)
     ]
     isr = list(registered) or [1, 2, 3]
-    partitions = [{**one, "leader": leaders or one["leader"], "isr": isr} for one in STATUS["topics"][0]["partitions"]]
+    partitions = [{**row, "leader": leaders or row["leader"], "isr": isr} for row in STATUS["topics"][0]["partitions"]]
     return STATUS | {"brokers": brokers, "topics": [{"name": "demo", "partitions": partitions}]} | fields
 
 
@@ -38,7 +38,10 @@ def heal_and_truncate(page):
 def golden(name: str) -> list[dict[str, Any]]:
     """Return a recorded log up to its second fault or its shutdown."""
     first, *events = load(name)
-    return [first, *takewhile(lambda one: one["event"] != "fault_injected" and one.get("reason") != "stopping", events)]
+    return [
+        first,
+        *takewhile(lambda event: event["event"] != "fault_injected" and event.get("reason") != "stopping", events),
+    ]
 
 
 def truncation(ms):

@@ -92,10 +92,10 @@ def assert_last_fault_agrees(page):
         assert f"{lost} of {check.acked} acknowledged records lost" in page.locator("#harm").inner_text()
     replay = page.evaluate("(fault) => live.replay(fault)", report["fault"])
     captions = " ".join(f"{step['title']} {step['detail']}" for step in replay["steps"])
-    is_proven = any(one["certificate_ms"] is not None for one in reports)
+    is_proven = any(report["certificate_ms"] is not None for report in reports)
     assert ("proves" in captions) == (is_proven and report.get("damage") != "power-cut"), captions
     says_lost = re.search(r"acknowledged records? of [^.]* (is|are) lost", captions)
-    assert bool(says_lost) == any(one["users"]["lost"] for one in reports), captions
+    assert bool(says_lost) == any(report["users"]["lost"] for report in reports), captions
     counts = re.findall(r"\b([1-9]\d*) of \d+ acknowledged records? lost", captions)
     assert counts[-1:] == ([str(lost)] if lost else []), captions
     assert set(re.findall(r"wait of the prober: \D*([\d.]+ m?s)", captions)) <= {readable_ms(wait.ms if wait else 0)}

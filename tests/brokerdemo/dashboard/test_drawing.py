@@ -170,7 +170,9 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
         titles.append(page.locator("#title").inner_text())
         places.add(tuple(page.evaluate(PLACES)))
         page.keyboard.press("ArrowRight")
-    assert (titles[0], len(titles), len(places)) == ("Broker 1 is killed.", 14, 1)
+    assert titles[0] == "Broker 1 is killed."
+    assert len(titles) == 14
+    assert len(places) == 1
     assert page.evaluate("document.documentElement.scrollHeight") == 720
     expect(page.locator("#detail")).to_be_visible()
     moved = page.evaluate("[...player.moved]")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.errors import Code
 from tests.brokerdemo.dashboard.conftest import cut_texts
 
 PAGE = Path(__file__).parents[3] / "docs" / "teaching.md"
@@ -40,7 +41,11 @@ class Lecture:
         command = self.commands.pop(0)
         assert verb in command
         done = self.shell(command)
-        assert done.returncode == (10 if "# fails" in command else 0), (command, done.stdout, done.stderr)
+        assert done.returncode == (Code.THRESHOLD if "# fails" in command else Code.OK), (
+            command,
+            done.stdout,
+            done.stderr,
+        )
         return done.stdout + done.stderr
 
     def sees(self, title, detail=""):

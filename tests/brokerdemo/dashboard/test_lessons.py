@@ -156,7 +156,8 @@ def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
     leader, loss = recording.values["partition t/0"]["leader"], "4 of 9 acknowledged records lost (acks=1 client)"
     titles = titles_of(recording.replay("f1"))
     assert f"t/0 has two leaders, {leader} and {fault['target']}." in titles
-    assert (titles[-1], recording.values["fault f1"]["harm"]) == (f"{loss}.", loss)
+    assert titles[-1] == f"{loss}."
+    assert recording.values["fault f1"]["harm"] == loss
 
 
 @pytest.mark.long
@@ -167,20 +168,25 @@ def test_a_power_cut_of_all_brokers_is_one_fault_that_is_not_called_proven(start
         cluster.call("kill", targets="all", damage="power-cut")
     chart = "\n".join(waterfall.render(timeline_of(caught.value.result["faults"])))
     assert chart.startswith("power cut -> brokers 1,2 (controller")
-    assert ("stays" in chart, "prove" in chart, "simulated" in chart) == (False, False, True)
+    assert "stays" not in chart
+    assert "prove" not in chart
+    assert "simulated" in chart
     cluster.call("restart", targets="dead")
     checks = [wait_for(cluster, "records_checked", fault=fault, waiting_ms=None) for fault in ("f1", "f2")]
     recording = recording_of(cluster)
     (summary,) = (value for key, value in recording.values.items() if key.startswith("fault "))
-    assert (summary["name"], summary["faults"]) == ("power cut of brokers 1,2", ["f1", "f2"])
+    assert summary["name"] == "power cut of brokers 1,2"
+    assert summary["faults"] == ["f1", "f2"]
     assert summary["lost"] == max(check["lost"] for check in checks) > 0
     assert "in this simulation" in summary["questions"][0]["ask"]
     titles = titles_of(recording.replay("f2"))
     assert titles[0] == "Brokers 1,2 lose power."
     opening = recording.replay("f2")["steps"][0]["changes"]
-    assert (opening["broker 1"]["state"], opening["broker 2"]["state"]) == ("dead", "dead")
+    assert opening["broker 1"]["state"] == "dead"
+    assert opening["broker 2"]["state"] == "dead"
     details = " ".join(step["detail"] for step in recording.replay("f2")["steps"])
-    assert ("The death certificate is simulated" in details, "proves" in details) == (True, False)
+    assert "The death certificate is simulated" in details
+    assert "proves" not in details
 
 
 @pytest.mark.long
@@ -213,5 +219,6 @@ def test_a_summary_does_not_claim_writes_that_are_not_judged(start):
     elected = wait_for(cluster, "leader_started", topic="t", leader_epoch=1)
     cluster.call("await", event={"event": "partitions_checked", "outages": [[]]}, since=elected["seq"])
     summary = recording_of(cluster).values["fault f2"]
-    assert (summary["outcome"], dict(summary["moments"])["outcome"]) == ("not judged", "not judged")
+    assert summary["outcome"] == "not judged"
+    assert dict(summary["moments"])["outcome"] == "not judged"
     assert summary["verdict"]["title"].startswith("Not judged")

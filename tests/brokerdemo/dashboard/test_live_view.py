@@ -211,7 +211,7 @@ def test_a_consumer_has_the_same_letter_in_a_replay():
     page.fail_over(0, 1, 2, [2, 3])
     page.title(100, members=[member("y")])
     for values in (page.view.values, page.view.recording.replay("f1")["before"]):
-        assert [one["letter"] for one in values["group g"]["members"]] == ["B"]
+        assert [member["letter"] for member in values["group g"]["members"]] == ["B"]
 
 
 def test_the_headline_counts_down_the_session_of_a_dead_broker():

@@ -28,9 +28,9 @@ def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dashboard]:
         patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
         topics = (TopicSpec(name="demo", partitions=3),)
         with fresh_cluster(UpOptions(brokers=3, base_port=0, topics=topics, load_per_s=50)):
-            found = Dashboard("--share", SHARED_HOST)
-            yield found
-            found.stop()
+            started = Dashboard("--share", SHARED_HOST)
+            yield started
+            started.stop()
 
 
 # --- without a browser
@@ -86,10 +86,12 @@ def test_the_shared_view_shows_the_page_but_rejects_commands_with_the_token(
     with closing(http.client.HTTPConnection(SHARED_HOST, link.port, timeout=50)) as connection:
         connection.request("GET", "/", headers=headers)
         shown = connection.getresponse()
-        assert (shown.status, b"<html" in shown.read()) == (200, True)
+        assert shown.status == 200
+        assert b"<html" in shown.read()
         connection.request("POST", "/commands", json.dumps(command), headers)
         rejected = connection.getresponse()
-        assert (rejected.status, b"for watching only" in rejected.read()) == (403, True)
+        assert rejected.status == 403
+        assert b"for watching only" in rejected.read()
 
 
 def test_until_down_ends_the_dashboard_with_its_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,7 +137,8 @@ def test_each_button_gives_its_command(page: Any, dashboard: Dashboard) -> None:
     page.reload()
     page.get_by_role("rowheader", name="demo/0").wait_for()
     kills = page.get_by_role("button", name=re.compile("Kill"))  # the replay of a fault is named in lower case
-    assert (page.get_by_text("Read-only").is_visible(), kills.count()) == (True, 0)
+    assert page.get_by_text("Read-only").is_visible()
+    assert kills.count() == 0
 
 
 @pytest.mark.long
@@ -224,11 +227,12 @@ def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashb
 
     # The state that the page computed from events must match the znodes.
     shown = page.evaluate("present.values")
-    found = dashboard.cluster.call("status")
-    assert shown["controller"] == {"broker": found["controller"]["id"], "epoch": found["controller"]["epoch"]}
-    for row in found["topics"][0]["partitions"]:
+    status = dashboard.cluster.call("status")
+    assert shown["controller"] == {"broker": status["controller"]["id"], "epoch": status["controller"]["epoch"]}
+    for row in status["topics"][0]["partitions"]:
         partition = shown[f"partition demo/{row['partition']}"]
-        assert (partition["leader"], partition["epoch"]) == (row["leader"], row["leader_epoch"])
+        assert partition["leader"] == row["leader"]
+        assert partition["epoch"] == row["leader_epoch"]
         assert partition["replicas"] == sorted(row["replicas"])
 
 

@@ -37,8 +37,8 @@ def lost_records():
     def add_sample(ms, old_end, new_end, new_epochs):
         taken = sample(ms, acked=old_end) | {"groups": {}}
         logs = [[0, old_end, 5, [[0, 0]]], *[[0, new_end, new_end, new_epochs]] * 2]
-        for of_broker, one in zip(taken["logs"], logs, strict=True):
-            of_broker["partitions"]["t/0"] = one
+        for of_broker, replica_log in zip(taken["logs"], logs, strict=True):
+            of_broker["partitions"]["t/0"] = replica_log
         log.add(ms, "brokers_sampled", **taken)
 
     log.inject(0, "cut", 1, peers=[2, 3, 4, "coordination"], counts_acks=True)
@@ -63,9 +63,11 @@ def test_the_znode_outlives_its_broker_and_then_the_leader_and_the_replica_move(
     assert page.evaluate(ARROWS) == []
     seek(page, 1_400)
     assert page.locator(".dead .workers.deleted").is_visible()
-    assert (texts(page, ".dead .timer"), page.evaluate(ARROWS)) == (["session expired"], [["watch", 1, 4]])
+    assert texts(page, ".dead .timer") == ["session expired"]
+    assert page.evaluate(ARROWS) == [["watch", 1, 4]]
     seek(page, 1_500)
-    assert (texts(page, ".dead .timer"), page.evaluate(ARROWS)[1:]) == (["replicas move in 10 s"], [["leader", 1, 2]])
+    assert texts(page, ".dead .timer") == ["replicas move in 10 s"]
+    assert page.evaluate(ARROWS)[1:] == [["leader", 1, 2]]
     seek(page, 12_000)
     assert page.evaluate(ARROWS)[1:] == [["replica", 1, 4]]
 
@@ -78,7 +80,8 @@ def test_a_new_controller_is_notified_of_master_and_a_new_fault_removes_the_arro
     log.add(20, "controller_elected", 2, controller_epoch=2)
     log.lose(30, 4)
     notified = Recording(log.events).values["notified 4"]
-    assert (notified["znode"], notified["watcher"]) == ("master", 2)
+    assert notified["znode"] == "master"
+    assert notified["watcher"] == 2
     log.inject(100, "pause", 1)
     assert "notified 4" not in Recording(log.events).values
 
@@ -91,12 +94,14 @@ def test_a_replay_enlarges_the_partition_that_loses_records(page, tmp_path):
     seek(page, 0)
     assert texts(page, ".unknown") == ["not sampled"] * 3
     seek(page, 700)
-    assert (texts(page, "[data-fate=alone] b"), texts(page, ".mark")) == (lost, ["high watermark 5"])
+    assert texts(page, "[data-fate=alone] b") == lost
+    assert texts(page, ".mark") == ["high watermark 5"]
     seek(page, 2_000)
     assert texts(page, "[data-fate=lost] b") == lost
     assert texts(page, ".replica[data-role=leader] .folded b") == ["0…2", "13…499"]
     old, new = page.locator("[data-fate=lost]").first, page.locator(".record.round").first
-    assert (new.inner_text().split(), new.bounding_box()["x"]) == (["epoch", "1", "5"], old.bounding_box()["x"])
+    assert new.inner_text().split() == ["epoch", "1", "5"]
+    assert new.bounding_box()["x"] == old.bounding_box()["x"]
     page.locator("td[data-role=leader]").click()
     assert page.locator("#partition").is_hidden()
     page.keyboard.press("e")
@@ -128,7 +133,8 @@ def test_the_space_bar_controls_a_replay_and_enter_presses_the_focused_button(pa
     theme = page.locator("#theme")
     for is_playing in (True, False):
         theme.press("Space")
-        assert (page.evaluate("player.playing"), theme.inner_text()) == (is_playing, "Theme: auto")
+        assert page.evaluate("player.playing") == is_playing
+        assert theme.inner_text() == "Theme: auto"
     theme.press("Enter")
     assert theme.inner_text() == "Theme: light"
 

@@ -39,7 +39,8 @@ def test_a_dead_consumer_has_a_countdown_and_its_successor_reads_records_again(p
     assert consumer_cell(page) == ["A", "B", "reads 3 again"]
     assert page.locator("[data-role=leader] .reread").is_visible()
     assert cut_texts(page) == live.violations() == []
-    assert (poll(live, 30_000, {"y": {}}, {"y": LIVE}), consumer_cell(page)) == ("", ["B"])
+    assert poll(live, 30_000, {"y": {}}, {"y": LIVE}) == ""
+    assert consumer_cell(page) == ["B"]
 
 
 @pytest.mark.parametrize(("old_owner", "cell"), [(OVERDUE, ["A", "B", "starts at 20"]), ({}, ["A", "B"])])
@@ -47,7 +48,8 @@ def test_no_records_are_said_to_be_read_again_unless_the_old_owner_has_reported_
     live = LivePage(page)
     assert poll(live, 5_000, {"x": old_owner, "y": {}}).startswith("A consumer silent") == bool(old_owner)
     poll(live, 10_000, {"y": {}}, offset=90)
-    assert (consumer_cell(page), page.locator(".reread:visible").count()) == (cell, 0)
+    assert consumer_cell(page) == cell
+    assert page.locator(".reread:visible").count() == 0
 
 
 def test_the_countdown_begins_again_with_a_new_coordinator_and_ends_when_the_consumer_resumes(page):

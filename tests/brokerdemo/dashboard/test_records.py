@@ -18,6 +18,7 @@ from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicCollect
 from confluent_kafka.admin import OffsetSpec
 
 from brokerdemo.cli.status import bootstrap
+from brokerdemo.errors import Code
 from tests.brokerdemo.dashboard.conftest import cut_texts, up_with_dashboard
 from tests.brokerdemo.dashboard.pages import serious
 from tests.kafka_clients.transient_errors import ask_admin
@@ -89,12 +90,12 @@ class Lesson:
 
     def says(self, pattern, picture=None):
         """Wait for a title and detail that begin like this, later than those of the previous call."""
-        found = self.until(lambda: re.compile(f"^{pattern}", re.MULTILINE).search(self.headlines(), self._read))
-        self._read = found.end()
+        match = self.until(lambda: re.compile(f"^{pattern}", re.MULTILINE).search(self.headlines(), self._read))
+        self._read = match.end()
         if picture:
             self.page.screenshot(path=self._folder / f"{picture}.png", animations="disabled")
             assert cut_texts(self.page) == []
-        return found
+        return match
 
     def start(self, heading):
         """Start the commands under a heading of the manual, and return the shell that runs them."""
@@ -156,7 +157,7 @@ class Lesson:
     def high_watermarks(self):
         asked = {TopicPartition("demo", number): OffsetSpec.latest() for number in range(PARTITIONS)}
         offsets = ask_admin(self.servers, lambda admin: admin.list_offsets(asked))
-        return {one.partition: found.offset for one, found in offsets.items()}
+        return {partition.partition: listed.offset for partition, listed in offsets.items()}
 
     def agrees_with_the_admin_api(self):
         """Return True if all replicas are in sync, and have the leader and the offsets that a Kafka client gets."""
@@ -265,7 +266,7 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
         old_leader = next(broker for broker, role in lesson.row()["roles"].items() if role == "leader")
         with lesson.start("A loss with acks=1") as shell:  # on a busy machine, the cut may heal before this exits
             lesson.until(lambda: page.locator("col.divided").count())
-        assert shell.returncode == 0
+        assert shell.returncode == Code.OK
         lesson.until(lambda: page.evaluate("keysOf(present.values, 'truncated ').length"))
     lesson.until(lesson.agrees_with_the_admin_api)
     lost = lesson.acked - lesson.high_watermarks()[0]
@@ -353,7 +354,7 @@ def test_a_consumer_that_dies(protocol, lesson, page):
 
         def agrees():
             (offsets,) = ask_admin(lesson.servers, lambda admin: admin.list_consumer_group_offsets(asked)).values()
-            committed = {one.partition: one.offset for one in offsets.topic_partitions}
+            committed = {partition.partition: partition.offset for partition in offsets.topic_partitions}
             return lags() == [end - committed[number] for number, end in sorted(lesson.high_watermarks().items())]
 
         lesson.until(lambda: agrees() and min(lags()) == 0)
@@ -376,7 +377,8 @@ def test_a_reassignment_under_load(lesson, page):
 
     with lesson.producing("all"), lesson.start("A reassignment under load") as shell:
         row = lesson.until(row_while_filling)
-        assert (list(row["roles"]), row["moves"]) == (["1", "2", "3", "4"], ["", "", "leaves", "new", ""])
+        assert list(row["roles"]) == ["1", "2", "3", "4"]
+        assert row["moves"] == ["", "", "leaves", "new", ""]
         assert "1 moving ReassigningPartitions" in row["counts"]
         lesson.screenshots("reassignment")
         assert shell.wait() == 0

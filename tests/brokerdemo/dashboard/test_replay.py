@@ -210,10 +210,10 @@ def test_a_killed_broker_is_shown_as_dead_before_it_is_detected() -> None:
 def test_only_a_fully_isolated_broker_is_away(peers: list[Any], text: str, away: bool, is_silent: bool) -> None:
     log = Log()
     log.inject(0, "cut", 3, peers=peers)
-    found = page_of(log)["broker 3"]
-    assert found["faults"] == {"f1": text}
-    assert found["away"] == away
-    assert (found["session"] is not None) == is_silent
+    broker = page_of(log)["broker 3"]
+    assert broker["faults"] == {"f1": text}
+    assert broker["away"] == away
+    assert (broker["session"] is not None) == is_silent
 
 
 def test_a_removed_broker_leaves_the_page() -> None:

@@ -105,7 +105,8 @@ def test_a_broker_that_is_asked_to_stop_is_not_called_silent(page):
     live.elect(20, 2, [2, 3])
     live.view.status = status(("suspect", "live", "live"))
     assert live.show(30) == "Broker 1 begins a controlled shutdown."
-    assert (head_of(page, 1), page.evaluate(ARROWS)) == (["stops"], [["handover", 1, 2]])
+    assert head_of(page, 1) == ["stops"]
+    assert page.evaluate(ARROWS) == [["handover", 1, 2]]
 
 
 def test_a_saved_restart_can_be_replayed_and_each_step_fits_and_is_accessible(page, tmp_path):

@@ -10,7 +10,10 @@ from tests.brokerdemo.observe.recorded import Log, t_ns
 
 def sample(ms, ends, members=()):
     """Return a sample in which each broker's replica of t/0 has its end offset, and a group has these members."""
-    logs = [{"broker": b, "t_ns": t_ns(ms), "partitions": {"t/0": [0, end, 5, [[0, 0]]]}} for b, end in ends.items()]
+    logs = [
+        {"broker": broker, "t_ns": t_ns(ms), "partitions": {"t/0": [0, end, 5, [[0, 0]]]}}
+        for broker, end in ends.items()
+    ]
     listed = [{"member_id": name, "client_id": "same", "partitions": []} for name in members]
     return {"logs": logs, "groups": {"g": {"members": listed}}, "producers": {}}
 
@@ -54,14 +57,14 @@ def test_a_member_keeps_its_letter_and_a_new_member_does_not_inherit_one():
 
 
 def test_the_records_of_a_former_leader_are_no_copies_of_those_after_an_unclean_election():
-    values, one = SampleValues(), sample(0, {1: 9, 2: 8})
-    one["logs"][0] |= {"acked": {"t/0": 9}, "partitions": {"t/0": [0, 9, 5, [[0, 0], [1, 5]]]}}
-    assert values.replace(one, t_ns(0))["writes t/0 1"]["only_here"] == 4
+    values, taken = SampleValues(), sample(0, {1: 9, 2: 8})
+    taken["logs"][0] |= {"acked": {"t/0": 9}, "partitions": {"t/0": [0, 9, 5, [[0, 0], [1, 5]]]}}
+    assert values.replace(taken, t_ns(0))["writes t/0 1"]["only_here"] == 4
 
 
 def test_members_of_two_groups_have_different_letters():
-    values, one = SampleValues(), sample(0, {}, ["x"])
-    values.replace({**one, "groups": dict.fromkeys(["billing", "mailer"], one["groups"]["g"])}, 0)
+    values, taken = SampleValues(), sample(0, {}, ["x"])
+    values.replace({**taken, "groups": dict.fromkeys(["billing", "mailer"], taken["groups"]["g"])}, 0)
     assert [values.values[f"group {name}"]["members"][0]["letter"] for name in ("billing", "mailer")] == ["A", "B"]
 
 
@@ -75,33 +78,33 @@ def test_members_of_two_groups_have_different_letters():
     ],
 )
 def test_acknowledged_records_are_compared_with_the_other_replicas(other_log, only_here):
-    values, one = SampleValues(), sample(0, {1: 9, 2: 5})
-    one["logs"][0]["acked"] = {"t/0": 9}
-    one["logs"][1]["partitions"]["t/0"] = other_log
-    assert values.replace(one, t_ns(0))["writes t/0 1"] == {"waiting": 0, "acked": 4, "only_here": only_here}
+    values, taken = SampleValues(), sample(0, {1: 9, 2: 5})
+    taken["logs"][0]["acked"] = {"t/0": 9}
+    taken["logs"][1]["partitions"]["t/0"] = other_log
+    assert values.replace(taken, t_ns(0))["writes t/0 1"] == {"waiting": 0, "acked": 4, "only_here": only_here}
 
 
 @pytest.mark.parametrize(("end", "is_kept"), [(5, True), (9, False)])
 def test_records_stay_only_on_the_old_leader_unless_the_new_one_has_copied_more(end, is_kept):
-    values, one = SampleValues(), sample(0, {1: 9, 2: 5})
-    one["logs"][0]["acked"] = {"t/0": 9}
-    values.replace(one, t_ns(0))
+    values, taken = SampleValues(), sample(0, {1: 9, 2: 5})
+    taken["logs"][0]["acked"] = {"t/0": 9}
+    values.replace(taken, t_ns(0))
     offsets = {"topic": "t", "partition": 0, "log_end_offset": end, "high_watermark": 5}
     values.apply({"event": "leader_started", "t_ns": t_ns(9), "broker": 2, "leader_epoch": 1, **offsets})
     assert ("writes t/0 1" in values.values) == is_kept
 
 
 def test_the_high_watermark_jumps_when_the_leader_shrinks_the_isr():
-    values, one = SampleValues(), sample(0, {1: 9, 2: 5, 3: 9})
-    one["logs"][0]["waiting"] = {"t/0": 4}
-    values.replace(one, t_ns(0))
+    values, taken = SampleValues(), sample(0, {1: 9, 2: 5, 3: 9})
+    taken["logs"][0]["waiting"] = {"t/0": 4}
+    values.replace(taken, t_ns(0))
     offsets = {"topic": "t", "partition": 0, "log_end_offset": 12, "high_watermark": 11}
     assert values.apply({"event": "isr_changed", "t_ns": t_ns(9), "leader": 1, "isr": [1, 3], **offsets}) == {
         "log t/0 1": [0, 12, 11, [[0, 0]]],
         "log t/0 3": [0, 11, 5, [[0, 0]]],
         "writes t/0 1": None,
     }
-    assert values.replace(one, t_ns(0)) == {}  # a sample that was read before does not undo it
+    assert values.replace(taken, t_ns(0)) == {}  # a sample that was read before does not undo it
 
 
 def test_problems_have_the_names_of_kafkas_metrics():
