@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from coordination.tools.commands import Exit
+from coordination.tools.recipe_commands import EXIT_TIMEOUT
 from coordination.tools.shell.zkcli_client import Client
 from tests.coordination.forked_server import ForkedServer
 
@@ -19,32 +21,41 @@ from .conftest import Run
 @pytest.mark.tour
 def test_a_queue(run: Run, zk: ForkedServer, top: str) -> None:
     queue = ("queue", "-c", zk.connect)
-    assert run(*queue, "peek", top).code == 3
-    assert run(*queue, "take", "--timeout", "10ms", top).code == 3
-    assert run(*queue, "put", top, "a", "b").code == 0
+    assert run(*queue, "peek", top).code == Exit.NO_NODE
+    assert run(*queue, "take", "--timeout", "10ms", top).code == Exit.NO_NODE
+    assert run(*queue, "put", top, "a", "b").code == Exit.OK
     assert run(*queue, "ls", top).out == "a\nb\n"
     assert run(*queue, "peek", top).out == "a\n"
-    assert [run(*queue, "take", top).out, run(*queue, "--json", "take", top).out] == ["a\n", '{"value": "b"}\n']
-    assert run(*queue, "put", top).code == run(*queue, "take", top, "a").code == 2
+    assert run(*queue, "take", top).out == "a\n"
+    assert run(*queue, "--json", "take", top).out == '{"value": "b"}\n'
+    assert run(*queue, "put", top).code == Exit.USAGE
+    assert run(*queue, "take", top, "a").code == Exit.USAGE
 
 
 @pytest.mark.tour
 def test_a_barrier_and_a_counter(run: Run, zk: ForkedServer, top: str) -> None:
     barrier, counter = ("barrier", "-c", zk.connect), ("counter", "-c", zk.connect, f"{top}/counter")
-    codes = [run(*barrier, action, f"{top}/b").code for action in ("create", "create", "remove", "remove", "wait")]
-    assert codes == [0, 4, 0, 3, 0]
-    assert [run(*counter).out, run(*counter, "5").out, run(*counter, "-2").out] == ["0\n", "5\n", "3\n"]
+    assert run(*barrier, "create", f"{top}/b").code == Exit.OK
+    assert run(*barrier, "create", f"{top}/b").code == Exit.REJECTED
+    assert run(*barrier, "remove", f"{top}/b").code == Exit.OK
+    assert run(*barrier, "remove", f"{top}/b").code == Exit.NO_NODE
+    assert run(*barrier, "wait", f"{top}/b").code == Exit.OK
+    assert run(*counter).out == "0\n"
+    assert run(*counter, "5").out == "5\n"
+    assert run(*counter, "-2").out == "3\n"
 
 
 @pytest.mark.tour
 def test_a_command_runs_while_the_lock_is_held(run: Run, zk: ForkedServer, top: str, tmp_path: Path) -> None:
-    told, path = tmp_path / "told", f"{top}/lock"
-    script = f'echo "$COORDINATION_FENCING_TOKEN" > {told}; exit 7'
-    assert run("lock", "-c", zk.connect, path, "--", "sh", "-c", script).code == 7
-    assert int(told.read_text()) > 0
-    assert run("lock", "-c", zk.connect, path, "--", "/none").code == run("lock", path).code == 2
+    token_file, path = tmp_path / "token_file", f"{top}/lock"
+    script_code = 7
+    script = f'echo "$COORDINATION_FENCING_TOKEN" > {token_file}; exit {script_code}'
+    assert run("lock", "-c", zk.connect, path, "--", "sh", "-c", script).code == script_code
+    assert int(token_file.read_text()) > 0
+    assert run("lock", "-c", zk.connect, path, "--", "/none").code == Exit.USAGE
+    assert run("lock", path).code == Exit.USAGE
     inner = [sys.executable, "-m", "coordination", "lock", "-c", zk.connect, "--timeout", "50ms", path, "--", "true"]
-    assert run("lock", "-c", zk.connect, path, "--", *inner).code == 1
+    assert run("lock", "-c", zk.connect, path, "--", *inner).code == EXIT_TIMEOUT
 
 
 def test_options_may_stand_anywhere_before_the_command(run: Run, zk: ForkedServer, top: str) -> None:
@@ -56,25 +67,29 @@ def test_options_may_stand_anywhere_before_the_command(run: Run, zk: ForkedServe
         ("discovery", "register", "shop", "--base-path", top, "host:80", "--payload", "-1", *server, *echo),
     ):
         ran = run(*words)
-        assert (ran.code, ran.out) == (0, "--json -- -c\n")
+        assert ran.code == Exit.OK
+        assert ran.out == "--json -- -c\n"
     assert "unrecognized arguments: --timeut" in run("lock", *server, top, "--timeut", "1s", "--", "true").err
     assert "--timeout: expected one argument" in run("lock", *server, top, "--timeout").err
     assert run("party", f"{top}/party", "--json", *server).out == '{"members": []}\n'
-    assert run("discovery", "resolve", "shop", "--base-path", top, *server).code == 3
+    assert run("discovery", "resolve", "shop", "--base-path", top, *server).code == Exit.NO_NODE
     assert run("counter", f"{top}/counter", *server, "-2").out == "-2\n"
-    assert run("queue", "put", f"{top}/queue", *server, "a", "--", "-b").code == 0
-    assert run("queue", *server, "--", "put", f"{top}/queue", "--json").code == 0
+    assert run("queue", "put", f"{top}/queue", *server, "a", "--", "-b").code == Exit.OK
+    assert run("queue", *server, "--", "put", f"{top}/queue", "--json").code == Exit.OK
     assert run("queue", "ls", f"{top}/queue", *server).out == "a\n-b\n--json\n"
 
 
 def test_taking_without_waiting_finds_an_item(run: Run, zk: ForkedServer, top: str) -> None:
-    assert run("queue", "-c", zk.connect, "put", top, "a").code == 0
-    results = [run("queue", "-c", zk.connect, "take", "--timeout", "0s", top) for _ in range(2)]
-    assert [(ran.code, ran.out) for ran in results] == [(0, "a\n"), (3, "")]
+    assert run("queue", "-c", zk.connect, "put", top, "a").code == Exit.OK
+    first, second = (run("queue", "-c", zk.connect, "take", "--timeout", "0s", top) for _ in range(2))
+    assert first.code == Exit.OK
+    assert first.out == "a\n"
+    assert second.code == Exit.NO_NODE
+    assert second.out == ""
 
 
 def test_discovery_lists_a_protected_service(run: Run, zk: ForkedServer, top: str) -> None:
-    assert run("cli", "-c", zk.connect, "create", f"{top}/payroll", "", "digest:team:x:cdrwa").code == 0
+    assert run("cli", "-c", zk.connect, "create", f"{top}/payroll", "", "digest:team:x:cdrwa").code == Exit.OK
     assert run("discovery", "-c", zk.connect, "--base-path", top, "list").out == "payroll  (not readable)\n"
 
 
@@ -83,10 +98,11 @@ def test_elect_and_party(run: Run, zk: ForkedServer, top: str) -> None:
     def asks(command: str) -> list[str]:
         return [sys.executable, "-m", "coordination", command, "-c", zk.connect, f"{top}/{command}"]
 
-    assert run(*asks("elect")[3:]).code == 3
+    assert run(*asks("elect")[3:]).code == Exit.NO_NODE
     for command in ("elect", "party"):
         ran = run(command, "-c", zk.connect, "--name", "me", f"{top}/{command}", "--", *asks(command))
-        assert (ran.code, ran.out) == (0, "me\n")
+        assert ran.code == Exit.OK
+        assert ran.out == "me\n"
     assert run(*asks("party")[3:]).out == ""
 
 
@@ -106,8 +122,8 @@ def test_party_watch_lists_the_members_after_each_change(zk: ForkedServer, clien
 @pytest.mark.tour
 def test_discovery(run: Run, zk: ForkedServer, top: str) -> None:
     discovery = ("discovery", "-c", zk.connect, "--base-path", top)
-    assert run(*discovery, "resolve", "shop").code == 3
-    assert run(*discovery, "register", "shop", "here").code == 2
+    assert run(*discovery, "resolve", "shop").code == Exit.NO_NODE
+    assert run(*discovery, "register", "shop", "here").code == Exit.USAGE
     command = [sys.executable, "-m", "coordination", *discovery, "register", "--payload", '{"zone": "a"}']
     command += ["shop", "10.0.0.1:80"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "PYTHONUNBUFFERED": "1"}) as process:
@@ -116,15 +132,15 @@ def test_discovery(run: Run, zk: ForkedServer, top: str) -> None:
         assert json.loads(run(*discovery, "--json", "resolve", "shop").out)["payload"] == {"zone": "a"}
         assert json.loads(run(*discovery, "--json", "list").out) == {"name": "shop", "instances": 1}
         process.send_signal(signal.SIGINT)
-        assert process.wait(30) == 130
-    assert run(*discovery, "resolve", "shop").code == 3
+        assert process.wait(30) == Exit.INTERRUPTED
+    assert run(*discovery, "resolve", "shop").code == Exit.NO_NODE
 
 
 @pytest.mark.parametrize("command", ["lock", "elect", "queue", "barrier", "counter", "party", "discovery"])
 def test_no_server(run: Run, command: str) -> None:
     words = {"lock": ["/a", "--", "true"], "queue": ["ls", "/a"], "barrier": ["wait", "/a"], "discovery": ["list"]}
     ran = run(command, "-c", "127.0.0.1:1", "--session-timeout", "50ms", *words.get(command, ["/a"]))
-    assert ran.code == 5
+    assert ran.code == Exit.NO_ANSWER
     assert "no coordination server at 127.0.0.1:1 answered" in ran.err
 
 
@@ -141,7 +157,7 @@ def test_a_commands_children_do_not_outlive_its_lock(
         assert process.stdout.read() == b""
         assert process.wait(30) == (-sent if sent is signal.SIGKILL else 128 + sent)
     if sent is not signal.SIGKILL:
-        assert run("lock", "-c", zk.connect, "--timeout", "0s", top, "--", "true").code == 0
+        assert run("lock", "-c", zk.connect, "--timeout", "0s", top, "--", "true").code == Exit.OK
 
 
 def test_a_service_that_a_script_starts_outlives_a_normal_exit(zk: ForkedServer, top: str) -> None:
@@ -149,20 +165,22 @@ def test_a_service_that_a_script_starts_outlives_a_normal_exit(zk: ForkedServer,
     command = [sys.executable, "-m", "coordination", "lock", "-c", zk.connect, top, "--"]
     script = "exec 3<&0; head -n 1 <&3 &"
     with subprocess.Popen([*command, "sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.wait(60) == 0
+        assert process.wait(60) == Exit.OK
         assert process.communicate(b"alive\n")[0] == b"alive\n"
 
 
 def test_invalid_input_gives_error_messages(run: Run, zk: ForkedServer, top: str) -> None:
     discovery = ("discovery", "-c", zk.connect)
-    assert run("cli", "-c", zk.connect, "create", f"{top}/n", "abc").code == 0
+    assert run("cli", "-c", zk.connect, "create", f"{top}/n", "abc").code == Exit.OK
     assert "not a whole number" in run("counter", "-c", zk.connect, f"{top}/n").err
-    assert run("counter", "-c", "127.0.0.1:port", top).code == run("counter", "-c", zk.connect, "relative").code == 2
-    assert run(*discovery, "register", "a/../b", "10.0.0.1:80", "--", "true").code == 2
-    assert run(*discovery, "register", "shop", "10.0.0.1:70000", "--", "true").code == 2
+    assert run("counter", "-c", "127.0.0.1:port", top).code == Exit.USAGE
+    assert run("counter", "-c", zk.connect, "relative").code == Exit.USAGE
+    assert run(*discovery, "register", "a/../b", "10.0.0.1:80", "--", "true").code == Exit.USAGE
+    assert run(*discovery, "register", "shop", "10.0.0.1:70000", "--", "true").code == Exit.USAGE
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
-        assert [run(*discovery, kind, "--port", port).code for kind in ("dns", "serve")] == [7, 7]
+        assert run(*discovery, "dns", "--port", port).code == Exit.ENVIRONMENT
+        assert run(*discovery, "serve", "--port", port).code == Exit.ENVIRONMENT
 
 
 def test_discovery_dns_serves_the_given_domain(run: Run, zk: ForkedServer, monkeypatch: pytest.MonkeyPatch) -> None:
