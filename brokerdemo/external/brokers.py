@@ -1,6 +1,6 @@
 """Kills, pauses, stops, resumes and restarts the brokers of an external cluster with the user's shell commands.
 
-This is the shell around `Reconciler`. A request only states what it wants, and waits. The commands and the sightings
+This is the shell around `Reconciler`. A request only states what it wants, and waits. The commands and the probes
 belong to background tasks, so an interrupted request loses nothing. Times count from just before a command is run.
 """
 
@@ -34,7 +34,7 @@ from brokerdemo.external.reconciler import (
     Reconciler,
 )
 from brokerdemo.external.stop_log import StopLog
-from brokerdemo.external.witness import Witness
+from brokerdemo.external.witness import LivenessProbe
 from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.event_types import FaultInjected, ProcessExited
 from brokerdemo.observe.fault_kinds import processes_name
@@ -65,9 +65,9 @@ class BrokerControl:
         self.confirmed_timeout_ms: int | None = None
         """The same, if it is the setting that counts."""
         self._core = Reconciler(options.command, is_shared=options.shared)
-        self._witness = Witness(options.login, observer, nursery)
+        self._probe = LivenessProbe(options.login, observer, nursery)
         self.states = self._core.brokers
-        self.inspector = Inspector(observer, self._witness, admin, self._core)
+        self.inspector = Inspector(observer, self._probe, admin, self._core)
         self.stops = StopLog()
         self._pauses: dict[int, FaultInjected] = {}
         self._absent: set[int] = set()
@@ -122,9 +122,9 @@ class BrokerControl:
     # --- the loop
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        """Feed the reconciler with sightings, and run its commands, until cancelled."""
+        """Feed the reconciler with the probes' results, and run its commands, until cancelled."""
         self._core.session_s = self.longest_session_s
-        self._witness.on_refusal = self._step
+        self._probe.on_refusal = self._step
         self._observer.on_all_topics = partial(self.stops.note_partitions, brokers=self.states)
         self._step()
         task_status.started()
@@ -133,11 +133,11 @@ class BrokerControl:
             self._step()
 
     def _step(self) -> None:
-        known = len(self._core.surprises)
-        for command in self._core.step(trio.current_time(), self._witness.sightings()):
+        known = len(self._core.unexpected_effects)
+        for command in self._core.step(trio.current_time(), self._probe.liveness()):
             self._nursery.start_soon(self._run_repair, command)
-        for surprise in self._core.surprises[known:]:
-            notices.say(f"error: {surprise.what}")  # the report follows only after the cleanup
+        for effect in self._core.unexpected_effects[known:]:
+            notices.say(f"error: {effect.what}")  # the report follows only after the cleanup
         for broker in self.states.values():
             self._tell_model(broker)
             if self.stops.note_broker(broker, trio.current_time()):
@@ -171,7 +171,7 @@ class BrokerControl:
         await trio.sleep(SLOW_START_S - POLL_S)  # before a repetition, which this explains
         if not command.has_worked and broker.patience_s is not None and broker.repairs[:1] == [command]:
             self._warnings.add(f"broker {broker.id} did not respond within {SLOW_START_S} s of this command: {text}")
-            if not broker.may_have_lingered:
+            if not broker.may_be_exiting:
                 waits = f"the run waits for {broker.patience_s:g} s more"
                 notices.say(f"if that command does not start it, start it yourself; {waits}")
 
@@ -209,15 +209,18 @@ class BrokerControl:
         if not fault.settled and fault.detected_by is None:
             self._log.emit({"event": "fault_unnoticed", "fault": fault_id})
 
-    async def _until(self, is_done: Callable[[], bool], what: str, known_surprises: float = inf) -> None:
-        """Wait for a state that the reconciler reaches in time. Raise any surprise beyond the known ones."""
-        progress = notices.Progress()
-        while len(self._core.surprises) <= known_surprises:
+    async def _until(self, is_done: Callable[[], bool], what: str, tolerated: int | None) -> None:
+        """Wait for a state that the reconciler reaches in time.
+
+        Raise an unexpected effect of a command, unless it is among the first `tolerated` ones. None tolerates all.
+        """
+        progress, effects = notices.Progress(), self._core.unexpected_effects
+        while tolerated is None or len(effects) <= tolerated:
             if is_done():
                 return
             progress.waiting_for(what)
             await self._stepped.wait()
-        raise self._core.surprises[int(known_surprises)]
+        raise effects[tolerated]
 
     # --- stopping
 
@@ -231,7 +234,7 @@ class BrokerControl:
         """Raise ClusterError if the guards refuse the stop of any one of these brokers."""
 
         def check(reading: guards.Reading) -> guards.Refusal | None:
-            refusals = (guards.check_stop(reading, {one}, is_shared=self._options.shared) for one in brokers)
+            refusals = (guards.check_stop(reading, {broker}, is_shared=self._options.shared) for broker in brokers)
             return next(filter(None, refusals), None)
 
         await self.inspector.read_until_safe(check)
@@ -240,9 +243,9 @@ class BrokerControl:
         """Pass the guards with a fresh reading, and start a command for each broker. Raise ClusterError if refused."""
 
         def check(reading: guards.Reading) -> guards.Refusal | None:
-            for surprise in self._core.surprises:
-                what = f"no further broker is stopped, because {surprise.what}"
-                raise ClusterError(surprise.code, what, surprise.why, surprise.do)
+            for effect in self._core.unexpected_effects:
+                what = f"no further broker is stopped, because {effect.what}"
+                raise ClusterError(effect.code, what, effect.why, effect.do)
             for gone in sorted(reading.stopped_by_run & set(brokers)):
                 raise ClusterError(Code.CONFLICT, f"broker {gone} is already killed or paused", "", f"restart {gone}")
             return guards.check_stop(reading, set(brokers), is_shared=self._options.shared)
@@ -270,7 +273,7 @@ class BrokerControl:
     async def _await_stop(self, commands: list[Command]) -> None:
         """Wait until these commands have stopped their brokers, and all others have answered since."""
         what = f"{processes_name([command.broker for command in commands])} to stop"
-        await self._until(lambda: all(one.settled_s < inf for one in commands), what, 0)
+        await self._until(lambda: all(command.settled_s < inf for command in commands), what, tolerated=0)
         for command in commands:
             if command.error is not None:
                 raise command.error
@@ -279,7 +282,7 @@ class BrokerControl:
         def have_answered() -> bool:
             return all(broker.seen.answered_s >= stopped_s for broker in self.states.values() if broker.is_up)
 
-        await self._until(have_answered, "a response from the other brokers", 0)
+        await self._until(have_answered, "a response from the other brokers", tolerated=0)
 
     async def inject(self, name: StopAction, brokers: list[int], *, has_prober: bool) -> list[Fault]:
         """Record a fault for each broker, and run the user's command `kill`, `stop` or `pause` for all at once."""
@@ -321,7 +324,7 @@ class BrokerControl:
 
     async def not_serving(self) -> set[int]:
         """Ask the brokers now, and return those that do not serve."""
-        serving = await self._witness.serving(self.running)
+        serving = await self._probe.serving(self.running)
         return self.states.keys() - (serving & self.running)
 
     async def adopt(self, brokers: Iterable[int]) -> None:
@@ -334,7 +337,7 @@ class BrokerControl:
         self._core.restore(broker, trio.current_time(), max(within_ms, PATIENCE_MS) / 1000)
         self._step()
 
-    async def restore(self, broker: int, within_ms: float = 0, known_surprises: float = inf) -> None:
+    async def restore(self, broker: int, within_ms: float = 0, tolerated: int | None = None) -> None:
         """Resume or start a broker if necessary, and wait until it serves. Raise ClusterError if it does not."""
         state, began_s = self.states[broker], trio.current_time()
 
@@ -347,9 +350,9 @@ class BrokerControl:
 
         self._want_back(broker, within_ms)
         what = f"the effect of the command for broker {broker}"
-        await self._until(lambda: state.phase is not Phase.STOPPING, what, known_surprises)
+        await self._until(lambda: state.phase is not Phase.STOPPING, what, tolerated)
         what = f"broker {broker} to return"
-        await self._until(is_decided, what, known_surprises)
+        await self._until(is_decided, what, tolerated)
         if state.failure is not None:
             raise state.failure
         await self._observer.refresh()
@@ -381,7 +384,7 @@ class BrokerControl:
         running = [b for b in brokers if b in self.running and self.states[b].phase is not Phase.RETURNED]
         name: StopAction = "stop" if self._options.stop else "restart"
         commands = await self._begin_stop(name, "restart", running) if running else []
-        began_s, began_ns, known_surprises = trio.current_time(), time.monotonic_ns(), len(self._core.surprises)
+        began_s, began_ns, tolerated = trio.current_time(), time.monotonic_ns(), len(self._core.unexpected_effects)
         restarted = {b: RestartedBroker(broker=b, registered_ms=None, in_sync_ms=None) for b in brokers}
         for broker in running:
             restarted[broker]["stopped_ns"] = began_ns
@@ -394,7 +397,7 @@ class BrokerControl:
             def is_in_sync() -> bool:
                 return all(broker in p.isr for p in self._metadata.run_partitions().values() if broker in p.replicas)
 
-            await self.restore(broker, within_ms, known_surprises)
+            await self.restore(broker, within_ms, tolerated)
             restarted[broker]["registered_ms"] = round((trio.current_time() - began_s) * 1000, 1)
             what = f"the replicas of broker {broker} to be in sync"
             await self._while_up(self.states[broker], is_in_sync, what, within_ms)

@@ -12,7 +12,7 @@ from brokerdemo.external.guards import Controllers, Reading, Refusal
 from brokerdemo.external.notices import Progress
 from brokerdemo.external.observer import Observer
 from brokerdemo.external.reconciler import Phase, Reconciler
-from brokerdemo.external.witness import Witness
+from brokerdemo.external.witness import LivenessProbe
 from brokerdemo.kafka.api import API_VERSIONS, ApiVersionsRequest
 from brokerdemo.kafka.api.metadata import (
     ALTER,
@@ -38,7 +38,7 @@ _RELEASES = {
 class Inspector:
     """Reads the state that the guards and the report need."""
 
-    def __init__(self, observer: Observer, witness: Witness, admin: AdminClient, reconciler: Reconciler) -> None:
+    def __init__(self, observer: Observer, probe: LivenessProbe, admin: AdminClient, reconciler: Reconciler) -> None:
         self.earlier_topics: AbstractSet[str] = frozenset()
         """The topics that existed before the run. They are somebody else's, even if a target names them."""
         self.hidden: Mapping[TopicPartition, AbstractSet[int]] = {}
@@ -47,7 +47,7 @@ class Inspector:
         self._api_keys: AbstractSet[int] = frozenset()
         self._observer = observer
         self._metadata = observer.metadata
-        self._witness = witness
+        self._probe = probe
         self._admin = admin
         self._reconciler = reconciler
 
@@ -58,7 +58,7 @@ class Inspector:
         await self._observer.read_all_topics()
         min_isr = await self._admin.topic_setting(sorted(metadata.topic_ids), MIN_ISR) if metadata.topic_ids else {}
         # Ask the brokers last, so that no time passes between their responses and the command.
-        serving = await self._witness.serving(metadata.addresses.keys() - self._absent())
+        serving = await self._probe.serving(metadata.addresses.keys() - self._absent())
         foreign = {broker.id for broker in self._reconciler.brokers.values() if broker.phase is Phase.FOREIGN}
         return Reading(
             # A broker that was down before the run is known only by its replicas.
@@ -79,7 +79,7 @@ class Inspector:
     async def _controllers(self, since_s: float | None) -> Controllers:
         observer, caught_up = self._observer, None
         if (quorum := await observer.read_quorum()) is not None:
-            # The witness shows at once that a broker has died. For another voter, only a new fetch shows that it lives.
+            # The probe shows at once that a broker has died. For another voter, only a new fetch shows that it lives.
             separate = quorum.voters - self._metadata.addresses.keys()
             is_mixed = separate != quorum.voters
             caught_up = quorum.caught_up

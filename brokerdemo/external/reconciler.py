@@ -1,6 +1,6 @@
 """Keeps one state for each broker of an external cluster, and decides which of the user's commands to run next.
 
-No command is trusted: only sightings of a broker show that it has stopped or returned. The usual path is
+No command is trusted: only the probes of a broker show that it has stopped or returned. The usual path is
 
     SERVING -> STOPPING -> STOPPED or PAUSED -> STARTING -> SERVING
 
@@ -56,7 +56,7 @@ class Phase(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Sighting:
+class Liveness:
     """The latest evidence of a broker."""
 
     answered_s: float = -inf
@@ -113,7 +113,7 @@ class Broker:
     since_s: float
     """When its phase began."""
     phase: Phase = Phase.SERVING
-    seen: Sighting = field(default_factory=Sighting)
+    seen: Liveness = field(default_factory=Liveness)
     stop: Command | None = None
     """The command that has stopped it or may have, which can be one for another broker."""
     down_s: float | None = None
@@ -145,7 +145,7 @@ class Broker:
         return self.phase in (Phase.STOPPING, Phase.PAUSED) or not self.seen.refuses
 
     @property
-    def may_have_lingered(self) -> bool:
+    def may_be_exiting(self) -> bool:
         """True if the stop command did not wait for the process, which closes its port before it exits.
 
         A command such as `docker start` does nothing in between.
@@ -163,7 +163,7 @@ class Reconciler:
     def __init__(self, describe: Callable[[str, int], str], *, is_shared: bool) -> None:
         self.brokers: dict[int, Broker] = {}
         self.session_s = DEFAULT_SESSION_S
-        self.surprises: list[ClusterError] = []
+        self.unexpected_effects: list[ClusterError] = []
         """What was seen when a command missed its broker, or another broker stopped during it."""
         self._wrong_restart: ClusterError | None = None
         """Set if a broker has stopped and returned during the restart command for another one."""
@@ -187,7 +187,7 @@ class Reconciler:
         """Let the run start a broker that does not serve, whoever has stopped it."""
         broker = self.brokers[broker_id]
         if broker.is_up or broker.phase in (Phase.FOREIGN, Phase.COLLATERAL):
-            # Its process may linger, as after a stop command that has returned long before its effect.
+            # Its process may still run, as after a stop command that has returned long before its effect.
             unknown = Command("stop", broker_id, -inf, exited_s=-inf, finished_s=-inf, settled_s=-inf)
             self.brokers[broker_id] = Broker(broker_id, now_s, Phase.STOPPED, broker.seen, unknown, down_s=now_s)
 
@@ -197,10 +197,10 @@ class Reconciler:
         if broker.patience_s is None and broker.phase is not Phase.SERVING:
             broker.patience_s, broker.wanted_s, broker.failure = patience_s, now_s, None
 
-    def step(self, now_s: float, sightings: Mapping[int, Sighting]) -> list[Command]:
+    def step(self, now_s: float, liveness: Mapping[int, Liveness]) -> list[Command]:
         """Update each broker's state, and return the commands to run now."""
         self._now_s = now_s
-        for number, seen in sightings.items():
+        for number, seen in liveness.items():
             broker = self.brokers.setdefault(number, Broker(number, now_s))
             broker.seen = seen
             if broker.is_up:
@@ -222,7 +222,7 @@ class Reconciler:
         if phase is Phase.SERVING:
             broker.patience_s = broker.failure = None
 
-    # --- what the sightings show
+    # --- what the probes show
 
     def _down_since(self, broker: Broker, silence_s: float) -> float | None:
         """Return when a broker has stopped in its present phase: it has refused a connection, or is silent."""
@@ -245,7 +245,9 @@ class Reconciler:
         broker.stop = self._suspect(broker)
         self._enter(broker, Phase.FOREIGN if broker.stop is None else Phase.COLLATERAL)
         if broker.stop is not None:
-            self.surprises.append(self._surprise(broker.stop, f"and broker {broker.id} has stopped meanwhile"))
+            self.unexpected_effects.append(
+                self._unexpected(broker.stop, f"and broker {broker.id} has stopped meanwhile")
+            )
 
     def _suspect(self, broker: Broker) -> Command | None:
         """Return the command for another broker that was at work when this one last answered."""
@@ -276,7 +278,7 @@ class Reconciler:
             self._enter(broker, Phase.MISSED)
             if command.error is None:
                 seen = f"but broker {broker.id} still responded {within_s:g} s later"
-                self.surprises.append(self._surprise(command, seen))
+                self.unexpected_effects.append(self._unexpected(command, seen))
         elif (down_s := self._down_since(broker, 2 * SHUTDOWN_WITHIN_S)) is not None:
             # It hangs, and no controller is left to drop it from the metadata.
             broker.down_s, command.settled_s = down_s, self._now_s
@@ -304,7 +306,7 @@ class Reconciler:
             for command in broker.repairs:
                 command.settled_s, command.has_worked = min(command.settled_s, self._now_s), True
             if suspect is not None and suspect.name == "restart":
-                self._wrong_restart = self._surprise(suspect, f"and broker {broker.id} has restarted meanwhile")
+                self._wrong_restart = self._unexpected(suspect, f"and broker {broker.id} has restarted meanwhile")
             is_unasked = broker.phase is Phase.STOPPED and broker.patience_s is None
             self._enter(broker, Phase.RETURNED if is_unasked else Phase.SERVING)
         elif suspect is not None:
@@ -322,7 +324,7 @@ class Reconciler:
         elif suspect.has_worked or suspect.has_failed:
             self._enter(broker, Phase.FOREIGN)
 
-    def _surprise(self, command: Command, seen: str) -> ClusterError:
+    def _unexpected(self, command: Command, seen: str) -> ClusterError:
         what = f"the {command.name} command was run for broker {command.broker}, {seen}"
         do = f"check that --{command.name} acts only on the broker whose id in the cluster's metadata is {{broker}}"
         return ClusterError(Code.ENVIRONMENT, what, self._describe(command.name, command.broker), do)
@@ -352,7 +354,7 @@ class Reconciler:
         """Return True if a process of an absent broker is seen: the old one that exits, or a new one that starts."""
         assert broker.stop is not None
         # What was seen before a command that waits for the exit has ended is the old process, which is gone.
-        gone_s = -inf if broker.may_have_lingered else max(broker.stop.exited_s, broker.down_s or -inf)
+        gone_s = -inf if broker.may_be_exiting else max(broker.stop.exited_s, broker.down_s or -inf)
         return broker.seen.has_process(max(gone_s, self._now_s - MARGIN_S))
 
     def _may_start(self, broker: Broker) -> bool:
@@ -388,7 +390,7 @@ class Reconciler:
         was_shut_down = broker.stop is not None and broker.stop.name == "stop"
         if is_last_resort and (is_known_absent or was_shut_down):
             return "restart"
-        return "restart" if is_retry or (is_overdue and broker.may_have_lingered) else None
+        return "restart" if is_retry or (is_overdue and broker.may_be_exiting) else None
 
     def _failure(self, broker: Broker) -> ClusterError | None:
         """Return why the run no longer waits for a broker, or None if it does."""
@@ -400,7 +402,7 @@ class Reconciler:
             return _not_ours(broker) if self._now_s >= deadline_s else None
         last = broker.repairs[-1] if broker.repairs else None
         waited_s = self._now_s - broker.wanted_s
-        if last is not None and last.has_failed and last.began_s >= broker.wanted_s and not broker.may_have_lingered:
+        if last is not None and last.has_failed and last.began_s >= broker.wanted_s and not broker.may_be_exiting:
             return last.error
         if (wrong := self._wrong_restart) and waited_s > SLOW_START_S and not self._has_process(broker):
             return ClusterError(wrong.code, f"the command is not run again, because {wrong.what}", wrong.why, wrong.do)

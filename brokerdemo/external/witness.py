@@ -13,7 +13,7 @@ import trio
 from brokerdemo.client.connection import Connection, ConnectionEnded, Connections
 from brokerdemo.client.security_settings import Login
 from brokerdemo.external.observer import Observer
-from brokerdemo.external.reconciler import MARGIN_S, Sighting
+from brokerdemo.external.reconciler import MARGIN_S, Liveness
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 
 POLL_S = 0.05
@@ -21,8 +21,8 @@ ANSWER_WITHIN_S = 5.0
 _PING = MetadataRequest(topics=[])
 
 
-class Witness:
-    """The sightings of all brokers that the metadata has listed."""
+class LivenessProbe:
+    """Probes all brokers that the metadata has listed."""
 
     def __init__(self, login: Login, observer: Observer, nursery: trio.Nursery) -> None:
         self.on_refusal: Callable[[], None] = lambda: None
@@ -34,7 +34,7 @@ class Witness:
         self._refused_s: dict[int, float] = {}
         self._disconnected_s: dict[int, float] = {}
 
-    def sightings(self) -> dict[int, Sighting]:
+    def liveness(self) -> dict[int, Liveness]:
         """Return the latest evidence of each broker, and begin to watch the new ones."""
         for broker in self._metadata.addresses.keys() - self._answered_s.keys():
             self._answered_s[broker] = self._refused_s[broker] = -inf
@@ -42,7 +42,7 @@ class Witness:
         quorum = self._observer.quorum
         fetches = quorum.fetched_s if quorum and quorum.read_s > trio.current_time() - MARGIN_S else {}
         return {
-            broker: Sighting(
+            broker: Liveness(
                 answered_s,
                 self._refused_s[broker],
                 broker in self._metadata.listed,
@@ -56,7 +56,7 @@ class Witness:
         """Return those of these brokers that are listed, and answer a request that is sent from now on."""
         began_s = trio.current_time()
         while True:
-            seen = self.sightings()
+            seen = self.liveness()
             is_known = all(max(seen[broker].answered_s, seen[broker].refused_s) > began_s for broker in brokers)
             if is_known or trio.current_time() > began_s + ANSWER_WITHIN_S:
                 return {broker for broker in brokers if seen[broker].serves(began_s)}
