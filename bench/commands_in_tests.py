@@ -33,7 +33,7 @@ def measure(brokers: int, runs: int) -> dict[str, list[float]]:
     times = defaultdict(list)
     for _ in range(runs):
         times["run -- true"].append(time_ms("run", "-n", str(brokers), "--", "true"))
-    options = UpOptions(name=f"bench-{os.getpid()}", brokers=brokers, base_port=0, certifies=True)
+    options = UpOptions(name=f"bench-{os.getpid()}", brokers=brokers, base_port=0, logs_requests=True)
     with fresh_cluster(options) as name:
         for _ in range(runs):
             times["watch begin"].append(time_ms("--cluster", name, "watch", "begin"))

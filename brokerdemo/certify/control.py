@@ -33,7 +33,7 @@ RETRY_S = 0.5
 def new_cluster(options: CertifyOptions, name: str) -> Iterator[Cluster]:
     """Start a cluster with the topics of a certification, and delete it afterwards."""
     up = replace(
-        options.listeners, name=name, brokers=options.brokers, topics=options.topics, base_port=0, certifies=True
+        options.listeners, name=name, brokers=options.brokers, topics=options.topics, base_port=0, logs_requests=True
     )
     with fresh_cluster(up):
         client = AsyncControlClient(state_dir.layout(name).socket_path)

@@ -18,10 +18,10 @@ from brokerdemo.certify.traffic import Traffic
 from brokerdemo.certify.user_commands import decoder, failure_of
 from brokerdemo.client import real_time as time
 from brokerdemo.client.admin import AdminClient, connected
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.client.connection import PLAIN_PORT
 from brokerdemo.client.security_settings import Login
 from brokerdemo.durations import NS_PER_S, format_ms
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.clients import request_log_reader
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.programs.feed import offer

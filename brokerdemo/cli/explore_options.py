@@ -160,7 +160,7 @@ def _cluster(options: Options) -> UpOptions:
     )
     if not options.session_timeout and not cluster.like_kafka:
         cluster = replace(cluster, session_timeout_ms=SESSION_TIMEOUT_MS)
-    return replace(cluster, brokers=BROKERS, topics=(), base_port=0, certifies=True)
+    return replace(cluster, brokers=BROKERS, topics=(), base_port=0, logs_requests=True)
 
 
 def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool) -> Subject:

@@ -14,13 +14,12 @@ import trio
 from brokerdemo.cli import screen, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
-from brokerdemo.client.client_config import SERVER_KEYS, ClientConfig
+from brokerdemo.client.client_config import SERVER_KEYS, ClientConfig, parse_bootstrap
 from brokerdemo.client.connection import Address, ConnectionEnded, Connections
 from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.errors import ClusterError, Code, cause
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.kafka.api.metadata import MetadataResponseTopic
 from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError

@@ -159,4 +159,4 @@ def _options(settings: Mapping[str, Setting]) -> UpOptions:
     if any(place.state_dir.glob("**/brokers/*/data")):
         what, why = f'an earlier cluster "{place.name}" has left data', f"`run` would delete {place.state_dir}"
         raise ClusterError(Code.CONFLICT, what, why, "choose another --name, or none")
-    return replace(options, certifies=True)
+    return replace(options, logs_requests=True)

@@ -1,4 +1,4 @@
-"""Parses the file given with `--client-config`: a Java client.properties or a librdkafka kcat.conf."""
+"""Parses `--bootstrap`, and the file of `--client-config`: a Java client.properties or a librdkafka kcat.conf."""
 
 import re
 from dataclasses import dataclass, field
@@ -76,3 +76,16 @@ class ClientConfig:
 
 def _error(error: TextFileError) -> ClusterError:
     return ClusterError(Code.USAGE, f"--client-config: {error}", "", "--client-config client.properties")
+
+
+def parse_bootstrap(text: str) -> list[tuple[str, int]]:
+    """Parse the value of `--bootstrap` into hosts and ports. Raise a usage error that names an invalid address."""
+    addresses = []
+    for address in text.split(","):
+        host, _, port = address.strip().rpartition(":")
+        if not host or not re.fullmatch(r"\d{1,5}", port) or int(port) > properties.PORT_MAX:
+            raise ClusterError(
+                Code.USAGE, f"--bootstrap: {address!r} is not HOST:PORT", "", "--bootstrap host1:9092,host2:9092"
+            )
+        addresses.append((host.strip("[]"), int(port)))
+    return addresses

@@ -127,7 +127,7 @@ class ClusterContext:
             "data_dir": os.fspath(data_dir),
             "rack": options.racks[place % len(options.racks)] if options.racks else "",
             "log_file": os.fspath(directory / "log.ndjson"),
-            "request_log": os.fspath(directory / "requests.ndjson") if options.certifies else None,
+            "request_log": os.fspath(directory / "requests.ndjson") if options.logs_requests else None,
             "kafka_version": options.kafka_version,
             "like_kafka": options.like_kafka,
             "fences": options.unsafe != NO_FENCE,

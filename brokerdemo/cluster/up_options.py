@@ -323,7 +323,7 @@ class UpOptions:
         "Maximum time to wait for the cluster to be ready (default: DEFAULT).",
         text="30s",
     )
-    certifies: bool = _option(
+    logs_requests: bool = _option(
         False, _boolean, "log-requests", "", "Log client requests, which 'brokerdemo watch' needs."
     )
     """Whether brokers log client requests so that clients can be judged. It does not affect the responses."""

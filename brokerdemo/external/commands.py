@@ -4,7 +4,6 @@ The commands kill, stop, restart, pause and resume a broker, for example `docker
 """
 
 import os
-import re
 import shlex
 import signal
 import tempfile
@@ -16,8 +15,8 @@ from subprocess import DEVNULL
 import trio
 
 from brokerdemo.client.client_config import ClientConfig
+from brokerdemo.client.client_config import parse_bootstrap as parse_bootstrap
 from brokerdemo.client.security_settings import Login
-from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices, redaction
 from brokerdemo.external.reconciler import CommandTimedOut
@@ -160,19 +159,6 @@ def own_command(bootstrap: str, client_config: str, *words: str) -> str:
     """Return a brokerdemo command for an external cluster."""
     login = ["--client-config", client_config] if client_config else []
     return shlex.join(["brokerdemo", *words, "--bootstrap", bootstrap, *login])
-
-
-def parse_bootstrap(text: str) -> list[tuple[str, int]]:
-    """Parse the value of `--bootstrap` into hosts and ports. Raise a usage error that names an invalid address."""
-    addresses = []
-    for address in text.split(","):
-        host, _, port = address.strip().rpartition(":")
-        if not host or not re.fullmatch(r"\d{1,5}", port) or int(port) > PORT_MAX:
-            raise ClusterError(
-                Code.USAGE, f"--bootstrap: {address!r} is not HOST:PORT", "", "--bootstrap host1:9092,host2:9092"
-            )
-        addresses.append((host.strip("[]"), int(port)))
-    return addresses
 
 
 def only_here(what: str) -> ClusterError:

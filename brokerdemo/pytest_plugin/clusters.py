@@ -139,7 +139,7 @@ class Clusters:
             "host": host, "advertise": advertise, "kafka_version": kafka_version, "like_kafka": like_kafka,
             **({} if certificates is ... else {"certificates": certificates}), **more,
         })  # fmt: skip
-        options = replace(described, name=name, certifies=True, load_per_s=0)  # each test starts the load anew
+        options = replace(described, name=name, logs_requests=True, load_per_s=0)  # each test starts the load anew
         with ExitStack() as stack:
             if self._keep:
                 for _ in launcher.start(options):

@@ -303,7 +303,7 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         seed=one.seed,
         certificates=scenario.certificates,
         # Request logging takes time and would distort the metrics, so enable it only if the scenario needs it.
-        certifies="watch" in scenario.needs
+        logs_requests="watch" in scenario.needs
         or any(is_method_call(node, "watch") for node in nodes_of(str(scenario.file))),
         **scenario.up_fields,
     )

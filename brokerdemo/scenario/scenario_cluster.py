@@ -11,12 +11,12 @@ from typing import Any, NamedTuple
 import trio
 
 from brokerdemo.client.admin import connected
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.observer import WITHIN
 from brokerdemo.harness.observation.topic_reader import read_all

@@ -4,7 +4,7 @@ from contextlib import closing
 
 from confluent_kafka import Producer
 
-from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.harness.observation.topic_reader import committed_records
 from tests.kafka_clients.group_member import GroupMember
 

@@ -13,7 +13,7 @@ from kafka.errors import NoError
 from kafka.structs import OffsetAndMetadata
 
 from brokerdemo.client.admin import connected
-from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.kafka import errors as our_errors
 from brokerdemo.pytest_plugin.fixtures import Brokers
 from tests.kafka_clients.transient_errors import ask_admin

@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from contextlib import suppress
 
-from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api import API_VERSIONS, ApiVersionsRequest, group_offsets, produce, transactions
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, GROUP, TRANSACTION, FindCoordinatorRequest

@@ -19,9 +19,9 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.client.admin import AdminClient, connected
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.client.undo import Settings, Snapshot, Topic
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import SIZE_OF_OFFSETS_TOPIC, Cluster
 from brokerdemo.harness.observation.view import show_warning
 from brokerdemo.harness.observation.waiting import NotInTime

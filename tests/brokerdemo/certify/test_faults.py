@@ -5,7 +5,7 @@ import pytest
 from brokerdemo.certify.faults import Used
 from brokerdemo.certify.placement import kept_off, separate_output_leader
 from brokerdemo.client.admin import connected
-from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.topic_partition import TopicPartition
 
 pytestmark = pytest.mark.brokers(n=3, topics={})

@@ -73,7 +73,7 @@ def test_cluster_options(command: str, option: str, passed: Passed) -> None:
 
 def test_only_up_needs_an_option_to_log_requests(passed: Passed) -> None:
     lines = ("up -d", "up -d --log-requests", "run -- true")
-    assert [passed(line)[0].certifies for line in lines] == [False, True, True]
+    assert [passed(line)[0].logs_requests for line in lines] == [False, True, True]
 
 
 def below(prefix: str, table: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:

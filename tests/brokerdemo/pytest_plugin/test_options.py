@@ -49,7 +49,7 @@ def test_a_marker_argument_configures_the_cluster(
 @pytest.mark.usefixtures("project")
 def test_without_arguments_a_cluster_has_the_defaults_of_up(monkeypatch: pytest.MonkeyPatch) -> None:
     options = options_for({}, monkeypatch)
-    assert options == UpOptions(name=options.name, base_port=0, seed=42, load_per_s=0, certifies=True)
+    assert options == UpOptions(name=options.name, base_port=0, seed=42, load_per_s=0, logs_requests=True)
 
 
 def options_for(arguments: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> UpOptions:

@@ -3,8 +3,8 @@
 import pytest
 
 from brokerdemo.client import admin
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.errors import ClusterError
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.observation.topic_reader import committed_offsets, committed_records
 from brokerdemo.harness.programs.feed import Feed
 
