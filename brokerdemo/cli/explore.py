@@ -115,6 +115,118 @@ def explore(
 
     Each run has a unique name in $BROKERDEMO_RUN, and a free port in $BROKERDEMO_PORT.
     The program gets ZooKeeper's address as {zookeeper} and in $ZOOKEEPER_CONNECT.
+    \f
+    Signals go to the program's whole process group. A program with a fixed `transactional.id`, `group.instance.id` or
+    port gets no second instance.
+
+    Advice such as "offset 1 was committed 4 ms before its output was sent" can name an input that was not lost. A lost
+    input has no output whose time could be quoted, so the advice uses another input.
+
+    ### When a run ends
+
+    | kind of program | it has finished when |
+    |---|---|
+    | a service that reads a topic | it has committed its input or, if it does not commit, has read it and is quiet |
+    | a service that is fed by a command | it has accepted all input, and is quiet |
+    | a source | it has begun to write, and is quiet again; one that writes heartbeats is not judged |
+    | a batch job | it exits with 0 |
+
+    *Quiet* means about 2 s without a new record or commit, plus the program's usual pause. Clean runs wait longer, to
+    learn that pause. If a second instance has left the group, the 2 s begin when the remaining instance learns of the
+    rebalance. A program that has finished gets SIGTERM, and may still write what it holds.
+
+    ### When a failure counts
+
+    `explore` tries to reproduce a loss, a failed check or a stall at least five times, and any other failure at least
+    twice. If it cannot, a loss or a failed check is not judged (exit code 11), and any other failure is a warning.
+
+    A quiet program may only be backing off. So before `explore` fails it for missing records or a failed check, it
+    repeats the run and waits for the whole of `--within`. If the program commits nothing, `explore` waits a minute more
+    for its records, because an outbox may hold a lease. If the program passes only with this long wait, all further
+    runs wait longer. Otherwise the failure says how long `explore` waited.
+
+    ### How an outage is judged
+
+    For an outage, `explore` kills one broker and keeps it registered for 10 s. It does so for the leader of each
+    output, the leader of an input, and the coordinators of the program's group and transactions. Writes with `acks=all`
+    wait meanwhile even if their own leader is alive, because the dead broker is still in the ISR, as it would be on
+    three brokers of Kafka. A program that exits is restarted after the outage.
+
+    | in the outage, the program | result | with `--like-kafka` |
+    |---|---|---|
+    | loses records, fails the check, or violates `--once` or `--ordered` | failed | failed |
+    | exits or stalls, and loses nothing | a warning, also with `--strict` | failed |
+    | refuses a call of `--feed-command`, as with HTTP status 503, which loses nothing | a warning | a warning |
+
+    A warning leaves the exit code at 0, and is also in the JSON field `outage_warning`. The setting that it names can
+    be a guess: requests show the program's transaction timeout and session timeout, but not its `delivery.timeout.ms`.
+    The warning names `delivery.timeout.ms` whenever the program gave up while a write was waiting, although the real
+    cause can also be a short `flush()`.
+
+    ### Which files a command gets
+
+    `explore` looks in your project for each word of a command that contains a dot or a slash. If it finds a file:
+
+    * The program and the check get the original, by its absolute path.
+    * A setup or a feed command gets a private copy. What it writes to the copy appears in the run's working directory.
+      `.`, `./*` and `$PWD/shop.db` also refer to the working directory.
+    * If the setup or the feed command names a file, or the setup writes it, the program and the check get the run's
+      copy too. So `--feed-command 'cat >> app.log'` reaches the program `./ship app.log`.
+    * The files beside a copy are copied as well, so that `make -C ./db` finds `../common.mk`. This stops at 1,000 files
+      or 32 MiB, smallest first, and omits hidden directories. Name a larger file in the command.
+
+    Two things do run in your project, and can change it: a command that begins with `cd`, as in `cd . && make reset`,
+    and a script that changes to its own directory. A script such as `./setup.sh` is not copied, so its own directory is
+    your project.
+
+    ### Options of explore
+
+    Args:
+        --topic: If you declare topics besides the input, the program must write to at least one of them, unless all of
+            them are named like dead-letter or internal topics, such as `orders-dlq`.
+        --feed-from: A file with fewer than 12 records is repeated until there are 12, or as many as `--feed` says.
+            Without `{n}`, the repeated records are identical. In a file named `.json`, each object is a record, and so
+            is each element of an array that spans several lines. Malformed JSON is fed as it is, unless the file is
+            named `.json`. Encodings other than UTF-8 are converted, with a warning. The files of a folder are fed byte
+            for byte, which suits Avro.
+        --key-delimiter: With `-K :`, a line is `KEY:VALUE`. For a folder, `-K =` makes each file's name up to `=` its
+            key.
+        --feed-command: It gets the record's line, with key and newline, or the bytes of the record's file. A record
+            that is offered again may appear twice despite `--once`. A topic is an input only if the command writes to
+            it and the program reads it. Faults never hit the command's own Kafka requests, which use neither TLS nor
+            SASL.
+        --ordered: The order is compared within each partition.
+        --odd-input: It adds a null, an empty and an unparsable value, an aborted transaction, and a gap in the offsets.
+            The program must not crash, lose other records, or process the aborted record.
+        --setup: It runs in the program's working directory, must exit with 0 within 60 s, and must leave no process
+            behind. `psql -f schema.sql` exits with 0 even if a statement fails, so give it `-v ON_ERROR_STOP=1`, in a
+            feed command too. With a setup or a feed command, `explore` first overlaps some runs as an experiment, and
+            stays parallel only if they share no state. The first points may run during the experiment, and are
+            discarded if it finds shared state. Those runs, and two runs of the experiment, call the setup but may never
+            call the check. So if your check drops the tables that the setup has created, some tables stay behind.
+        --check: If the check also passes without the program, the program is judged only if it has an output topic.
+        --destination: There is at most one. If none of its faults is reached, the program is not judged. Error replies
+            of the server, and outages of more than 4 s, are not tried. A server that never replies, such as syslog, has
+            only the request `#1`. A client that follows redirects, as with Redis Cluster, bypasses the proxy.
+        --at: Some points fail in only half of their runs, because the program's batches vary. A point that you name is
+            therefore run up to ten times, for about a minute at most, or for 20 to 30 s if you name several. Its row
+            says how many runs it has survived. One failed run is enough to fail it, unless a longer wait might have let
+            that run pass.
+        --list: A run may never reach a listed point: with larger batches, there may be no `Produce#2`. A job that gets
+            such a point with `--at` is judged by its other points. The job is not judged if it reaches none of its
+            points, or if it misses a point that its own clean runs would not list, such as `EndTxn:after:drop` for a
+            program without transactions.
+        --resume: It repeats the clean runs, and tries the remaining points with the same options. Only `--jobs` may
+            change, and `--sasl` must be given again. It does not notice a changed program. The folder holds your
+            commands, with any passwords in them.
+        --strict: If librdkafka stalls in its known bug after `NOT_COORDINATOR` at OffsetFetch, a run normally ends
+            after 3 s without progress. With `--strict`, it waits for the whole of `--within`.
+        --jobs: By default, up to four runs share each core. Runs that mostly wait, for example for a commit every 5 s,
+            need little CPU time. On Linux, up to 32 of them are active, as far as the CPU time of the clean runs and
+            half of the free memory allow. That many programs can exhaust the connections of your database, so after the
+            first failure `explore` returns to the usual number, and repeats the failed point. If the point now passes,
+            the failure counts as not reproduced. The usual number is never exceeded with `--jobs`, `--at` or
+            `--strict`, or for a program that uses ZooKeeper.
     """
     from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
 

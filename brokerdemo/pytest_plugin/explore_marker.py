@@ -3,9 +3,8 @@
     @pytest.mark.explore(client="billing")
     def test_every_order_is_billed(brokers): ...
 
-The test's own assertions decide each run, and pytest sees a single result. Faults that a correct program may exit on
-are tried only if `at` names them. A service that the test starts with `brokers.service(...)` is also killed and
-stopped, and then started again.
+The test's own assertions decide each run, and pytest sees a single result. A service that the test starts with
+`brokers.service(...)` is also killed and stopped, and then started again.
 
 Pytest loads this module wherever brokerdemo is installed, so it imports the rest of the package lazily.
 """
@@ -47,17 +46,31 @@ class _Options:
     client: str = ""
     """Inject faults only into requests with this client id."""
     at: Iterable[str] | str = ()
-    """Try only these fault points, such as `"Produce#1:after:drop"`."""
+    """Try only these fault points, such as `"Produce#1:after:drop"`.
+
+    Kafka errors at which a program may exit, and outages such as `kill_broker=10s`, are tried only if they are named
+    here. Under `like_kafka=True` or `--brokers-like-kafka`, every death of a broker is such an outage, so the test's
+    own timeouts must allow for 10 s. The marker cannot start a second instance.
+    """
     accept: Iterable[str] | str = ()
     """Fault points at which a failure is accepted."""
     first: bool = False
     """Stop at the first failure."""
     strict: bool = False
-    """Also fail on known client library bugs, and count a failure without reproducing it."""
+    """Also fail on known client library bugs, and count a failure without reproducing it.
+
+    Otherwise a test whose assertion fails in only one run is not judged, which pytest reports as a failure too.
+    """
     setup: str = ""
-    """A command that runs in the current directory before the fixtures of each run, with its `$BROKERDEMO_RUN`."""
+    """A command that runs in the current directory before the fixtures of each run, with its `$BROKERDEMO_RUN`.
+
+    With or without a setup, the test gets `$BROKERDEMO_RUN` and `$BROKERDEMO_PORT`.
+    """
     destination: str = ""
-    """The `HOST:PORT` of a server that also gets faults. A service reaches it at `$BROKERDEMO_DESTINATION`."""
+    """The `HOST:PORT` of a server that also gets faults. A service reaches it at `$BROKERDEMO_DESTINATION`.
+
+    Its requests are counted from the start of the test.
+    """
 
 
 @dataclass(slots=True)
