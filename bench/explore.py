@@ -196,7 +196,7 @@ def compare_with(commit: str) -> None:
     with exported(commit) as earlier:
         for program, *options in TIMED:
             before, now = (explore(program, *options, checkout=checkout) for checkout in (earlier, ROOT))
-            results = [f"{len(one['points'])} points in {one['seconds']:.0f} s" for one in (now, before)]
+            results = [f"{len(result['points'])} points in {result['seconds']:.0f} s" for result in (now, before)]
             ratio = now["seconds"] / before["seconds"]
             print(f"{' '.join([str(program), *options])}: {results[0]}; {commit}: {results[1]}; ratio {ratio:.2f}")
 

@@ -210,12 +210,12 @@ def measure_faults(brokers: int, runs: int, *, certificates: bool, tiny: bool = 
                     printed = cluster.run("kill", *map(str, targets), "-s", fault.signal)
                     writer.wait_for_acks(RATE_PER_S // 2)
                     done = _faults(printed)
-                    began_ns = min(one["t_ns"] for one in done)
+                    began_ns = min(report["t_ns"] for report in done)
                     waits[fault].values.append(writer.longest_wait_ms(began_ns))
-                    waits[fault].detected_by |= {str(one["detected_by"]) for one in done}
-                    serving[fault].values.append(max(_serving_ms(one) for one in done))
+                    waits[fault].detected_by |= {str(report["detected_by"]) for report in done}
+                    serving[fault].values.append(max(_serving_ms(report) for report in done))
                     restarted = cluster.run("restart", *map(str, targets))["restarted"]
-                    in_sync.values.append(max(float(one["in_sync_ms"]) for one in restarted))
+                    in_sync.values.append(max(float(restart["in_sync_ms"]) for restart in restarted))
                 records.values.append(sum(lost_and_duplicates(cluster.bootstrap(), TOPIC, writer.acked)))
     return [line for fault in faults for line in (waits[fault], serving[fault])] + [in_sync, records]
 

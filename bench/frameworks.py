@@ -69,10 +69,10 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--build", type=Path, metavar="DIRECTORY", help="keep the builds here for the next time")
     parser.add_argument("--kafka-version", choices=("3", "4"), default="3", help="as for explore")
     options = parser.parse_args(argv)
-    chosen = [one for one in FINDINGS if any(word in one.name for word in options.only or [""])]
+    chosen = [finding for finding in FINDINGS if any(word in finding.name for word in options.only or [""])]
     with tempfile.TemporaryDirectory() as temporary:
         build = options.build or Path(temporary)
-        results = {one.name: reproduces(one, build, options.kafka_version) for one in chosen}
+        results = {finding.name: reproduces(finding, build, options.kafka_version) for finding in chosen}
     for name, is_reproduced in results.items():
         print(f"{name:<24}{'as documented' if is_reproduced else 'DIFFERENT'}")
     return 0 if all(results.values()) else 1

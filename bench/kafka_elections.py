@@ -34,7 +34,9 @@ def leaders_after_kill_ms(brokers: int, partitions: int) -> float:
     """Start a cluster, kill a broker, and return the ms until its partitions have leaders."""
     with kafka_peer.with_kraft(separate_controller=True, count=brokers, jvm=kafka_peer.JVM) as kafka:
         admin = AdminClient({"bootstrap.servers": kafka.bootstrap, "log_level": 0})
-        addresses = {id_: (one.host, one.port) for id_, one in admin.list_topics(timeout=TIMEOUT_S).brokers.items()}
+        addresses = {
+            id_: (broker.host, broker.port) for id_, broker in admin.list_topics(timeout=TIMEOUT_S).brokers.items()
+        }
         replicas = _create_topic(kafka, admin, addresses, partitions)
         kafka.nodes[VICTIM].kill()
         began_s = time.perf_counter()
@@ -53,12 +55,14 @@ def _create_topic(
         admin.create_partitions([NewPartitions(TOPIC, count)], request_timeout=TIMEOUT_S)[TOPIC].result()
     while True:
         listed = admin.list_topics(TOPIC, timeout=TIMEOUT_S).topics[TOPIC].partitions
-        _wait_until_led(addresses, {number: one.leader for number, one in listed.items()})
+        _wait_until_led(addresses, {number: partition.leader for number, partition in listed.items()})
         _wait_until_idle([node.pid for node in kafka.nodes.values()])
         listed = admin.list_topics(TOPIC, timeout=TIMEOUT_S).topics[TOPIC].partitions
-        is_settled = all(one.leader == one.replicas[0] and len(one.isrs) == 3 for one in listed.values())
+        is_settled = all(
+            partition.leader == partition.replicas[0] and len(partition.isrs) == 3 for partition in listed.values()
+        )
         if len(listed) == partitions and is_settled:
-            return {number: one.replicas for number, one in listed.items()}
+            return {number: partition.replicas for number, partition in listed.items()}
 
 
 def _wait_until_idle(pids: list[int]) -> None:

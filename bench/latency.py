@@ -84,7 +84,7 @@ def main(argv: list[str] | None = None) -> int:
         if reason is None:
             bootstraps["kafka"], _ = stack.enter_context(kafka(BROKERS))
         measured = measure(bootstraps, warm_ups, rounds, transactions)
-    medians = {kind: {name: statistics.median(ms) for name, ms in one.items()} for kind, one in measured.items()}
+    medians = {kind: {name: statistics.median(ms) for name, ms in times.items()} for kind, times in measured.items()}
     if options.json:
         lines = [{"name": kind, "n": rounds, "latency_ms": ms} for kind, ms in medians.items()]
         print(json.dumps({"schema": "brokerdemo.bench.latency/1", "load_average": load_average(), "lines": lines}))

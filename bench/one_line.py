@@ -63,9 +63,9 @@ def certify(words: Sequence[str], directory: Path) -> tuple[str, str]:
     if "error" in result:
         return "error", result["error"]["what"]
     failures = [
-        f"{one['fault']} ({one['lost']} lost)".removesuffix(" (None lost)")
-        for one in result["faults"]
-        if not one["survived"]
+        f"{fault['fault']} ({fault['lost']} lost)".removesuffix(" (None lost)")
+        for fault in result["faults"]
+        if not fault["survived"]
     ]
     return result["verdict"], ", ".join([result["verdict"], *failures])
 

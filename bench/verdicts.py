@@ -87,8 +87,8 @@ def certify(service: Service, faults: Sequence[str] = ()) -> dict[str, Any]:
             cwd=ROOT, capture_output=True, text=True, check=False,
         )  # fmt: skip
     outcomes = json.loads(done.stdout or "{}").get("faults", [])
-    advice = [one for fault in outcomes for one in fault["advice"] if one["setting"] not in ABOUT_WAITS_AND_REPEATS]
-    texts = [f"{one['setting']}: {one['why']}" for one in advice]
+    advice = [item for fault in outcomes for item in fault["advice"] if item["setting"] not in ABOUT_WAITS_AND_REPEATS]
+    texts = [f"{item['setting']}: {item['why']}" for item in advice]
     reported = "\n".join([*texts, *(note for fault in outcomes for note in fault["notes"])])
     return {
         "service": str(service),
@@ -129,7 +129,9 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true", help="one JSON object")
     options = parser.parse_args(argv)
     runs = []
-    for service in [one for one in CORPUS if any(word in str(one) for word in options.only or [""])] * options.runs:
+    for service in [
+        service for service in CORPUS if any(word in str(service) for word in options.only or [""])
+    ] * options.runs:
         run = certify(service, options.fault)
         runs.append(run)
         print(

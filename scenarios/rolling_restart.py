@@ -36,7 +36,7 @@ async def rolling_restart(cluster: Cluster) -> None:
 
     restarted = await cluster.restart("all", rolling=True, within="40s")
 
-    assert sorted(str(one.process) for one in restarted) == sorted(str(broker) for broker in cluster.brokers)
+    assert sorted(str(restart.process) for restart in restarted) == sorted(str(broker) for broker in cluster.brokers)
     await cluster.in_sync()
     offline = [event for event in await cluster.events(since=start) if event["event"] == "partition_offline"]
     cluster.metric("offline", len(offline))

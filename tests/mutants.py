@@ -76,7 +76,10 @@ def location(code):
 
 
 def code_objects(code):
-    return [code, *(inner for one in code.co_consts if isinstance(one, CodeType) for inner in code_objects(one))]
+    return [
+        code,
+        *(inner for constant in code.co_consts if isinstance(constant, CodeType) for inner in code_objects(constant)),
+    ]
 
 
 class Mutants:
@@ -94,8 +97,8 @@ class Mutants:
     def pytest_runtestloop(self, session):
         assert not session.testsfailed, "the tests cannot be collected"
         self.session, self.items = session, without_cluster(session.items)
-        functions = (one for one in gc.get_objects() if type(one) is FunctionType)
-        self.functions = {location(one.__code__): one for one in functions}
+        functions = (candidate for candidate in gc.get_objects() if type(candidate) is FunctionType)
+        self.functions = {location(function.__code__): function for function in functions}
         sys.settrace(self.trace)
         self.run(range(len(self.items)), seconds_max=0)
         sys.settrace(None)
@@ -128,9 +131,11 @@ class Mutants:
         statements = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.stmt)]
         assert passes(self.import_and_run, path, source, set().union(*covering.values())), "fails without a mutation"
         for number, (first, last, text) in enumerate(mutations(source)):
-            enclosing = [one for one in statements if one.lineno <= first <= one.end_lineno]  # outermost first
-            functions = (one for one in enclosing if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef))
-            function = next((one for one in functions if one.body[0].lineno <= first), None)
+            enclosing = [
+                statement for statement in statements if statement.lineno <= first <= statement.end_lineno
+            ]  # outermost first
+            functions = (node for node in enclosing if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
+            function = next((function for function in functions if function.body[0].lineno <= first), None)
             begin, end = (function.lineno, function.end_lineno) if function else (first, last + 1)
             key = hashlib.sha1(repr((path, lines[begin - 1 : end], first - begin, text)).encode()).hexdigest()
             if key in killed:

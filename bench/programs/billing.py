@@ -44,7 +44,7 @@ def send(orders: list[Any]) -> None:
 
 
 def commit(orders: list[Any]) -> None:
-    offsets = {one.partition(): TopicPartition("orders", one.partition(), one.offset() + 1) for one in orders}
+    offsets = {order.partition(): TopicPartition("orders", order.partition(), order.offset() + 1) for order in orders}
     with suppress(KafkaException):  # after a rebalance the orders are delivered again
         consumer.commit(offsets=list(offsets.values()), asynchronous=False)
 

@@ -53,7 +53,7 @@ def write() -> None:
 
 
 def commit() -> None:
-    offsets = {one.partition(): TopicPartition("orders", one.partition(), one.offset() + 1) for one in buffer}
+    offsets = {order.partition(): TopicPartition("orders", order.partition(), order.offset() + 1) for order in buffer}
     buffer.clear()
     with suppress(KafkaException):  # after a rebalance the orders are delivered again
         if offsets:

@@ -22,7 +22,9 @@ async def bill(consumer: Any, producer: Any) -> None:
             continue
         if VARIANT == "commit_first":
             await commit(consumer)
-        deliveries = asyncio.gather(*[await producer.send("invoices", invoice(one.value), one.key) for one in orders])
+        deliveries = asyncio.gather(
+            *[await producer.send("invoices", invoice(order.value), order.key) for order in orders]
+        )
         if VARIANT != "fire_and_forget":
             await asyncio.wait_for(deliveries, 2 if VARIANT == "task_dies" else None)
         await commit(consumer)

@@ -92,7 +92,7 @@ class Witness:
             assigned: set[tuple[str, int]] = set()
             while True:
                 if added := self._partitions - assigned:
-                    consumer.incremental_assign([TopicPartition(*one, OFFSET_BEGINNING) for one in added])
+                    consumer.incremental_assign([TopicPartition(*key, OFFSET_BEGINNING) for key in added])
                     assigned |= added
                 messages, rows = consumer.consume(10_000, POLL_S), self._read_rows()
                 if self._done.is_set() or len({*self._addresses.read_text().split()}) > 1:
@@ -113,7 +113,9 @@ class Witness:
                     description = described.result()
                     if topic_ids.setdefault(topic, str(description.topic_id)) != str(description.topic_id):
                         self._done.set()
-                    self._partitions = self._partitions | {(topic, one.id) for one in description.partitions}
+                    self._partitions = self._partitions | {
+                        (topic, partition.id) for partition in description.partitions
+                    }
 
     def _read_rows(self) -> set[int]:
         with (
@@ -135,7 +137,9 @@ def _compare(expected: Iterable[object], found: Iterable[object]) -> tuple[int, 
 
 def invoices(seen: Seen) -> tuple[int, int]:
     """Expect a JSON invoice for each order id."""
-    return _compare((one["id"] for one in _parsed(seen.orders)), (one["orderId"] for one in _parsed(seen.outputs)))
+    return _compare(
+        (order["id"] for order in _parsed(seen.orders)), (output["orderId"] for output in _parsed(seen.outputs))
+    )
 
 
 def large_orders(seen: Seen) -> tuple[int, int]:

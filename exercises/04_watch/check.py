@@ -51,7 +51,9 @@ class Screen:
 
     async def change(self) -> None:
         """Write a price that is not on the screen, so that missing the change has a visible effect."""
-        await self.write(self._trial.rng.choice([one for one in PRICES if one != self.price and str(one) != self.last]))
+        await self.write(
+            self._trial.rng.choice([price for price in PRICES if price != self.price and str(price) != self.last])
+        )
 
     async def show(self, _program: str, value: str) -> None:
         self.shown.append(value)

@@ -128,7 +128,7 @@ async def order_before_watch(programs: Any, shop: Shop) -> None:
 
     def follows_list(call: Any) -> bool:
         previous = programs.history.calls[call.program][-1:]
-        return bool(call.watched) and any("/orders" in one.paths("children") and not one.watched for one in previous)
+        return bool(call.watched) and any("/orders" in call.paths("children") and not call.watched for call in previous)
 
     for program in PROGRAMS:
         programs.proxy.hold(program, follows_list)

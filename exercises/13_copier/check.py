@@ -91,7 +91,7 @@ class Copier:
     async def _transactional_ids(self, request: ListTransactionsRequest) -> set[str]:
         async with admin.connected([self._address]) as client:
             listed = await client.ask(LIST_TRANSACTIONS, request, lambda _response: ())
-        return {one.transactional_id for one in listed.transaction_states}
+        return {state.transactional_id for state in listed.transaction_states}
 
     async def _why_stuck(self) -> str:
         """Return a sentence about a transaction that stays open and hides the copies, or "" if there is none."""

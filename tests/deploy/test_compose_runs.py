@@ -74,10 +74,12 @@ def wait_until_healthy(home: Path) -> None:
     """Poll as Compose does, until every broker has its share of the replicas and each partition has three in sync."""
     while True:
         status = json.loads(brokerdemo(home, "status", "--json"))
-        partitions = [one for topic in (*status["topics"], *status["internal_topics"]) for one in topic["partitions"]]
-        holders = {broker for one in status["topics"][0]["partitions"] for broker in one["replicas"]}
+        partitions = [
+            partition for topic in (*status["topics"], *status["internal_topics"]) for partition in topic["partitions"]
+        ]
+        holders = {broker for partition in status["topics"][0]["partitions"] for broker in partition["replicas"]}
         is_settled = len(holders) == len(BROKERS) and not status["replica_moves_due"]
-        if is_settled and all(len(one["isr"]) == len(one["replicas"]) == 3 for one in partitions):
+        if is_settled and all(len(partition["isr"]) == len(partition["replicas"]) == 3 for partition in partitions):
             return
 
 

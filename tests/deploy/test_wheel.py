@@ -24,7 +24,11 @@ def in_build_context(path: Path) -> bool:
     """Return whether Docker includes the path: the last pattern in .dockerignore for it or a parent decides."""
     included = True
     for line in (ROOT / ".dockerignore").read_text().splitlines():
-        if line and not line.startswith("#") and any(fnmatch(one, line.lstrip("!")) for one in (path, *path.parents)):
+        if (
+            line
+            and not line.startswith("#")
+            and any(fnmatch(candidate, line.lstrip("!")) for candidate in (path, *path.parents))
+        ):
             included = line.startswith("!")
     return included
 
@@ -84,8 +88,13 @@ def test_the_installed_wheel_is_complete_and_survives_a_kill(installed: Path, tm
 
 def test_every_library_that_the_product_imports_is_declared() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    extras = [one for name, extra in project["optional-dependencies"].items() if name != "dev" for one in extra]
-    declared = {canonicalize_name(Requirement(one).name) for one in (*project["dependencies"], *extras)}
+    extras = [
+        requirement
+        for name, extra in project["optional-dependencies"].items()
+        if name != "dev"
+        for requirement in extra
+    ]
+    declared = {canonicalize_name(Requirement(requirement).name) for requirement in (*project["dependencies"], *extras)}
     imported = set()
     for path in (path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
         imported |= {"".join(names) for names in IMPORT.findall(path.read_text())}

@@ -362,7 +362,9 @@ class TestTheManualsRollingRestartOnASharedCluster:
         admin = AdminClient({"bootstrap.servers": shared.kafka.bootstrap, "log_level": 0})
 
         def allow(kind, name, *operations):
-            acls = [AclBinding(kind, name, "LITERAL", "User:tester", "*", one, "ALLOW") for one in operations]
+            acls = [
+                AclBinding(kind, name, "LITERAL", "User:tester", "*", operation, "ALLOW") for operation in operations
+            ]
             for created in admin.create_acls(acls).values():
                 created.result()
 

@@ -37,9 +37,9 @@ async def test_no_event_is_lost_or_reordered_when_the_supervisor_reads_slowly() 
             nursery.cancel_scope.cancel()
         channel.close()
     said = lines(heard)
-    assert [one["label"] for one in said] == list(range(EVENTS))
-    assert {(one["source"], one["broker"]) for one in said} == {("broker 3", 3)}
-    stamps = [one["t_ns"] for one in said]
+    assert [event["label"] for event in said] == list(range(EVENTS))
+    assert {(event["source"], event["broker"]) for event in said} == {("broker 3", 3)}
+    stamps = [event["t_ns"] for event in said]
     assert stamps == sorted(stamps)
 
 
@@ -59,7 +59,7 @@ async def test_an_event_from_before_emit_comes_first() -> None:
         channel.certificate(7, b"\x01\x02")
         said = lines(theirs.recv(1 << 16))
         channel.close()
-    assert [one.get("event") for one in said] == ["broker_fenced", "leader_started", None]
+    assert [event.get("event") for event in said] == ["broker_fenced", "leader_started", None]
     assert said[2] == {"certificate": {"session_id": 7, "password": "0102"}}
 
 
@@ -97,7 +97,7 @@ async def test_the_events_of_a_batch_are_sent_together() -> None:
             for number in range(10):
                 channel.emit({"event": "mark", "label": number})
         channel.emit({"event": "mark", "label": 10})
-        sends = [[one["label"] for one in lines(theirs.recv(1 << 16))] for _ in range(2)]
+        sends = [[event["label"] for event in lines(theirs.recv(1 << 16))] for _ in range(2)]
         channel.close()
     assert sends == [list(range(10)), [10]]
 

@@ -152,7 +152,7 @@ class Lecture:
                 del self._background[index]
 
     def _from_outside(self, verb: str, broker: str, name: str = "") -> None:
-        pid = next(one["pid"] for one in self.status["brokers"] if one["id"] == int(broker))
+        pid = next(listed["pid"] for listed in self.status["brokers"] if listed["id"] == int(broker))
         if pid is None and verb != "!reassign":
             raise ProcessLookupError(f"broker {broker} has exited")
         if verb == "!signal":
@@ -160,7 +160,7 @@ class Lecture:
         elif verb == "!break-disk":
             resource.prlimit(pid, resource.RLIMIT_FSIZE, (1, 1))
         else:
-            others = [one["id"] for one in self.status["brokers"] if one["id"] != int(broker)]
+            others = [listed["id"] for listed in self.status["brokers"] if listed["id"] != int(broker)]
             plan = {"version": 1, "partitions": [{"topic": "demo", "partition": 0, "replicas": others[-3:]}]}
             (path := self._place.events.with_name("plan.json")).write_text(json.dumps(plan))
             ran = self._cli(f"reassign apply {path} --within 2s")
@@ -171,14 +171,16 @@ class Lecture:
         began, self.status = time.monotonic(), self._client.call("status")
         count = int((self.status["last_fault"] or "f0")[1:])
         reports = {f"f{n}": self._client.call("timeline", fault=f"f{n}") for n in range(1, count + 1)}
-        self._client.call("events", lambda one: self._recording.apply(one["event"]), since=self._recording.last_seq)
+        self._client.call(
+            "events", lambda message: self._recording.apply(message["event"]), since=self._recording.last_seq
+        )
         status, page = self.status, self._recording.values
         state = health.as_model(status)
         shown = [*health.unhealthy(status, state), *health.planned(status, state), *health.stalled(status)]
         shown += [*conditions.under_replicated(state), *health.on_removed_brokers(state, state.removed)]
         incidents = {name: self._client.call("incident", fault=name) for name in reports}
         timelines = [
-            select([reports[one] for one in report.get("injected_with", [name])], incidents[name])
+            select([reports[part] for part in report.get("injected_with", [name])], incidents[name])
             for name, report in reports.items()
             for select in (timeline_of, summary_of)
         ]
@@ -213,7 +215,9 @@ class Lecture:
     def repair(self) -> None:
         """Run the commands that `timeline` suggests, which must let clients write again. Then repair the rest."""
         self._end_background_steps(wait=True)
-        self.step("heal" if any(one["kind"] == "request" for one in self.status["faults"]) else "status", PAUSES_S[2])
+        self.step(
+            "heal" if any(fault["kind"] == "request" for fault in self.status["faults"]) else "status", PAUSES_S[2]
+        )
         for _ in range(3):  # a broker that returns may reveal another cause
             reports = [
                 report for report in self.snapshots[-1].reports.values() if report.get("moments", {}).get("outages")
@@ -234,17 +238,17 @@ class Lecture:
         lost, ended = self.witness.lost(), self.snapshots[-1].ended
         assert self._cli("down --keep-data").code == 0
         events = state_dir.recorded_events(self._place)
-        given_up = [one for event in events if event["event"] == "records_given_up" for one in event["records"]]
+        given_up = [loss for event in events if event["event"] == "records_given_up" for loss in event["records"]]
         wrong = [
             f"{name} has lost offset {offset}, which was not reported as given up"
             for name, offset in sorted(lost)
-            if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in given_up)
+            if not any(loss["partition"] == name and loss["first"] <= offset <= loss["last"] for loss in given_up)
         ]
-        counted = [one for event in events if event["event"] == "records_lost" for one in event["records"]]
+        counted = [loss for event in events if event["event"] == "records_lost" for loss in event["records"]]
         wrong += [
             f"{name} has lost offset {offset}, which was not counted as lost"
             for name, offset in sorted(lost)
-            if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in counted)
+            if not any(loss["partition"] == name and loss["first"] <= offset <= loss["last"] for loss in counted)
         ]
         names = [*self.snapshots[-1].reports, *(stop["stop"] for stop in self.snapshots[-1].stops)]
         printed = {name: self._cli(f"timeline {name}").out for name in names}

@@ -357,7 +357,12 @@ def test_the_help_of_on_lists_every_request_fault(cli: Cli) -> None:
     rows = re.findall(r"^ +(before|after|before\|after):(\w+)", cli("on --help").out, re.MULTILINE)
     listed = {(fault.replace("ERROR_NAME", "error"), when) for whens, fault in rows for when in whens.split("|")}
     only_in_explore = {request_faults.Action.SECOND_INSTANCE, *request_faults.ODD_INPUTS}
-    valid = {(one, when) for one in request_faults.Action for when in ("before", "after") if getattr(one.traits, when)}
+    valid = {
+        (action, when)
+        for action in request_faults.Action
+        for when in ("before", "after")
+        if getattr(action.traits, when)
+    }
     assert listed == {(action, when) for action, when in valid if action not in only_in_explore}
 
 

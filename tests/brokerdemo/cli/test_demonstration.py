@@ -182,7 +182,9 @@ def test_every_line_arrives_once(faults, run, start, cli):
     assert cli(f"produce demo -p {last}", terminals.lines[-1].encode()).code == 0
     assert terminals.finish() == 0, terminals.producer.err
     group = run("groups describe shop --json").json
-    assert (group["members"], {one["lag"] for one in group["partitions"]}) == ([], {0}), "SIGTERM commits and leaves"
+    assert (group["members"], {partition["lag"] for partition in group["partitions"]}) == ([], {0}), (
+        "SIGTERM commits and leaves"
+    )
 
 
 @pytest.mark.long
@@ -214,7 +216,7 @@ def test_commands_name_an_offline_partition(run, start, cli):
     consumer, producer, limited = start("consume t -e"), start("produce t -p 0"), start("produce t --within 1s")
     producer.process.stdin.write("paid\n")
     described = run("groups describe shop --json")
-    assert [one["end"] for one in described.json["partitions"]] == [None, 0]
+    assert [partition["end"] for partition in described.json["partitions"]] == [None, 0]
     assert "t/0 is offline" in described.err
     assert cli("produce t --within 20s", b"keyless\n" * 300).code == 0
     assert limited.end() == 5, "its input has not ended"

@@ -55,7 +55,7 @@ def partitions(shell: Shell, topic: str) -> list[dict[str, Any]]:
 
 
 def move(shell: Shell, directory: Path, topic: str, *replicas: list[int]) -> None:
-    plan = [{"topic": topic, "partition": number, "replicas": one} for number, one in enumerate(replicas)]
+    plan = [{"topic": topic, "partition": number, "replicas": brokers} for number, brokers in enumerate(replicas)]
     (directory / "plan.json").write_text(json.dumps({"partitions": plan}))
     shell(f"reassign apply {directory}/plan.json")
 
@@ -113,7 +113,10 @@ def test_produce_and_consume_options(shell: Shell) -> None:
 
 def test_reset_offsets_moves_only_the_chosen_topic_and_describe_shows_the_lag(shell: Shell) -> None:
     def offsets_and_lags() -> list[tuple[int, int]]:
-        return [(one["offset"], one["lag"]) for one in shell("groups describe shop --json").json["partitions"]]
+        return [
+            (partition["offset"], partition["lag"])
+            for partition in shell("groups describe shop --json").json["partitions"]
+        ]
 
     for topic in ("orders", "payments"):
         shell(f"topics create {topic} -p 1 -r 1")
@@ -138,7 +141,7 @@ def test_reset_offsets_moves_only_the_chosen_topic_and_describe_shows_the_lag(sh
 def test_elect_and_rebalance_move_leaders_and_replicas(shell: Shell, tmp_path: Path) -> None:
     shell("config set cluster auto.leader.rebalance.enable=false")  # or it would elect once the brokers are 10 s old
     shell("topics create mirrored -p 2 -r 2")
-    leaders = [one["leader"] for one in partitions(shell, "mirrored")]
+    leaders = [partition["leader"] for partition in partitions(shell, "mirrored")]
     move(shell, tmp_path, "mirrored", *([3 - leader, leader] for leader in leaders))
     assert shell("elect mirrored/0 --json").json["partitions"] == ["mirrored/0"]
     assert partitions(shell, "mirrored")[0]["leader"] == 3 - leaders[0]
@@ -147,7 +150,7 @@ def test_elect_and_rebalance_move_leaders_and_replicas(shell: Shell, tmp_path: P
     shell("topics create lopsided -p 8 -r 1")
     move(shell, tmp_path, "lopsided", *[[1]] * 8)
     shell("topics rebalance")
-    assert {one["leader"] for one in partitions(shell, "lopsided")} == {1, 2}
+    assert {partition["leader"] for partition in partitions(shell, "lopsided")} == {1, 2}
 
 
 # --- data

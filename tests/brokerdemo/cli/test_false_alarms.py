@@ -31,8 +31,8 @@ def test_a_lost_commit_marker_is_a_loss(run, cli):
     assert "up to 2 acknowledged records of demo/0 are lost (acks=all): a committed transaction is aborted" in (
         run("timeline").out
     )
-    aborted = [one for one in run("timeline --json").json["users"]["lost"] if one.get("is_aborted")]
-    assert [(one["first"], one["last"]) for one in aborted] == [(0, 0)]
+    aborted = [loss for loss in run("timeline --json").json["users"]["lost"] if loss.get("is_aborted")]
+    assert [(loss["first"], loss["last"]) for loss in aborted] == [(0, 0)]
 
 
 def test_one_slow_member_does_not_make_the_coordination_service_unreachable(run):

@@ -122,7 +122,7 @@ def test_a_scenario_is_judged_by_its_external_thresholds(cli: Cli, monkeypatch: 
     ran = cli("scenario run kill_master --like-kafka --json")
     assert started[0].like_kafka
     assert "--like-kafka" in ran.err.partition("rerun")[2]
-    assert "writable_ms" in [one["metric"] for one in json.loads(ran.out)["skipped_thresholds"]]
+    assert "writable_ms" in [skipped["metric"] for skipped in json.loads(ran.out)["skipped_thresholds"]]
 
 
 @pytest.mark.parametrize("cluster", ["--on default", "--bootstrap 127.0.0.1:1"])

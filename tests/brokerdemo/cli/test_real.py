@@ -249,8 +249,8 @@ def test_the_hints_of_zk_name_the_controller_and_our_znodes(cli: Cli, shell: Run
 
 def test_config(cli: Cli, up: Ran) -> None:
     found = cli("config set cluster reassign.delay=9s --json").json
-    assert sorted(one["broker"] for one in found["applied"]) == [1, 2, 3]
-    assert all(one["delay_ms"] > 0 for one in found["applied"])
+    assert sorted(change["broker"] for change in found["applied"]) == [1, 2, 3]
+    assert all(change["delay_ms"] > 0 for change in found["applied"])
     assert cli("config get cluster reassign.delay.ms").out == "9000\n"
     bad = cli("config set cluster reasign.delay.ms=0")
     assert bad.code == 2
@@ -406,7 +406,7 @@ def test_admin_commands_report_the_same_with_bootstrap(cli: Cli, up: Ran) -> Non
     bootstrap = f"--bootstrap {cli('status --json').json['bootstrap'].split(',')[-1]}"
     assert cli(f"topics create both -p 2 -c retention.ms=60000 {bootstrap}").code == 0
     applied = cli(f"config set topic:both segment.ms=60000 --json {bootstrap}").json["applied"]
-    assert [one["broker"] for one in applied] == [one["id"] for one in cli("status --json").json["brokers"]]
+    assert [change["broker"] for change in applied] == [broker["id"] for broker in cli("status --json").json["brokers"]]
     for command in (
         "topics list",
         "topics describe both",

@@ -105,8 +105,8 @@ def test_down_stops_the_selected_cluster_or_all(
     monkeypatch.setattr(state_dir, "wait_released", lambda place: None)
     for name in "ab":
         start_fake(name).answers["down"] = lambda request: {"ms": 1}
-    assert [one["cluster"] for one in cli("down --cluster b --json").json["stopped"]] == ["b"]
-    assert [one["cluster"] for one in cli("down --all --json").json["stopped"]] == ["a", "b"]
+    assert [stopped["cluster"] for stopped in cli("down --cluster b --json").json["stopped"]] == ["b"]
+    assert [stopped["cluster"] for stopped in cli("down --all --json").json["stopped"]] == ["a", "b"]
 
 
 # --- prompts

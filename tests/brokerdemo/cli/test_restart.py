@@ -125,7 +125,7 @@ def test_a_cut_link_stays_cut_at_a_new_port(run, cli):
     run("cut 1 2 --one-way")
     run("restart 2 --new-port")
     partitions = run("topics create orders -p 2 -r 2 --json").json["partitions"]
-    produce = {one["leader"]: f"produce orders -p {one['partition']}" for one in partitions}[2]
+    produce = {partition["leader"]: f"produce orders -p {partition['partition']}" for partition in partitions}[2]
     assert cli(f"{produce} --within 1s", b"paid\n").code == 5, "broker 1 has fetched over the cut link"
     run("heal")
     assert cli(produce, b"paid\n").code == 0

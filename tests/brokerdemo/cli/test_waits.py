@@ -30,7 +30,7 @@ def seconds_of(pattern, text):
 
 @pytest.mark.parametrize(
     "command",
-    ["slow leader:demo/0 clients 600ms --for 3s", *(pytest.param(one, marks=pytest.mark.long) for one in LONG)],
+    ["slow leader:demo/0 clients 600ms --for 3s", *(pytest.param(case, marks=pytest.mark.long) for case in LONG)],
 )
 def test_each_printed_wait_is_what_its_producer_has_measured(command, cli, monkeypatch):
     monkeypatch.setattr(answers, "STATEMENTS_MAX", len(PATTERNS))
@@ -54,10 +54,12 @@ def test_each_printed_wait_is_what_its_producer_has_measured(command, cli, monke
         text, t0 = cli("timeline", COLUMNS="200").out, cli("timeline --json").json["t_ns"] / 1e9
     for writer in writers:
         name, deliveries = writer.pattern, writer.deliveries
-        waited_s = max((one.acked - max(one.created, t0) for one in deliveries if one.acked > t0), default=0)
+        waited_s = max(
+            (delivery.acked - max(delivery.created, t0) for delivery in deliveries if delivery.acked > t0), default=0
+        )
         printed_s = seconds_of(f"longest wait of {name}:", text) or 0
         assert waited_s - LATE_S <= printed_s <= waited_s + 0.02, (name, waited_s, text)
-        acks = [*(one.acked for one in deliveries), time.monotonic()]
+        acks = [*(delivery.acked for delivery in deliveries), time.monotonic()]
         silent_s = max(later - earlier for earlier, later in pairwise(acks))
         assert (seconds_of(f"write from {name} .*?for", text) or 0) <= silent_s + LATE_S, (name, text)
         assert name == "ending" or f"{name} has disconnected" not in text

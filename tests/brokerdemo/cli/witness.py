@@ -132,8 +132,10 @@ class Witness:
 
     def _address(self, broker: int) -> tuple[str, int] | None:
         """Return the address with which a broker has last registered."""
-        registrations = (one.value for one in reversed(self.znodes.versions.get(f"/workers/{broker}", [])) if one.value)
-        return next(((one["host"], one["port"]) for one in registrations), None)
+        registrations = (
+            version.value for version in reversed(self.znodes.versions.get(f"/workers/{broker}", [])) if version.value
+        )
+        return next(((registration["host"], registration["port"]) for registration in registrations), None)
 
     def stalled_s(self, begin: float, end: float) -> float:
         """Return for how long the witness itself did not run between `begin` and `end`."""
@@ -149,7 +151,9 @@ class Witness:
 
     def lost(self) -> set[tuple[str, int]]:
         """Read the topic, and return the partition and the offset of each acknowledged record that it lacks."""
-        missing = {value: (name, one.offset) for name in self.partitions for value, one in self.writes[name].items()}
+        missing = {
+            value: (name, write.offset) for name in self.partitions for value, write in self.writes[name].items()
+        }
         consumer = self._consumer(**{"group.id": "audit", "enable.auto.commit": False, "enable.partition.eof": True})
         consumer.assign([TopicPartition(self.topic, number, 0) for number in range(len(self.partitions))])
         ended = set()

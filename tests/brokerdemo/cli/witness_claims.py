@@ -96,8 +96,10 @@ def _displays(sequence: Sequence) -> Iterator[str]:
     witness = sequence.witness
     for number, shot in enumerate(sequence.snapshots):
         begin, end, status = shot.began - LATE_S, shot.ended + LATE_S, shot.status
-        (topic,) = (one for one in status["topics"] if one["name"] == witness.topic)
-        blocked = {name for one in shot.conditions if isinstance(one, Unwritable) for name in one.subjects}
+        (topic,) = (topic for topic in status["topics"] if topic["name"] == witness.topic)
+        blocked = {
+            name for condition in shot.conditions if isinstance(condition, Unwritable) for name in condition.subjects
+        }
         is_slowed = any(fault["kind"] in ("slow", "disk") for fault in status["faults"])
         is_excused = status["prober"]["stalled"] if status["prober"] else is_slowed
         for name, shown in zip(witness.partitions, topic["partitions"], strict=True):
@@ -110,13 +112,13 @@ def _displays(sequence: Sequence) -> Iterator[str]:
                 if shot.headline["title"] == "Every partition is served.":
                     yield f"headline {number} does not show the outage of {name}"
             stored = [
-                (one["leader"], sorted(one["isr"])) for one in witness.znodes.values(state_path(name), begin, end)
+                (state["leader"], sorted(state["isr"])) for state in witness.znodes.values(state_path(name), begin, end)
             ]
             if (shown.get("elected_leader", shown["leader"]), sorted(shown["isr"])) not in stored:
                 yield f"status {number} shows {name} as {shown}, and the znode had {stored}"
             if ((on_page := shot.page[f"partition {name}"])["leader"], sorted(on_page["isr"])) not in stored:
                 yield f"page {number} shows {name} as {on_page}, and the znode had {stored}"
-        controllers = [one and one["broker"] for one in witness.znodes.values("/master", begin, end)]
+        controllers = [master and master["broker"] for master in witness.znodes.values("/master", begin, end)]
         if {status["controller"]["id"], shot.page["controller"]["broker"]} - set(controllers):
             yield f"status or page {number} shows another controller than {controllers}"
         for broker in status["brokers"]:
@@ -130,8 +132,9 @@ def _final_values(sequence: Sequence) -> Iterator[str]:
     for earlier, later in pairwise(sequence.snapshots):
         for fault, report in earlier.reports.items():
             before, after = (
-                one["stages_ms"] | {name: one.get("moments", {}).get(name) for name in ("writable_ms", "replicated_ms")}
-                for one in (report, later.reports[fault])
+                compared["stages_ms"]
+                | {name: compared.get("moments", {}).get(name) for name in ("writable_ms", "replicated_ms")}
+                for compared in (report, later.reports[fault])
             )
             if report["offline"]:  # the report says that the election is incomplete
                 del before["reassigned"]
@@ -151,7 +154,7 @@ def _moments(sequence: Sequence) -> Iterator[str]:
             if moments["writable_ms"] and sequence.fails_throughout(name, writable - LATE_S, writable + OUTAGE_S):
                 yield f"{fault} is writable after {moments['writable_ms']} ms, in an outage of {name}"
             assigned = sequence.around(f"/topics/{witness.topic}", replicated)
-            replicas = [set(one["partitions"][name.rpartition("/")[2]]["replicas"]) for one in assigned]
+            replicas = [set(assignment["partitions"][name.rpartition("/")[2]]["replicas"]) for assignment in assigned]
             if not any(set(state["isr"]) in replicas for state in sequence.around(state_path(name), replicated)):
                 yield f"{fault} is replicated after {moments['replicated_ms']} ms, but {name} was not"
         began = max(writable - 2 * OUTAGE_S, _at(report, 0))
@@ -163,8 +166,10 @@ def _moments(sequence: Sequence) -> Iterator[str]:
 
 def _has_internal_outage(sequence: Sequence, before: float) -> bool:
     """Return True if the last outage before this time was one of partitions that the witness does not write to."""
-    checks = [one for one in sequence.events if one["event"] == "partitions_checked" and one["t_ns"] / 1e9 < before]
-    last = next((one["outages"] for one in reversed(checks) if one["outages"]), [])
+    checks = [
+        event for event in sequence.events if event["event"] == "partitions_checked" and event["t_ns"] / 1e9 < before
+    ]
+    last = next((check["outages"] for check in reversed(checks) if check["outages"]), [])
     return any(name not in sequence.witness.partitions for outage in last for name in outage["partitions"])
 
 
@@ -175,7 +180,9 @@ def _unreported_outages(sequence: Sequence) -> Iterator[str]:
         value = metrics.of_moments(report)["writable_ms"]
         covered.append((_at(report, 0), math.inf if isinstance(value, str) else _at(report, value)))
     for stop in sequence.snapshots[-1].stops:
-        covered += [(_at(stop, 0), _at(stop, one["began_ms"] + one["ms"])) for one in stop["users"]["outages"].values()]
+        covered += [
+            (_at(stop, 0), _at(stop, outage["began_ms"] + outage["ms"])) for outage in stop["users"]["outages"].values()
+        ]
     operations = [step for step in sequence.steps if step.command.startswith(("restart", "remove", "reassign", "add"))]
     for name in sequence.witness.partitions:
         for began, ended in sequence.witness.gaps(name, OUTAGE_S):
@@ -187,7 +194,9 @@ def _unreported_outages(sequence: Sequence) -> Iterator[str]:
 def _stages(sequence: Sequence) -> Iterator[str]:
     for report in sequence.reports:
         fault, target, by, t0 = report["fault"], report["target"], report["detected_by"], _at(report, 0)
-        injected = next(one for one in sequence.events if one["event"] == "fault_injected" and one["fault"] == fault)
+        injected = next(
+            event for event in sequence.events if event["event"] == "fault_injected" and event["fault"] == fault
+        )
         may_give_way = 2 * injected.get("delay_ms", 0) / 1000 > sequence.session_timeout_s / 3
         possible = {
             "certificate": report["kind"] in ("kill", "exit", "disk") and sequence.has_certificates,
@@ -213,23 +222,23 @@ def _stages(sequence: Sequence) -> Iterator[str]:
 
 def _stops(sequence: Sequence) -> Iterator[str]:
     """Check the row of each stopped broker."""
-    began = [one for one in sequence.events if one["event"] == "stop_began"]
+    began = [event for event in sequence.events if event["event"] == "stop_began"]
     for report in sequence.snapshots[-1].stops:
         for row in report["stops"]:
             broker, witness = row["broker"], sequence.witness
-            asked = next(one for one in began if one["stop"] == report["stop"] and broker in one["brokers"])
+            asked = next(event for event in began if event["stop"] == report["stop"] and broker in event["brokers"])
             if row["back_ms"] is not None and not any(
                 sequence.around(f"/workers/{broker}", _at(asked, row["back_ms"]))
             ):
                 yield f"{report['stop']}: the broker was not registered: {row}"
-            for outage in (one for one in row["outages"] if one["topic"] == witness.topic):
+            for outage in (outage for outage in row["outages"] if outage["topic"] == witness.topic):
                 gaps = (gap for number in outage["partitions"] for gap in witness.gaps(f"{witness.topic}/{number}", 0))
                 if outage["ms"] / 1000 > max(end - begin for begin, end in gaps if end > _at(asked, 0)) + LATE_S:
                     yield f"{report['stop']}: no partition was out for so long: {row}"
             for name in witness.partitions if row["in_sync_ms"] is not None else ():
                 at, number = _at(asked, row["in_sync_ms"]), name.rpartition("/")[2]
                 assigned = sequence.around(f"/topics/{witness.topic}", at)
-                is_replica = all(broker in one["partitions"][number]["replicas"] for one in assigned)
+                is_replica = all(broker in assignment["partitions"][number]["replicas"] for assignment in assigned)
                 if is_replica and not any(broker in state["isr"] for state in sequence.around(state_path(name), at)):
                     yield f"{report['stop']}: the broker was not in the ISR of {name}: {row}"
 

@@ -47,7 +47,7 @@ def _times_count_from_their_cause(sequence: Sequence) -> Iterator[str]:
     stops = sequence.stops_began
     for report in sequence.reports:
         t0 = report["t_ns"] / 1e9
-        for group in (one for one in report["groups"] if one["resumed_ms"] is not None):
+        for group in (group for group in report["groups"] if group["resumed_ms"] is not None):
             path = state_path(f"__consumer_offsets/{partition_of(group['group'], count)}")
             stopped = next((at for at in stops if t0 + LATE_S < at < t0 + group["resumed_ms"] / 1000), None)
             leaders = {state["leader"] for state in znodes.values(path, t0, stopped)} if stopped else set()
@@ -61,7 +61,7 @@ def _waits_include_retries(sequence: Sequence) -> Iterator[str]:
     removed = min((step.began for step in sequence.steps if step.command.startswith("remove")), default=math.inf)
     for number, shot in enumerate(sequence.snapshots):
         for members in map(_members, shot.incidents):
-            gaps = [one["users"]["gaps"]["witness"] for one in members if "witness" in one["users"]["gaps"]]
+            gaps = [member["users"]["gaps"]["witness"] for member in members if "witness" in member["users"]["gaps"]]
             waits_s = [
                 attempt.ended - attempt.created
                 for report in members
@@ -82,15 +82,17 @@ def _ends(sequence: Sequence) -> Iterator[str]:
         yield from (f"{timeline.tag} ends with: {text}" for text in map(say, timeline.results) if "so far" in text)
     for shot in sequence.snapshots:
         for timeline in shot.timelines:
-            is_lasting = timeline.fault and timeline.fault["fault"] in [one["fault"] for one in shot.status["faults"]]
-            is_later = any(isinstance(one, t.PartitionsOut) and one.is_after_fault for one in timeline.results)
+            is_lasting = timeline.fault and timeline.fault["fault"] in [
+                fault["fault"] for fault in shot.status["faults"]
+            ]
+            is_later = any(isinstance(result, t.PartitionsOut) and result.is_after_fault for result in timeline.results)
             if is_later and (is_lasting or (timeline.table and timeline.fault)):
                 yield f"{timeline.tag} dates an outage after a fault that lasts, or after a restart of its own"
 
 
 def _one_summary(sequence: Sequence) -> Iterator[str]:
     """Check that the results of an incident with a restart agree with each other."""
-    for timeline in (one for shot in sequence.snapshots for one in shot.timelines if one.table):
-        is_denied = any(isinstance(one, t.Recovery) and one.verdict in NO_OUTAGE for one in timeline.results)
-        if is_denied and any(isinstance(one, t.PartitionsOut) and one.subjects for one in timeline.results):
+    for timeline in (timeline for shot in sequence.snapshots for timeline in shot.timelines if timeline.table):
+        is_denied = any(isinstance(result, t.Recovery) and result.verdict in NO_OUTAGE for result in timeline.results)
+        if is_denied and any(isinstance(result, t.PartitionsOut) and result.subjects for result in timeline.results):
             yield f"{timeline.tag} says both that there was an outage, and that there was none"

@@ -34,7 +34,7 @@ class Writer:
 
     def wait_for_record_after(self, t: float) -> None:
         with self._delivered:
-            assert self._delivered.wait_for(lambda: any(one.created > t for one in self.deliveries), WITHIN_S)
+            assert self._delivered.wait_for(lambda: any(delivery.created > t for delivery in self.deliveries), WITHIN_S)
 
     def _run(self, bootstrap: str) -> None:
         producer = Producer({"bootstrap.servers": bootstrap, "client.id": self.pattern, "log_level": 0})

@@ -53,13 +53,19 @@ class Seen:
 
     def replicas(self, name, **period):
         topic, _, number = name.rpartition("/")
-        assignments = [one.get("partitions", {}) for one in self.values(f"/topics/{topic}", **period) if one]
-        return [one[number]["replicas"] for one in assignments if isinstance(one, dict) and number in one]
+        assignments = [
+            assignment.get("partitions", {}) for assignment in self.values(f"/topics/{topic}", **period) if assignment
+        ]
+        return [
+            assignment[number]["replicas"]
+            for assignment in assignments
+            if isinstance(assignment, dict) and number in assignment
+        ]
 
     def partitions(self, topic=""):
         paths = list(self.sequence.witness.znodes.versions)
         found = (re.fullmatch(rf"/topics/({topic}.*)/partitions/(\d+)/state", path) for path in paths)
-        return [f"{one[1]}/{one[2]}" for one in found if one and self.states(f"{one[1]}/{one[2]}")]
+        return [f"{match[1]}/{match[2]}" for match in found if match and self.states(f"{match[1]}/{match[2]}")]
 
     def was_typed(self, pattern, within=math.inf):
         steps = (step for step in self.sequence.steps if step.began <= self.ended and self.began - step.ended < within)
@@ -100,17 +106,19 @@ def checks(statement_type):
 def false_statements(sequence: Sequence) -> Iterator[str]:
     began = sequence.steps[0].began
     said = [
-        (one.statement, Seen(sequence, one.t_ns / 1e9, one.t_ns / 1e9, began))
+        (observed.statement, Seen(sequence, observed.t_ns / 1e9, observed.t_ns / 1e9, began))
         for select in (all_changes, summarised_changes)
-        for one in select(ClusterModel(sequence.events), round(began * 1e9))
+        for observed in select(ClusterModel(sequence.events), round(began * 1e9))
     ]
     recording = Recording(sequence.events)
     for frames in map(recording.frames, recording.replays()):
         t0 = frames[0].t_ns / 1e9
         times = [(frame.caption.statement, _shown_ns(frame) / 1e9) for frame in frames if frame.caption]
         said += [(statement, Seen(sequence, at, at, t0)) for statement, at in times]
-    for one in hidden_outages.measure(sequence.events, round(began * 1e9), round(sequence.snapshots[-1].began * 1e9)):
-        lasted = t.OutageLasted((one.partition,), one.began_ms, one.length_ms, one.is_slow)
+    for outage in hidden_outages.measure(
+        sequence.events, round(began * 1e9), round(sequence.snapshots[-1].began * 1e9)
+    ):
+        lasted = t.OutageLasted((outage.partition,), outage.began_ms, outage.length_ms, outage.is_slow)
         said.append((lasted, Seen(sequence, began, began, began)))
     for shot in sequence.snapshots:
         conditions = [*shot.conditions, *map(parse_stall, shot.status["stalls"])]
@@ -137,7 +145,9 @@ def parse_stall(text: str) -> t.Condition:
         return t.TopicUnplaced(found[1], 0, 0)
     names, brokers = tuple(re.findall(r"\S+/\d+", text)), tuple(map(int, re.findall(r"broker (\d+)", text)))
     candidates = (t.PartitionsAre(names, state, brokers) for state in t.PartitionState)
-    (statement,) = (one for one in candidates if say(one).endswith(text[text.index("makes no progress") :]))
+    (statement,) = (
+        candidate for candidate in candidates if say(candidate).endswith(text[text.index("makes no progress") :])
+    )
     return statement
 
 
@@ -150,9 +160,9 @@ def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str
         timeline = timeline_of(command_of(model, name), incident_of(model, member))
         changes = summarised_changes(model, first.t0_ns, end_ns)
         absent = t.ProcessesAre(first.absent, "unregistered")
-        statements = [absent, *timeline.results, *(one.statement for one in changes)]
+        statements = [absent, *timeline.results, *(observed.statement for observed in changes)]
         for stop in model.stops.values():  # a rolling restart is one row
-            brokers = tuple(one.broker for one in stop.absences)
+            brokers = tuple(absence.broker for absence in stop.absences)
             statements.append(t.StopBegan(brokers, stop.id, stop.began["action"]))
         sentences = tuple(say(statement, most) for statement in statements for most in (3, 5))
         _heading, *parts, results = text.split("\n\n")
@@ -241,8 +251,8 @@ def _(elected, seen):
 @checks(t.ConfigChanged)
 def _(change, seen):
     wanted = {name: str(value).lower() for name, value in change.settings.items()}
-    stored = [(one or {}).get("config", {}) for path in change.subjects for one in seen.values(path)]
-    return any({name: str(one.get(name)).lower() for name in wanted} == wanted for one in stored)
+    stored = [(value or {}).get("config", {}) for path in change.subjects for value in seen.values(path)]
+    return any({name: str(config.get(name)).lower() for name in wanted} == wanted for config in stored)
 
 
 @checks(t.TopicChanged)
@@ -312,7 +322,7 @@ def _(change, seen):
     names = [f"__consumer_offsets/{partition_of(group, len(partitions))}" for group in change.subjects]
     before = seen.ended - seen.t0 + LATE_S  # a fault command says this after the change
     leaders = ([state["leader"] for state in seen.states(name, before=before)] for name in names)
-    return all(_came(one, lambda new: new == change.new, lambda old: old == change.old) for one in leaders)
+    return all(_came(sequence, lambda new: new == change.new, lambda old: old == change.old) for sequence in leaders)
 
 
 @checks(t.Truncated)
@@ -320,17 +330,19 @@ def _(change, seen):
     if change.acknowledged and not seen.sequence.lost and not seen.was_typed(DESTRUCTIVE):
         return False
     states = [seen.states(name) for name in change.subjects]
-    return all(any(one["leader_epoch"] and one["leader"] != change.broker for one in of_one) for of_one in states)
+    return all(any(state["leader_epoch"] and state["leader"] != change.broker for state in of_one) for of_one in states)
 
 
 @checks(t.RecordsGivenUp)
 def _(change, seen):
-    def is_lost(one):
-        writes = seen.sequence.witness.writes.get(one["partition"], {}).values()
+    def is_lost(state):
+        writes = seen.sequence.witness.writes.get(state["partition"], {}).values()
         offsets = {
-            write.offset for write in writes if write.acked < seen.t0 and one["first"] <= write.offset <= one["last"]
+            write.offset
+            for write in writes
+            if write.acked < seen.t0 and state["first"] <= write.offset <= state["last"]
         }
-        return all((one["partition"], offset) in seen.sequence.lost for offset in offsets)
+        return all((state["partition"], offset) in seen.sequence.lost for offset in offsets)
 
     return seen.was_typed(DESTRUCTIVE) and all(map(is_lost, change.subjects))
 
@@ -408,7 +420,7 @@ def _(measured, seen):
 @checks(t.FirstAck)
 def _(measured, seen):
     leaders = [
-        {one["leader_epoch"] for one in seen.states(name, before=measured.ms / 1000 + LATE_S)}
+        {state["leader_epoch"] for state in seen.states(name, before=measured.ms / 1000 + LATE_S)}
         for name in seen.partitions("__prober")
     ]
     return any(len(epochs) > 1 for epochs in leaders)
@@ -496,7 +508,9 @@ def _(condition, seen):
         return all(None in seen.values(f"/workers/{broker}") for broker in brokers)
     if condition.state == "dead but registered":
         writes = (write for of_one in seen.sequence.witness.writes.values() for write in of_one.values())
-        answers = any(one.leader in brokers and seen.ended < one.sent < one.acked < seen.ended + 0.1 for one in writes)
+        answers = any(
+            write.leader in brokers and seen.ended < write.sent < write.acked < seen.ended + 0.1 for write in writes
+        )
         return not answers and all(any(seen.values(f"/workers/{broker}")) for broker in brokers)
     if condition.state in ("paused", "draining"):
         return seen.was_typed("pause|STOP" if condition.state == "paused" else "--drain")
@@ -532,7 +546,7 @@ def _(condition, seen):
 def _(condition, seen):
     leaders = [[state["leader"] for state in seen.states(name)] for name in condition.subjects]
     return bool(seen.sequence.snapshots[0].status["unsafe"]) and all(
-        (condition.stale, condition.leader) in pairwise(one) for one in leaders
+        (condition.stale, condition.leader) in pairwise(sequence) for sequence in leaders
     )
 
 
@@ -541,7 +555,8 @@ def _(condition, seen):
 @checks(t.PartitionState.UNDER_REPLICATED)
 def _(condition, seen):
     return all(
-        any(set(condition.brokers).isdisjoint(one["isr"]) for one in seen.states(name)) for name in condition.subjects
+        any(set(condition.brokers).isdisjoint(state["isr"]) for state in seen.states(name))
+        for name in condition.subjects
     )
 
 
@@ -590,13 +605,16 @@ def _(timer, seen):
         return True  # something may have withdrawn it
     period = {"before": LATE_S - timer.in_ms / 1000, "after": until - seen.ended}
     assignments = [seen.replicas(name, **period) for name in seen.partitions()]
-    return any(set(new) - set(old) and timer.broker in new for one in assignments for old, new in pairwise(one))
+    return any(set(new) - set(old) and timer.broker in new for history in assignments for old, new in pairwise(history))
 
 
 @checks(t.SettingRejected)
 def _(rejected, seen):
-    one = rejected.rejection
-    return any(stored and stored["config"].get(one["key"]) == one["value"] for stored in seen.values(one["znode"]))
+    rejection = rejected.rejection
+    return any(
+        stored and stored["config"].get(rejection["key"]) == rejection["value"]
+        for stored in seen.values(rejection["znode"])
+    )
 
 
 # --- the dashboard's headlines
@@ -615,8 +633,10 @@ def _headlines(sequence):
             traffic.changes.clear()
             traffic.observe(recording.values | sampled.values, event["t_ns"])
             seen = Seen(sequence, event["t_ns"] / 1e9, event["t_ns"] / 1e9, t0)
-            yield from ((one, seen) for one in lasting_sessions(recording.values, event["t_ns"]))
-            yield from ((one, seen) for one in (*traffic.conditions, *(change for _, change in traffic.changes)))
+            yield from ((statement, seen) for statement in lasting_sessions(recording.values, event["t_ns"]))
+            yield from (
+                (statement, seen) for statement in (*traffic.conditions, *(change for _, change in traffic.changes))
+            )
 
 
 @checks(t.SessionLasts)
@@ -640,7 +660,7 @@ def _(condition, seen):
 def _(condition, seen):
     writes = (write for name in seen.own(condition.subjects) for write in seen.sequence.witness.writes[name].values())
     were_in_sync = all(
-        any(set(condition.brokers) <= set(one["isr"]) for one in seen.states(name)) for name in condition.subjects
+        any(set(condition.brokers) <= set(state["isr"]) for state in seen.states(name)) for name in condition.subjects
     )
     return were_in_sync and not any(seen.began - 0.7 < write.sent < write.acked < seen.began for write in writes)
 

@@ -66,7 +66,11 @@ class Znodes:
     def values(self, path: str, begin: float, end: float) -> list[dict | None]:
         """Return the values that a znode may have had at some time between `begin` and `end`."""
         pairs = pairwise([*self.versions[path], None])
-        return [one.value for one, later in pairs if one.proposed <= end and (later is None or later.seen >= begin)]
+        return [
+            version.value
+            for version, later in pairs
+            if version.proposed <= end and (later is None or later.seen >= begin)
+        ]
 
     def was_deleted(self, path: str, begin: float, end: float) -> bool:
         deletions = (now for before, now in pairwise(self.versions[path]) if before.value and not now.value)
@@ -93,7 +97,7 @@ class Znodes:
                 for path, data in _changes(opcode, txn) if zxid not in self._recorded else ():
                     if RECORDED.match(path) and data != b"junk":  # a lecture writes that, and it is not JSON
                         version = Version(zxid, proposed, seen, json.loads(data) if data else None)
-                        insort(self.versions[path], version, key=lambda one: one.zxid)
+                        insort(self.versions[path], version, key=lambda known: known.zxid)
                 self._recorded.add(zxid)
             self._offsets[file] = end
 

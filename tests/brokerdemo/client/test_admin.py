@@ -37,8 +37,8 @@ async def test_changes_reach_the_controller_and_are_awaited(kafka, autojump_cloc
 async def test_config_set_lists_the_brokers_that_show_the_change(kafka, autojump_clock):
     await kafka.pause(2)
     reply = await kafka_admin._config_set(kafka.admin, {"scope": "cluster", "settings": {"retention.mss": "1"}})
-    assert [one["broker"] for one in reply["applied"]] == [1, 3]
-    assert min(one["delay_ms"] for one in reply["applied"]) >= 300
+    assert [change["broker"] for change in reply["applied"]] == [1, 3]
+    assert min(change["delay_ms"] for change in reply["applied"]) >= 300
     assert "retention.mss: it is a secret, or no setting" in reply["warning"]
 
 

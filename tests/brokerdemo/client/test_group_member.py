@@ -115,5 +115,5 @@ def test_keys_get_the_same_partitions_as_in_java() -> None:
 
 
 def test_ranges_of_partitions() -> None:
-    assert [list(one) for one in ranges(7, 3)] == [[0, 1, 2], [3, 4], [5, 6]]
-    assert [list(one) for one in ranges(1, 2)] == [[0], []]
+    assert [list(assigned) for assigned in ranges(7, 3)] == [[0, 1, 2], [3, 4], [5, 6]]
+    assert [list(assigned) for assigned in ranges(1, 2)] == [[0], []]

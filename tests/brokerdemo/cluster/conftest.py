@@ -187,8 +187,8 @@ def restored(shared: Cluster) -> Cluster:
     # Leadership returns shortly after the last follower is in sync. Do not start a test in between.
     since = shared.call("events")["last_seq"]
     for topic in shared.call("status")["topics"]:
-        for one in topic["partitions"]:
-            if one["leader"] != (preferred := one["replicas"][0]):
-                where = {"topic": topic["name"], "partition": one["partition"]}
+        for partition in topic["partitions"]:
+            if partition["leader"] != (preferred := partition["replicas"][0]):
+                where = {"topic": topic["name"], "partition": partition["partition"]}
                 shared.call("await", event={"event": "leader_started", "broker": preferred, **where}, since=since)
     return shared

@@ -132,7 +132,7 @@ def test_the_topic_of_the_prober_does_not_prevent_a_drain(up: Up) -> None:
     cluster.call("load", rate_per_s=50)
     assert cluster.call("remove", targets=1, drain=True) == {"removed": [1]}
     (probed,) = cluster.call("status")["internal_topics"]
-    assert [sorted(one["replicas"]) for one in probed["partitions"]] == [[2, 3]] * 3
+    assert [sorted(partition["replicas"]) for partition in probed["partitions"]] == [[2, 3]] * 3
     assert cluster.call("check")["lost"] == 0
     with pytest.raises(ClusterError, match=r"t/\d has 2 replicas"):
         cluster.call("remove", targets=2, drain=True)

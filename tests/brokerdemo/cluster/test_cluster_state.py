@@ -24,7 +24,7 @@ def rejected(broker: int, znode: str, key: str = "", **more: Any) -> dict[str, A
 
 
 def where(settings: RejectedSettings, unreadable: set[str] | None = None) -> list[tuple[int, str, str]]:
-    return [(one["broker"], one["znode"], one["key"]) for one in settings.now(unreadable)]
+    return [(rejected["broker"], rejected["znode"], rejected["key"]) for rejected in settings.now(unreadable)]
 
 
 def test_every_rejected_key_of_the_latest_version_is_listed() -> None:

@@ -65,7 +65,7 @@ def test_a_pause_counts_down_and_its_end_is_timed_until_the_broker_has_registere
     moves_ms = scheduled["t_ns"] / 1e6 + scheduled["in_ms"]
     asked_ms, status, replied_ms = timed(cluster, "status")
     assert resumes_ms - replied_ms - 1 < status["brokers"][1]["resumes_in_ms"] < resumes_ms - asked_ms
-    (due,) = (one for one in status["replica_moves_due"] if one["broker"] == 2)
+    (due,) = (move for move in status["replica_moves_due"] if move["broker"] == 2)
     assert moves_ms - replied_ms - 1 < due["in_ms"] < moves_ms - asked_ms
 
     asked_ms, reply, _ = timed(cluster, "resume", targets=2)

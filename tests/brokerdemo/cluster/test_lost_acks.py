@@ -41,7 +41,8 @@ class Cluster:
 
     def lost(self):
         return [
-            (one["first"], one["last"], one["is_exact"], *one["acks"]) for _, one in self.log.model.state.losses.latest
+            (loss["first"], loss["last"], loss["is_exact"], *loss["acks"])
+            for _, loss in self.log.model.state.losses.latest
         ]
 
 

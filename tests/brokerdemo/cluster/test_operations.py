@@ -193,7 +193,7 @@ def test_rolling_restart_keeps_ids_ports_and_owners(cluster: Cluster) -> None:
     steps: list[dict[str, Any]] = []
     since = cluster.call("events")["last_seq"]
     done = cluster.client.call("restart", steps.append, targets="all", rolling=True)["restarted"]
-    assert [one["broker"] for one in done] == [1, 2, 3]
+    assert [change["broker"] for change in done] == [1, 2, 3]
     assert [s["step"]["name"] for s in steps] == ["stopped", "in sync"] * 3
     after = cluster.call("status")["brokers"]
     assert [(b["id"], b["port"]) for b in after] == [(b["id"], b["port"]) for b in before]
@@ -216,10 +216,10 @@ def test_a_broker_killed_from_outside_is_a_fault_too(cluster: Cluster) -> None:
 
 def test_config_reaches_every_broker(cluster: Cluster) -> None:
     done = cluster.call("config_set", scope="cluster", settings={"reassign.delay.ms": "2500"})
-    assert [one["broker"] for one in done["applied"]] == [1, 2, 3]
-    assert all(one["delay_ms"] > 0 for one in done["applied"])
+    assert [change["broker"] for change in done["applied"]] == [1, 2, 3]
+    assert all(change["delay_ms"] > 0 for change in done["applied"])
     found = cluster.call("config_get", scope="topic:demo", key="reassign.delay.ms")
-    assert [(one["value"], one["default"], one["source"]) for one in found["settings"]] == [
+    assert [(setting["value"], setting["default"], setting["source"]) for setting in found["settings"]] == [
         ("2500", "10000", "/config/cluster")
     ]
     for scope, settings, code in (
@@ -246,9 +246,9 @@ def test_an_invalid_setting_from_another_client_does_not_block_valid_ones(cluste
         client.stop()
         client.close()
     done = cluster.call("config_set", scope="cluster", settings={"log.level": "info"})
-    assert [one["broker"] for one in done["applied"]] == [1, 2, 3]
-    assert {one["key"] for one in done["rejected"]} == {"reasign.delay.ms"}
-    assert {one["key"] for one in cluster.call("status")["config_rejected"]} == {"reasign.delay.ms"}
+    assert [change["broker"] for change in done["applied"]] == [1, 2, 3]
+    assert {rejected["key"] for rejected in done["rejected"]} == {"reasign.delay.ms"}
+    assert {rejected["key"] for rejected in cluster.call("status")["config_rejected"]} == {"reasign.delay.ms"}
     cluster.call("config_set", scope="cluster", settings={"reasign.delay.ms": None, **IMMEDIATE_LEADER_RETURN})
     assert cluster.call("status")["config_rejected"] == []
 

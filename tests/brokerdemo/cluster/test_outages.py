@@ -26,7 +26,7 @@ def status_of(brokers: dict[int, dict[str, Any]], **more: Any) -> Any:
 def outages_of(status: Any, partition: dict[str, Any], **more: Any) -> Any:
     state = as_model(status | {"topics": [{"name": "t", "partitions": [HEALTHY | partition]}]})
     vars(state).update(more, servers={"coordination": Server()})
-    causes = {key: cause for key, one in state.partitions.items() if (cause := cause_of(state, key, one))}
+    causes = {key: cause for key, partition in state.partitions.items() if (cause := cause_of(state, key, partition))}
     return outages_json(state, causes, now_ns=0)
 
 
@@ -52,7 +52,7 @@ def outages_of(status: Any, partition: dict[str, Any], **more: Any) -> Any:
     ],
 )
 def test_an_outage_names_the_processes_to_repair_and_predicts_no_end(status, partition, cause, waits_for) -> None:
-    outages = [(one["cause"], one["waits_for"], one["until"]) for one in outages_of(status, partition)]
+    outages = [(outage["cause"], outage["waits_for"], outage["until"]) for outage in outages_of(status, partition)]
     assert outages == ([(cause, waits_for, "")] if cause else [])
 
 

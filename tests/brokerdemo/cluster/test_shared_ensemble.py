@@ -70,7 +70,7 @@ def test_two_hosts_one_cluster(up: Up, service: str, capsys, monkeypatch) -> Non
             n for n in offline if n.startswith("demo/")
         }
     restarted = here.call("restart", targets="all")["restarted"]
-    assert {one["broker"] for one in restarted} == {1, 2}
+    assert {restart["broker"] for restart in restarted} == {1, 2}
     assert {b["id"]: b["state"] for b in here.call("status")["brokers"]} == {
         1: "live",
         2: "live",

@@ -87,7 +87,7 @@ def move(topic, replicas, options=""):
 def run_every_waiting_command(cluster):
     """Run the commands on brokers 1 and 2. The cluster also has a broker 3, which may be remote."""
     made = cluster.call("topics_create", name="wide", partitions=6, rf=2)
-    assert {one["leader"] for one in made["partitions"]} == {1, 2, 3}
+    assert {partition["leader"] for partition in made["partitions"]} == {1, 2, 3}
     assert len(cluster.call("config_set", scope="topic:wide", settings={"retention.ms": "99999"})["applied"]) >= 2
     assert all(fault["recovered"] for fault in cluster.call("kill", targets="1")["faults"])
     assert cluster.call("restart", targets="dead")["restarted"][0]["in_sync_ms"] > 0

@@ -52,10 +52,17 @@ class CheckedZooKeeper(SimulatedZooKeeper):
         def held() -> set[tuple[str, int, int]]:
             assigned = self.topics().items() if draining else ()
             return {
-                (t, p, b) for t, one in assigned for p, a in one.partitions.items() for b in draining & {*a.replicas}
+                (t, p, b)
+                for t, topic in assigned
+                for p, a in topic.partitions.items()
+                for b in draining & {*a.replicas}
             }
 
-        old = self.topics().get("t") if any(one.path == znodes.topic_path("t") for one in operations) else None
+        old = (
+            self.topics().get("t")
+            if any(operation.path == znodes.topic_path("t") for operation in operations)
+            else None
+        )
         before, results = held(), super().apply(session_id, operations)
         if old and (new := self.topics().get("t")) and (left := set(old.placed_without) - set(new.placed_without)):
             is_down = any(znodes.worker_path(broker) not in self.nodes for broker in left)
@@ -195,7 +202,9 @@ class AdministeredCluster(Cluster):
 
     async def drain(self) -> None:
         broker, request = self.rng.choice(sorted(self.members)), SimpleNamespace(step=lambda *_: None)
-        assignments = [one for topic in self.server.topics().values() for one in topic.partitions.values()]
+        assignments = [
+            assignment for topic in self.server.topics().values() for assignment in topic.partitions.values()
+        ]
         if any(broker in topic.placed_without for topic in self.server.topics().values()):
             self.slack = inf  # replacing its replicas took the fewest moves, and it may never return for its share
         # The controller may still place these partitions on the broker, before it learns of the drain.
@@ -203,7 +212,12 @@ class AdministeredCluster(Cluster):
         try:
             async with drain.drained(self.supervisor, frozenset([broker]), DRAIN_WITHIN_S * 1000, request):
                 # A drain moves only its own replicas, and a broker that shares their partitions can take none.
-                shared = Counter(other for one in assignments if broker in one.replicas for other in one.replicas)
+                shared = Counter(
+                    other
+                    for assignment in assignments
+                    if broker in assignment.replicas
+                    for other in assignment.replicas
+                )
                 self.slack += 1 + max((count for other, count in shared.items() if other != broker), default=0)
                 self.slack += unplaced
                 self.members.pop(broker, None)

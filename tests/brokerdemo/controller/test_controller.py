@@ -291,12 +291,12 @@ def test_a_broker_that_is_drained_onto_a_new_one_stays_empty() -> None:
     tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("t", 0): (4, 2, 3), ("t", 1): (2, 3, 4)}).encode())
     run_until_idle(tree, controller, version, 500)
     run_until_idle(tree, controller, version, 2_000)
-    assert [sorted(one.replicas) for one in tree.topic("t").partitions.values()] == [[2, 3, 4]] * 2
+    assert [sorted(assignment.replicas) for assignment in tree.topic("t").partitions.values()] == [[2, 3, 4]] * 2
 
 
 def held(tree: ModelTree) -> Counter[int]:
     """Count each broker's replicas of the topic t."""
-    return Counter(broker for one in tree.topic("t").partitions.values() for broker in one.replicas)
+    return Counter(broker for assignment in tree.topic("t").partitions.values() for broker in assignment.replicas)
 
 
 def hand_over(tree: ModelTree) -> None:
@@ -340,7 +340,7 @@ def test_a_returning_broker_gets_a_share_only_of_the_topics_that_were_placed_wit
     tree.start(3)
     hand_over(tree)
     assert tree.topic("t") == LOPSIDED
-    assert any(3 in one.replicas for one in tree.topic(other).partitions.values())
+    assert any(3 in assignment.replicas for assignment in tree.topic(other).partitions.values())
     assert tree.topic(other).placed_without == ()
 
 
@@ -447,7 +447,7 @@ def test_a_topic_is_placed_although_a_broker_died_after_the_request(name: str, i
     if is_removed:
         del tree.nodes[znodes.data_directory_path(1)]
     hand_over(tree)
-    assert [len(one.replicas) for one in tree.topic(name).partitions.values()] == [replicas] * 4
+    assert [len(assignment.replicas) for assignment in tree.topic(name).partitions.values()] == [replicas] * 4
     assert [sorted(state.isr) for state in tree.states(name).values()] == [[2, 3]] * 4
 
 
@@ -493,7 +493,7 @@ def test_many_topics_are_placed_evenly_and_deleted_with_few_multis() -> None:
     for name in names:
         tree.create_topic(name, Topic(name, {}, TopicRequest(1, 2)))
     assert sum(len(plan.multis) for plan in run_until_idle(tree, controller, version)) == 2
-    assert set(Counter(one for name in names for one in tree.topic(name).partitions[0].replicas).values()) == {30}
+    assert set(Counter(broker for name in names for broker in tree.topic(name).partitions[0].replicas).values()) == {30}
     for name in names:
         tree.put(znodes.delete_topic_path(name), b"")
     assert sum(len(plan.multis) for plan in run_until_idle(tree, controller, version)) == 4
@@ -539,7 +539,7 @@ def test_an_internal_topic_grows_to_its_replication_factor() -> None:
     for broker, replicas in ((2, 2), (3, 3), (4, 3)):
         tree.start(broker)
         run_until_idle(tree, controller, version)
-        assert {len(one.replicas) for one in tree.topic(OFFSETS_TOPIC).partitions.values()} == {replicas}
+        assert {len(assignment.replicas) for assignment in tree.topic(OFFSETS_TOPIC).partitions.values()} == {replicas}
         assert {len(state.isr) for state in tree.states(OFFSETS_TOPIC).values()} == {replicas}
     assert len(tree.topic("t").partitions[0].replicas) == 1, "a user's topic keeps what was asked for"
 

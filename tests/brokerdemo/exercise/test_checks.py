@@ -103,7 +103,7 @@ def test_a_verdict_names_the_cause_and_its_diagram_shows_it(
     exercise = find(answer.partition("/")[0])
     verdict = judge.check(exercise, 1, file=exercise.directory.parent / answer, output=tmp_path / "output")
     assert cause in verdict.sentence
-    assert any(re.fullmatch(step, one.text) for one in verdict.steps), verdict.steps
+    assert any(re.fullmatch(step, reported.text) for reported in verdict.steps), verdict.steps
 
 
 @pytest.mark.long
@@ -329,7 +329,7 @@ def test_a_program_that_never_finishes_is_stopped(
 
 
 def test_every_exercise_is_in_the_package() -> None:
-    assert [one.number for one in exercises()] == list(range(1, 16))
+    assert [exercise.number for exercise in exercises()] == list(range(1, 16))
 
 
 @pytest.mark.long

@@ -12,24 +12,24 @@ from brokerdemo.exercise.texts import COMMON, Exercise, exercises, page, wrapped
 EXERCISES = exercises()
 
 
-@pytest.mark.parametrize("one", EXERCISES, ids=lambda one: one.name)
-def test_an_exercise_is_complete(one: Exercise) -> None:
-    assert sum(choice.is_right for choice in one.choices) == 1
-    assert len(one.choices) >= 3
-    assert len(one.hints) >= 2
-    assert all(len(line) <= 100 for line in (one.directory / "exercise.md").read_text().splitlines())
+@pytest.mark.parametrize("shipped", EXERCISES, ids=lambda shipped: shipped.name)
+def test_an_exercise_is_complete(shipped: Exercise) -> None:
+    assert sum(choice.is_right for choice in shipped.choices) == 1
+    assert len(shipped.choices) >= 3
+    assert len(shipped.hints) >= 2
+    assert all(len(line) <= 100 for line in (shipped.directory / "exercise.md").read_text().splitlines())
     for section in ("Task", "Explanation"):
-        assert one.text(section)
-    assert one.solution.exists()
-    assert one.wrong
+        assert shipped.text(section)
+    assert shipped.solution.exists()
+    assert shipped.wrong
 
 
-@pytest.mark.parametrize("one", EXERCISES, ids=lambda one: one.name)
-def test_each_verdict_has_a_sentence(one: Exercise) -> None:
-    sentences = set(re.findall(r"^- (\w+): ", one.text("Verdicts"), re.MULTILINE)) | set(COMMON)
-    check = (one.directory / "check.py").read_text()
+@pytest.mark.parametrize("shipped", EXERCISES, ids=lambda shipped: shipped.name)
+def test_each_verdict_has_a_sentence(shipped: Exercise) -> None:
+    sentences = set(re.findall(r"^- (\w+): ", shipped.text("Verdicts"), re.MULTILINE)) | set(COMMON)
+    check = (shipped.directory / "check.py").read_text()
     named = {*re.findall(r'Failed\(\s*"(\w+)"', check), *re.findall(r'until\(.*, "(\w+)"', check), "passed"}
-    for path in one.wrong:
+    for path in shipped.wrong:
         found = re.match(r"# (\w+(?:, \w+)*): \S", path.read_text())
         assert found, f"{path} has to begin with its verdict"
         named |= set(found[1].split(", "))
@@ -51,7 +51,7 @@ def test_the_sheet_has_every_question_and_no_markup_of_its_texts() -> None:
 
 
 def test_no_letter_is_the_right_answer_much_more_often_than_another() -> None:
-    letters = Counter([choice.is_right for choice in one.choices].index(True) for one in EXERCISES)
+    letters = Counter([choice.is_right for choice in shipped.choices].index(True) for shipped in EXERCISES)
     assert max(letters.values()) <= len(EXERCISES) / 3
 
 
@@ -110,11 +110,11 @@ def mine(folder, content: bytes) -> Exercise:
     ids=["windows-1252", "utf-16", "indented", "numbered"],
 )
 def test_an_exercise_is_read_as_teachers_write_it(content: bytes, tmp_path) -> None:
-    one = mine(tmp_path, content)
-    assert (one.title, one.choices) == ("Café", [("Nobody", False), ("The first", True)])
-    assert (one.hints, one.verdict("passed", name="you")) == (["Look.", "Look again."], "Good, you.")
-    assert "<pre>if a:\n    ## Task</pre>" in page([one])
-    assert "b. The first" in page([one])
+    own = mine(tmp_path, content)
+    assert (own.title, own.choices) == ("Café", [("Nobody", False), ("The first", True)])
+    assert (own.hints, own.verdict("passed", name="you")) == (["Look.", "Look again."], "Good, you.")
+    assert "<pre>if a:\n    ## Task</pre>" in page([own])
+    assert "b. The first" in page([own])
 
 
 @pytest.mark.parametrize(
@@ -122,9 +122,9 @@ def test_an_exercise_is_read_as_teachers_write_it(content: bytes, tmp_path) -> N
     [(MINE.replace("[x]", "[ ]"), "before the right one"), (MINE, "can use no values"), ("\0\0\1", "binary")],
 )
 def test_a_mistake_in_an_exercise_names_its_file(content: str, reason: str, tmp_path) -> None:
-    one = mine(tmp_path, content.encode())
+    own = mine(tmp_path, content.encode())
     with pytest.raises(ClusterError, match=f"20_mine/exercise.md.*{reason}"):
-        page([one]) + one.verdict("passed")
+        page([own]) + own.verdict("passed")
 
 
 def test_a_terminal_shows_no_stars_around_emphasised_words() -> None:

@@ -205,7 +205,7 @@ def test_the_buffer_is_reused_when_no_frame_refers_to_it() -> None:
         if number in (3, 4):
             kept.append(frame)
         del frame
-    places = [id(one) for one in memory]
+    places = [id(buffer) for buffer in memory]
     assert places[1:4] == [places[1]] * 3
     assert len(set(places[3:6])) == 3
     assert places[5:] == [places[5]] * 3

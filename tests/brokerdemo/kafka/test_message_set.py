@@ -60,7 +60,7 @@ def test_lz4_with_a_wrong_checksum() -> None:
 def test_what_old_producers_send(magic: int, codec: Compression) -> None:
     batch = to_batch(sent(magic, codec))
     assert read_header(batch).compression == codec
-    assert list(records(batch)) == [one if magic else one._replace(timestamp_ms=-1) for one in RECORDS]
+    assert list(records(batch)) == [record if magic else record._replace(timestamp_ms=-1) for record in RECORDS]
 
 
 @pytest.mark.parametrize("magic", [0, 1])
@@ -71,9 +71,11 @@ def test_what_old_consumers_read(magic: int) -> None:
     found: Any = MemoryRecords(from_batches(stored, magic, from_offset=11))
     read = []
     while found.has_next():
-        read += [(one.offset, one.key, one.value, one.timestamp) for one in found.next_batch()]
-    expected = [(offset + one.offset, one) for offset in (10, 14) for one in RECORDS][1:]
-    assert read == [(offset, one.key, one.value, one.timestamp_ms if magic else None) for offset, one in expected]
+        read += [(record.offset, record.key, record.value, record.timestamp) for record in found.next_batch()]
+    expected = [(offset + record.offset, record) for offset in (10, 14) for record in RECORDS][1:]
+    assert read == [
+        (offset, record.key, record.value, record.timestamp_ms if magic else None) for offset, record in expected
+    ]
 
 
 @given(data=st.binary(max_size=100), at=st.integers(0, 600), codec=st.sampled_from([0, 1, 2]))

@@ -60,7 +60,7 @@ def without_offsets(event):
     """Keep only the producers and the names of the groups in a sample, which is most of a recording otherwise."""
     if event["event"] != "brokers_sampled":
         return event
-    return event | {"logs": [], "groups": {name: one | {"offsets": {}} for name, one in event["groups"].items()}}
+    return event | {"logs": [], "groups": {name: group | {"offsets": {}} for name, group in event["groups"].items()}}
 
 
 @pytest.mark.timeout(400, method="signal")
@@ -73,7 +73,7 @@ def test_record(name, cli):  # noqa: F811
             lecture.step(command, float(pause_s or 1))
         ended = lecture.snapshots[-1].ended
         lecture.repair()
-        events = [without_offsets(one) for one in lecture.check() if one["t_ns"] / 1e9 < ended]
+        events = [without_offsets(recorded) for recorded in lecture.check() if recorded["t_ns"] / 1e9 < ended]
     witness = lecture.witness
     gaps = {name: [gap for gap in witness.gaps(name, 0.6) if gap[0] < ended] for name in witness.partitions}
     typed = [
@@ -83,7 +83,7 @@ def test_record(name, cli):  # noqa: F811
         "options": options,
         "steps": typed[: len(steps)],
         "gaps": gaps,
-        "events": [{key: value for key, value in one.items() if key not in UNUSED_FIELDS} for one in events],
+        "events": [{key: value for key, value in recorded.items() if key not in UNUSED_FIELDS} for recorded in events],
     }
     text = re.sub(r"/tmp/[^\s\"']*", "DATA", json.dumps(recording))
     (TRANSCRIPTS / f"{name}.json.xz").write_bytes(lzma.compress(text.encode()))

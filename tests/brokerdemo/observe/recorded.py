@@ -30,7 +30,7 @@ def command_of(model: ClusterModel, name: str) -> list[Any]:
     if name in model.stops:
         return [model.stop_report(model.stop(name))]
     fault = model.fault(name)
-    return [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [fault.id])]
+    return [model.report(model.fault(name)) for name in fault.injected.get("injected_with", [fault.id])]
 
 
 def text_of(model: ClusterModel, name: str, *, brief: bool = False, verbose: bool = False) -> str:

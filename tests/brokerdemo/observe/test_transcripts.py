@@ -114,9 +114,10 @@ def final_state(events):
                 if t_ns not in (None, fault.t0_ns) and (step != "reassigned" or fault.recovered):
                     earlier[fault.id, step] = t_ns, step not in stages._fields or (fault.recovered and fault.settled)
     partitions = {
-        key: (one.leader, one.leader_epoch, set(one.isr), one.replicas) for key, one in model.state.partitions.items()
+        key: (partition.leader, partition.leader_epoch, set(partition.isr), partition.replicas)
+        for key, partition in model.state.partitions.items()
     }
-    return model.state.controller, {number: one.epoch for number, one in model.state.brokers.items()}, partitions
+    return model.state.controller, {number: broker.epoch for number, broker in model.state.brokers.items()}, partitions
 
 
 def test_the_invariants_hold_even_if_the_events_of_one_process_are_late(name):

@@ -73,7 +73,7 @@ class Script:
     def told(self) -> list[tuple[str, int, Any]]:
         self.take()
         events = [report.event for report in self.reports]
-        return [(one["event"], one["broker"], one.get("waited_ms", one.get("error"))) for one in events]
+        return [(event["event"], event["broker"], event.get("waited_ms", event.get("error"))) for event in events]
 
 
 def sequence_of(attempt: Send) -> tuple[int, int, int]:

@@ -160,8 +160,10 @@ class Simulation:
         node.partition.stand_down()
         self.after(node)
         # A move back takes longer than the requests that are under way now.
-        self.messages = [one for one in self.messages if one[0] != "fetch" or one[2][0] != node.broker_id]
-        self.late = [one for one in self.late if one[2][0] != node.broker_id]
+        self.messages = [
+            message for message in self.messages if message[0] != "fetch" or message[2][0] != node.broker_id
+        ]
+        self.late = [message for message in self.late if message[2][0] != node.broker_id]
         node.log, node.checkpoint, node.waiting = Log(), 0, False
         node.fetch_id += 1
         node.partition = Partition(node.broker_id, self.settings, live=dict(self.live))

@@ -74,12 +74,12 @@ class SessionMachine(RuleBasedStateMachine):
         topics = []
         for topic in session.news():
             partitions = []
-            for one in topic.partitions:
-                key = (topic.topic_id, one.partition)
-                assert one.fetch_offset <= self.follower[key], "the leader counts records that the follower lacks"
-                if one.fetch_offset == self.leader[key]:
+            for partition in topic.partitions:
+                key = (topic.topic_id, partition.partition)
+                assert partition.fetch_offset <= self.follower[key], "the leader counts records that the follower lacks"
+                if partition.fetch_offset == self.leader[key]:
                     session.unmark(key)
-                new: Any = bytes(min(1, self.leader[key] - one.fetch_offset))
+                new: Any = bytes(min(1, self.leader[key] - partition.fetch_offset))
                 partitions.append(PartitionData(partition_index=key[1], high_watermark=0, records=new))
             topics.append(FetchableTopicResponse(topic_id=topic.topic_id, partitions=partitions))
         return FetchResponse(session_id=session.id, responses=topics)
@@ -210,4 +210,4 @@ def test_a_partition_that_was_asked_for_again_comes_last() -> None:
         handler.ask(following, {key: question(key, 0) for key in asked})
         session = session_of(sessions, following)
     ((topic),) = session.news()
-    assert [one.partition for one in topic.partitions] == [1, 2, 0]
+    assert [partition.partition for partition in topic.partitions] == [1, 2, 0]

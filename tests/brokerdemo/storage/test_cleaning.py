@@ -99,15 +99,15 @@ class CleaningMachine(RuleBasedStateMachine):
 
     @rule(sent=st.lists(BATCH, min_size=1, max_size=9))
     def write(self, sent: list[list[tuple[bytes, bytes | None]]]) -> None:
-        for one in sent:
-            self.append(one)
+        for batch in sent:
+            self.append(batch)
 
     @rule(sent=st.lists(BATCH, min_size=1, max_size=4), producer_id=st.sampled_from([7, 8]), end=ENDS)
     def write_in_a_transaction(
         self, sent: list[list[tuple[bytes, bytes | None]]], producer_id: int, end: bool | None
     ) -> None:
-        for one in sent:
-            self.append(one, producer_id)
+        for batch in sent:
+            self.append(batch, producer_id)
         if end is not None:
             self.end_transaction(producer_id, committed=end)
 
@@ -129,8 +129,8 @@ class CleaningMachine(RuleBasedStateMachine):
         for producer_id in list(self.open_transactions):
             self.end_transaction(producer_id, committed=keys_max == 1)
         with mock.patch.object(log_cleaner, "KEYS_MAX", keys_max):
-            one = Cleaner(self.log, self.stable(), self.now_ms)
-            for _ in one.run():
+            cleaner = Cleaner(self.log, self.stable(), self.now_ms)
+            for _ in cleaner.run():
                 pass
 
     @rule(steps=st.integers(0, 40), more=BATCH)
@@ -146,13 +146,13 @@ class CleaningMachine(RuleBasedStateMachine):
 
     @rule(calls=st.integers(0, 12))
     def die_between_two_changes_of_files(self, calls: int) -> None:
-        one = Cleaner(self.log, self.stable(), self.now_ms)
+        cleaner = Cleaner(self.log, self.stable(), self.now_ms)
         # `discard` renames and `replace` unlinks, so both count.
         rename = killed_after(calls, os.rename)
         unlink = killed_after(calls // 2, os.unlink)
         try:
             with mock.patch.object(os, "rename", rename), mock.patch.object(os, "unlink", unlink):
-                for _ in one.run():
+                for _ in cleaner.run():
                     pass
         except Killed:
             self.open()
@@ -192,9 +192,9 @@ class CleaningMachine(RuleBasedStateMachine):
         undecided = {offset for offsets in self.open_transactions.values() for offset in offsets}
         assert undecided <= found.keys()
         newest: dict[bytes | None, int] = {}
-        for at, one in self.written.items():
+        for at, written in self.written.items():
             if at not in self.aborted and at not in undecided:
-                newest[one.record.key] = at
+                newest[written.record.key] = at
         for key, at in newest.items():
             if self.written[at].record.value is not None:
                 assert at in found

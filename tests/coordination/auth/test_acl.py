@@ -321,8 +321,8 @@ def test_networks(address: str, network: str, inside: bool) -> None:
 @given(st.ip_addresses(), st.data())
 def test_networks_agree_with_the_standard_library(address: ipaddress.IPv4Address, data: st.DataObject) -> None:
     other = data.draw(st.ip_addresses(v=address.version))
-    for one in (address, other):
-        assume(getattr(one, "ipv4_mapped", None) is None)  # Java and this server treat those as IPv4
+    for ip in (address, other):
+        assume(getattr(ip, "ipv4_mapped", None) is None)  # Java and this server treat those as IPv4
     bits = data.draw(st.integers(0, address.max_prefixlen))
     network = ipaddress.ip_network((other, bits), strict=False)
     assert acl.in_network(acl.java_text(str(address)), f"{other}/{bits}") is (address in network)

@@ -48,7 +48,7 @@ async def test_unreachable_servers_are_skipped(shared: Any, zk: coordination.Cli
         rejects.bind(("127.0.0.1", 0))
         silent.bind(("127.0.0.1", 0))
         silent.listen()
-        ports = [one.getsockname()[1] for one in (rejects, silent)]
+        ports = [listener.getsockname()[1] for listener in (rejects, silent)]
         hosts = f"127.0.0.1:{ports[0]},127.0.0.1:{ports[1]},{shared.connect}"
         outcome = await coordination.close_session(hosts, zk.session_id, zk.session_password)
     assert outcome is CloseOutcome.CLOSED

@@ -65,7 +65,7 @@ def _problems_of_clients(
         # Consumers rightly skip deleted records, even if a power cut makes them readable again later.
         first = max(reused_end, model.deleted)
         # Replicas compact independently, so this leader may have a record that an earlier one had rightly removed.
-        required = [one for one in records if one.offset >= first and one.offset not in model.compacted]
+        required = [record for record in records if record.offset >= first and record.offset not in model.compacted]
         names = map(name_of, required)
         if workload.groups.get(AUDIT) == where.topic and (missed := set(names) - ledger.consumed[where]):
             yield f"the consumers of {model} have missed {sorted(missed)}"

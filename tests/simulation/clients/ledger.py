@@ -132,7 +132,9 @@ class Ledger:
     def has_deleted_batches_of(self, where: Leader, producer_id: int, producer_epoch: int) -> bool:
         """Return True if a producer epoch has batches in a partition, and a replica has deleted all of them."""
         log, producer = self.log_of(where), (producer_id, producer_epoch)
-        ends = [one.end for one in log.batches if (one.header.producer_id, one.header.producer_epoch) == producer]
+        ends = [
+            batch.end for batch in log.batches if (batch.header.producer_id, batch.header.producer_epoch) == producer
+        ]
         return bool(ends) and ends[-1] <= log.deleted
 
     def begin_transaction(self, transactional_id: str, orders: list[bytes]) -> Transaction:

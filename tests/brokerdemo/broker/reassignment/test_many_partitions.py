@@ -52,7 +52,7 @@ async def test_the_controller_leads_its_new_partitions_before_it_writes_more(
     monkeypatch.setattr(coordination.Client, "multi", recorded)
     since = await without_broker_2(cluster)
     # The order of the events proves nothing: the broker's watch may deliver new states before the multi's reply.
-    names = [one["event"] for one in cluster.events.heard]
+    names = [event["event"] for event in cluster.events.heard]
     started = [names[since:index].count("leader_started") for index in sent_at if index > since]
     assert started[:2] == [0, PARTITIONS // 2]
 

@@ -19,7 +19,7 @@ class Broker:
     def __init__(self, data_dir: Path, nursery: trio.Nursery) -> None:
         self.said: list[tuple[object, object]] = []
         channel = Channel(1)
-        channel.listeners.append(lambda one: self.said.append((one["event"], one["leader_epoch"])))
+        channel.listeners.append(lambda event: self.said.append((event["event"], event["leader_epoch"])))
         self.live = LiveSettings({}, 1)
         self.replicas = ReplicaManager(
             1, str(data_dir), channel, MetadataCache(), self.live, nursery, may_serve=lambda: True

@@ -41,8 +41,8 @@ async def test_committed_records_are_compacted_once(
     made = [replica(tmp_path, "hot", 20, 20), replica(tmp_path, "behind", 20, 1), replica(tmp_path, "plain", 20, 20)]
     hot, behind, plain = made
     plain.log.settings = replace(SETTINGS, compact=False)
-    before = [one.log.size_bytes for one in made]
-    cleaner = LogCleaner({one.where: one for one in made}, Channel(1))
+    before = [replica.log.size_bytes for replica in made]
+    cleaner = LogCleaner({replica.where: replica for replica in made}, Channel(1))
     nursery.start_soon(cleaner.run)
     await trio.sleep(10)
     assert hot.log.size_bytes < before[0] / 4
@@ -63,7 +63,7 @@ async def test_a_log_that_cannot_be_read_is_reported_and_others_go_on(
     said: list[object] = []
     channel = Channel(1)
     monkeypatch.setattr(channel, "log", lambda level, event, **fields: said.append((event, fields["topic"])))
-    cleaner = LogCleaner({one.where: one for one in (bad, good)}, channel)
+    cleaner = LogCleaner({replica.where: replica for replica in (bad, good)}, channel)
     nursery.start_soon(cleaner.run)
     await trio.sleep(10)
     assert said == [("compaction_failed", "bad"), ("log_compacted", "good")]

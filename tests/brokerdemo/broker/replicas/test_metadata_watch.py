@@ -122,5 +122,7 @@ async def test_every_partition_keeps_its_own_watch_on_a_server_without_recursive
     assert await client.create(("t", 2, 3), ("u", 2, 3)) == [ErrorCode.NONE] * 2
     await client.admin.create_partitions("t", 5)
     await cluster.brokers[3].stopped()
-    await client.knows(lambda cache: all(3 not in one.state.isr for one in cache.topics["t"].partitions.values()))
+    await client.knows(
+        lambda cache: all(3 not in partition.state.isr for partition in cache.topics["t"].partitions.values())
+    )
     assert len(rejected) <= 3, "each rejection costs a broker its connection"

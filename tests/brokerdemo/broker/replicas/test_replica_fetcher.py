@@ -236,7 +236,7 @@ async def test_a_leader_that_has_restarted_is_not_asked_until_it_is_elected_agai
 
     async def leader(request: FetchRequest) -> FetchResponse:
         if request.topics:
-            epochs.extend(one.current_leader_epoch for one in request.topics[0].partitions)
+            epochs.extend(partition.current_leader_epoch for partition in request.topics[0].partitions)
             asked.set()
         return rejection(request)
 

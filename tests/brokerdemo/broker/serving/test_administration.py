@@ -35,7 +35,11 @@ async def test_administration_while_a_broker_is_down(cluster: Cluster, client: C
     rejected = ErrorCode.INVALID_REPLICA_ASSIGNMENT
     assert created == [ErrorCode.NONE, ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.NONE, rejected, rejected]
     await client.admin.create_partitions("three", 3)
-    assert [one.replicas[2] for one in client.broker.metadata.topics["three"].partitions.values()] == [3, 3, 3]
+    assert [partition.replicas[2] for partition in client.broker.metadata.topics["three"].partitions.values()] == [
+        3,
+        3,
+        3,
+    ]
 
     assert await client.admin.move({("on-3", 0): [3, 2]}) == {}
     await cluster.becomes("on-3", 0, lambda state: state.isr == (2,))
@@ -101,9 +105,13 @@ async def test_a_topic_with_one_recursive_watch(
     for count in (5, 9):
         await client.admin.create_partitions("t", count)
     await cluster.brokers[3].stopped()
-    await client.knows(lambda cache: all(3 not in one.state.isr for one in cache.topics["t"].partitions.values()))
+    await client.knows(
+        lambda cache: all(3 not in partition.state.isr for partition in cache.topics["t"].partitions.values())
+    )
     await cluster.up(3)
-    await client.knows(lambda cache: all(3 in one.state.isr for one in cache.topics["t"].partitions.values()))
+    await client.knows(
+        lambda cache: all(3 in partition.state.isr for partition in cache.topics["t"].partitions.values())
+    )
     await cluster.zk.create(znodes.delete_topic_path("t"))
     await client.knows(lambda cache: "t" not in cache.topics)
     assert not client.broker.replicas.replicas

@@ -69,7 +69,7 @@ def create(version: int, name: str, settings: dict[str, str | None] | None = Non
 
     def pick(response: Any) -> object:
         (found,) = response.topics
-        own = {one.name: one.value for one in found.configs if one.config_source == 1}
+        own = {config.name: config.value for config in found.configs if config.config_source == 1}
         return found.error_code, found.num_partitions, found.replication_factor, own
 
     return CREATE_TOPICS, version, CreateTopicsRequest(topics=[topic], timeout_ms=9000, **asked), pick
@@ -87,7 +87,7 @@ def produce(version: int, records: bytes, topic: str = "t", transactional_id: st
 
     def pick(response: Any) -> object:
         (found,) = response.responses[0].partition_responses
-        return found.error_code, found.base_offset, [one.batch_index for one in found.record_errors]
+        return found.error_code, found.base_offset, [error.batch_index for error in found.record_errors]
 
     return PRODUCE, version, request, pick
 
@@ -142,7 +142,7 @@ def describe(version: int, kind: int, name: str, *settings: str) -> Ask:
 
     def pick(response: Any) -> object:
         (found,) = response.results
-        return found.error_code, [(one.value, one.config_source) for one in found.configs]
+        return found.error_code, [(config.value, config.config_source) for config in found.configs]
 
     return DESCRIBE_CONFIGS, version, DescribeConfigsRequest(resources=[resource]), pick
 

@@ -80,7 +80,10 @@ async def test_a_broker_without_the_listener_is_not_listed(cluster: Cluster, nur
     for version, error in ((5, ErrorCode.LEADER_NOT_AVAILABLE), (6, ErrorCode.LISTENER_NOT_FOUND)):
         response = await connection.request(METADATA, MetadataRequest(topics=None), version)
         assert list(addresses(response.brokers)) == [1]
-        assert [(one.leader_id, one.error_code) for one in response.topics[0].partitions] == [(1, 0), (-1, error)]
+        assert [(partition.leader_id, partition.error_code) for partition in response.topics[0].partitions] == [
+            (1, 0),
+            (-1, error),
+        ]
 
 
 async def test_a_changed_address_reaches_all_brokers_and_outlives_a_restart(

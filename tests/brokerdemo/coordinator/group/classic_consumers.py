@@ -41,7 +41,7 @@ class ClassicConsumer:
         """The last response that the consumer received, if any."""
         self.coordinator.commit()
         found = [response for asked, response in self.coordinator.answers if asked is self]
-        self.coordinator.answers = [one for one in self.coordinator.answers if one[0] is not self]
+        self.coordinator.answers = [answer for answer in self.coordinator.answers if answer[0] is not self]
         return found[-1] if found else None
 
     def subscription(self) -> bytes:

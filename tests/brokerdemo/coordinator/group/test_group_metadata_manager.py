@@ -80,7 +80,9 @@ def test_a_compacted_log_gives_the_same_offsets(changes: list[Change], cut: int)
     successor = GroupMetadataManager(0, context=Cluster())
     successor.note(log)
     assert successor.load(0) == 0
-    found = {(g, t, p): one.offset for g, offsets in successor.offsets.items() for (t, p), one in offsets.items()}
+    found = {
+        (g, t, p): committed.offset for g, offsets in successor.offsets.items() for (t, p), committed in offsets.items()
+    }
     assert found == expected
 
 
@@ -136,7 +138,7 @@ class Log:
         first_open = min((written[0].offset for written in self.state.undecided.values()), default=self.end)
         for record in list(self.state.latest.values()):
             self.append(self.state.copy_of(record))
-        self.files = [one for one in self.files if one[0] >= first_open]
+        self.files = [file for file in self.files if file[0] >= first_open]
 
     def elect_another_leader(self) -> None:
         self.state = StoredState(0)

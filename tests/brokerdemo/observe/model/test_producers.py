@@ -62,15 +62,15 @@ class Shop:
 
     def sample(self, ms, departed=()):
         self.now_ms, model = ms, self.log.model
-        subjects = sorted([*model.latest[:1], *model.open_stops], key=lambda one: one.t0_ns)
-        measured = [Disruptions(one, model.state, model.outages, t_ns(ms)) for one in subjects]
+        subjects = sorted([*model.latest[:1], *model.open_stops], key=lambda member: member.t0_ns)
+        measured = [Disruptions(member, model.state, model.outages, t_ns(ms)) for member in subjects]
         self.producers.add(self.activity.collect(), measured)
         return self.producers.sample(t_ns(ms), measured, self.activity.unanswered(), departed)
 
     def said(self, ms, **options):
         self.log.add(ms, "brokers_sampled", logs=[], groups={}, producers=self.sample(ms, **options))
         statements = answers.answers([self.log.report()])
-        return [say(one) for one in statements if isinstance(one, ProducerGap | ProducerSilent)]
+        return [say(statement) for statement in statements if isinstance(statement, ProducerGap | ProducerSilent)]
 
 
 @pytest.fixture
@@ -217,7 +217,7 @@ def test_a_restart_reports_the_whole_wait_and_outage_that_it_ends(earlier, shop)
     log.add(2_500, "brokers_sampled", logs=[], groups={}, producers=shop.sample(2_500))
     report = log.model.stop_report(log.model.stop("last"))
     assert report["users"]["gaps"]["shop"]["ms"] == 2_200
-    assert [one["ms"] for one in report["stops"][0]["outages"]] == [2_100]
+    assert [outage["ms"] for outage in report["stops"][0]["outages"]] == [2_100]
 
 
 def test_a_fault_during_a_stop_reports_the_whole_wait(shop):

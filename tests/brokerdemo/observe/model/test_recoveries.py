@@ -357,8 +357,8 @@ def second_act(*later: dict[str, Any]) -> dict[str, Any]:
         "source": "broker 2",
     }
     events.insert(3, {**due, "source": "broker 2", "t_ns": t0_ns + 14_000_000, "seq": events[2]["seq"]})
-    for number, one in enumerate(later, 1):
-        event = {"source": "broker 2", **one, "t_ns": t0_ns + int(one["at_s"] * SECOND), "seq": seq + number}
+    for number, fields in enumerate(later, 1):
+        event = {"source": "broker 2", **fields, "t_ns": t0_ns + int(fields["at_s"] * SECOND), "seq": seq + number}
         assert problems(event) == []
         events.append(event)
     return report_of(events, "f9")
