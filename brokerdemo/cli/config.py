@@ -10,7 +10,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.settings.names import without_secret
+from brokerdemo.settings.names import NAME, without_secret
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
@@ -22,8 +22,8 @@ Scope = Annotated[
         metavar="[SCOPE]", help="One of cluster (the default), broker:ID, topic:NAME or group:ID.", show_default=False
     ),
 ]
-_SETTING = re.compile(r"[^:=]*[._][^:=]*|[^:=]+=.*", re.DOTALL)
-"""Matches `num.partitions`, `KAFKA_NUM_PARTITIONS` and `KEY=VALUE`, but no scope."""
+_SETTING = re.compile(r"[^:=]*[._][^:=]*|[^:=]+=.*|(?!group:).*(:\s|[\r\n]).*", re.DOTALL)
+"""Matches `num.partitions`, `KAFKA_NUM_PARTITIONS`, `KEY=VALUE` and pasted lines, but no scope."""
 
 
 def _with_scope(first: str, others: Sequence[str]) -> tuple[str, list[str]]:
@@ -158,7 +158,29 @@ def set_(
     example = opt.command("config", "set", scope, "=".join(settings) if lacks_equals_sign else "KEY=VALUE")
     if not settings:
         raise opt.usage("config set needs KEY=VALUE", example)
-    _write(scope, opt.pairs(settings, example), within, bootstrap, client_config, as_json)
+    wanted: dict[str, str] = {}
+    for argument in settings:
+        wanted |= _pasted(scope, argument) or opt.pairs([argument], example)
+    _write(scope, wanted, within, bootstrap, client_config, as_json)
+
+
+def _pasted(scope: str, argument: str) -> dict[str, str]:
+    """Return the settings in a pasted text, or none if the argument is a single `KEY=VALUE` to take literally."""
+    is_one_line = not re.search(r"[\r\n]", argument)
+    starts_as_pair = re.match(rf"\s*{NAME}\s*=", argument)
+    if is_one_line and (starts_as_pair or ": " not in argument):
+        return {}
+    from brokerdemo.settings.assignments import as_written, select, unreadable_error
+    from brokerdemo.settings.definitions import SETTINGS
+    from brokerdemo.settings.pasted import read_pasted
+
+    pasted, kind = read_pasted(argument), scope.partition(":")[0]
+    if starts_as_pair and len(pasted.settings) < 2:
+        return {}  # a value of several lines, such as a key in PEM format
+    if pasted.unreadable:
+        invalid = SETTINGS.check(kind, select(kind, pasted.settings).config)[1]
+        raise unreadable_error(pasted.unreadable, as_written(invalid, pasted.settings))
+    return pasted.settings
 
 
 def unset(

@@ -26,7 +26,7 @@ from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import UNSAFE
-from brokerdemo.settings.names import HIDDEN, is_secret
+from brokerdemo.settings.names import HIDDEN, NAME, is_secret
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import UpReply
@@ -172,7 +172,8 @@ def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     wanted = parse_settings(settings)
     warn_of_ignored_settings(wanted)
     # A setting with a secret is refused, so the text has one only in a value that is overridden.
-    if any(is_secret(*line.partition("=")[::2]) for line in re.split("[\n,]", settings["set"].value)):
+    text = settings["set"].value
+    if is_secret("", text) or any(is_secret(word, "") for word in re.findall(NAME, text)):
         settings["set"] = settings["set"]._replace(value="\n".join(map("=".join, wanted.settings)))
     for name, option in OPTIONS.items():
         if option.secret and settings[name].value:

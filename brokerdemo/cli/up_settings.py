@@ -3,6 +3,7 @@
 import inspect
 import os
 import re
+import textwrap
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypeVar
@@ -91,11 +92,12 @@ def warn_of_ignored_settings(options: UpOptions) -> None:
 def parse_fields(settings: Mapping[str, Setting]) -> dict[str, Any]:
     """Parse some options into arguments for `UpOptions`. Raise ClusterError like `parse_settings`."""
     values: dict[str, Any] = {}
+    _check_readable(settings)
     for field, option in up_options().items():
         if (setting := settings.get(option.name)) is None:
             continue
         text = setting.value or option.default
-        origin = setting.origin if setting.origin.startswith(("--", "$")) else f"{setting.origin}: {option.name}"
+        origin = _place(option.name, setting.origin)
         try:
             if option.read is parse_ms:
                 values[field] = opt.duration_ms(text, origin)
@@ -108,6 +110,31 @@ def parse_fields(settings: Mapping[str, Setting]) -> dict[str, Any]:
             what = error.what.removeprefix(f"{origin}: ")
             raise ClusterError(error.code, f"{origin}: {what}", error.why, error.do) from None
     return values
+
+
+def _check_readable(settings: Mapping[str, Setting]) -> None:
+    """Raise ClusterError if `set` has an unreadable line. Name the invalid settings too, to save another attempt."""
+    text, origin = settings.get("set", Setting("", ""))
+    if not text:
+        return
+    # These are imported late, because most commands do not need the definitions of the settings.
+    from brokerdemo.settings.assignments import as_written, check_initial_settings, select, unreadable_error
+    from brokerdemo.settings.definitions import chosen_defaults
+    from brokerdemo.settings.model import CLUSTER
+    from brokerdemo.settings.pasted import read_pasted
+
+    pasted = read_pasted(text)
+    if pasted.unreadable:
+        options = parse_settings({name: settings[name] for name in settings.keys() & {"like-kafka", "kafka-version"}})
+        defaults = chosen_defaults(options.kafka_version, like_kafka=options.like_kafka)
+        invalid = check_initial_settings(select(CLUSTER, pasted.settings).config, defaults, stored={})
+        error = unreadable_error(pasted.unreadable, as_written(invalid, pasted.settings))
+        raise ClusterError(error.code, f"{_place('set', origin)}: {error.what}", error.why, error.do)
+
+
+def _place(name: str, origin: str) -> str:
+    """Return where an option was set, for the beginning of an error."""
+    return origin if origin.startswith(("--", "$")) else f"{origin}: {name}"
 
 
 def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> dict[str, Setting]:
@@ -131,11 +158,12 @@ def _chosen_settings(given: Given, files: Mapping[Path, Mapping[str, str]]) -> d
         ]
         found = [Setting(value, origin) for origin, value in sources if value is not None]
         if name == "set" and found:
+            from brokerdemo.settings.pasted import without_comments
+
             # Precedence applies to each key, so that one --set does not discard the other settings of a file.
-            assignments = "\n".join(one.value for one in reversed(found) if one.value)
-            # The text is printed and saved, and a line that is commented out may have a password.
-            assignments = re.sub(r"(?m)^\s*#.*\n?", "", assignments)
-            chosen[name] = Setting(assignments, ", ".join(one.origin for one in found))
+            assignments = _text(name, [source.value for source in reversed(found) if source.value])
+            # The text is printed and saved, and a comment may have a password.
+            chosen[name] = Setting(without_comments(assignments), ", ".join(source.origin for source in found))
         elif found:
             chosen[name] = found[0]
     return chosen
@@ -233,6 +261,9 @@ def _assignments(table: Mapping[str, object], prefix: str = "") -> Iterator[str]
 
 def _text(name: str, value: object) -> str:
     """Convert the value of an option to the text that its parser reads."""
+    if isinstance(value, list) and name == "set" and len(value) > 1:
+        # An indented text would continue the last line of the text before it.
+        return "\n".join(textwrap.dedent(str(text)) for text in value)
     if isinstance(value, list):
-        return ("\n" if name == "set" else ",").join(map(str, value))
+        return ",".join(map(str, value))
     return str(value).lower() if isinstance(value, bool) else str(value)

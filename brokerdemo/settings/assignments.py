@@ -1,63 +1,40 @@
 """Parses and validates settings as a user writes them, such as `session.timeout=2s` or `KAFKA_NUM_PARTITIONS=3`."""
 
-import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
 from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.settings.definitions import LOWER_BOUNDS, SETTINGS, WITHOUT_EFFECT
 from brokerdemo.settings.group_timing import check_heartbeat_interval
 from brokerdemo.settings.legacy import check_legacy
-from brokerdemo.settings.model import BROKER, CLUSTER, Rejected, Settings, Values, as_text
-from brokerdemo.settings.names import dotted, is_secret
-from brokerdemo.settings.unsupported import classify, is_unsupported
+from brokerdemo.settings.model import BROKER, CLUSTER, Settings, Values, as_text
+from brokerdemo.settings.names import dotted, is_variable
+from brokerdemo.settings.pasted import check_count, read_pasted
+from brokerdemo.settings.rejected import NAMED_MAX, Rejected, explain, list_names
+from brokerdemo.settings.unsupported import IGNORED_IF_INVALID, classify
 
 
 def parse_assignments(text: str) -> dict[str, str]:
-    """Parse `KEY=VALUE` pairs, of which the last wins for each key. Raise ValueError if one is malformed.
-
-    A line break separates two pairs. So does a comma, except within a value such as `compact,delete`, and a space
-    before a setting's name. A value may be quoted, and a line may be `KEY: VALUE` or `- KEY=VALUE`, as in Compose.
-    """
-    pairs: dict[str, str] = {}
-    last = ""
-    for line in _lines(text):
-        for position, piece in enumerate(re.split(r",(?=\s*[\w.-]+=)", line)):
-            key, equals, value = map(str.strip, piece.partition("="))
-            # A secret may span lines, and no part of it must be reported as an unknown name. Other values have pairs
-            # of their own, as in `KAFKA_LOG4J_LOGGERS=kafka=WARN,kafka.controller=INFO`.
-            may_continue = last and (is_secret(last, pairs[last]) or (position > 0 and "=" in pairs[last]))
-            if may_continue and not _is_name(key):
-                pairs[last] += f",{piece}"
-            elif equals and re.fullmatch(r"[\w.-]+", key):
-                pairs.pop(key, None)  # the order decides between two spellings of one name
-                pairs[key], last = value, key
-            else:
-                start = re.sub(r"([^\w.-]).+", r"\1...", piece)  # the rest may be a secret
-                raise ValueError(f"{start!r} is not KEY=VALUE")
-    return {key: _unquoted(value) for key, value in pairs.items()}
+    """Return the settings in a pasted text, as they are written. Raise a usage error if a line cannot be read."""
+    pasted = read_pasted(text)
+    if pasted.unreadable:
+        raise unreadable_error(pasted.unreadable, ())
+    return pasted.settings
 
 
-def _lines(text: str) -> Iterator[str]:
-    """Yield the lines that are not empty, without Compose's syntax. Begin a new one at a name that follows a space."""
-
-    def break_before_name(found: re.Match[str]) -> str:
-        return f"\n{found[1]}" if _is_name(found[1]) else found[0]
-
-    for line in filter(None, map(str.strip, text.split("\n"))):
-        assignment = re.sub(r"^([\w.-]+):\s", r"\1=", _unquoted(line.removeprefix("- ").lstrip()))
-        yield from re.sub(r",?\s+([\w.-]+)(?==)", break_before_name, assignment).split("\n")
-
-
-def _unquoted(text: str) -> str:
-    return re.sub(r"""^(["'])(.*)\1$""", r"\2", text)
-
-
-def _is_name(word: str) -> bool:
-    if word.startswith("-"):  # an option of Java, such as -Djmxremote.ssl.need.client.auth
-        return False
-    return word.startswith("KAFKA_") or word in SETTINGS or f"{word}.ms" in SETTINGS or is_unsupported(word)
+def unreadable_error(unreadable: Sequence[str], rejected: Sequence[Rejected]) -> ClusterError:
+    """Return the error that names the lines which cannot be read, and the invalid settings in the other lines."""
+    count = len(unreadable) + len(rejected)
+    if count == 1:
+        return ClusterError(Code.USAGE, unreadable[0], "", "write it like num.partitions=3, or leave it out")
+    lines = [*explain(rejected), *dict.fromkeys(unreadable[:NAMED_MAX])]
+    if len(unreadable) > NAMED_MAX:
+        lines.append(f"and {len(unreadable) - NAMED_MAX} more lines")
+    return ClusterError(
+        Code.USAGE, f"{count} lines cannot be used", "\n".join(lines), "correct them, or leave them out"
+    )
 
 
 def stored_name(name: str) -> str:
@@ -104,27 +81,46 @@ class Selection(NamedTuple):
 def select(scope: str, settings: Mapping[str, Any], *, like_kafka: bool = False) -> Selection:
     """Convert settings as `as_texts` does, and leave out those of Kafka's brokers and images that are ignored here.
 
-    `like_kafka` affects only the note.
+    `like_kafka` affects only the note. Raise a usage error if there are too many settings.
     """
+    check_count(len(settings))
     config = as_texts(settings)
     if scope not in (CLUSTER, BROKER):
         return Selection(config, "")
     written = {stored_name(name): name for name in settings}
-    by_advice: dict[str, list[str]] = {"": []}
+    by_remark: dict[str, list[str]] = {"": []}
     for name, text in list(config.items()):
-        is_settable = name in SETTINGS and scope in SETTINGS[name].scopes
         if name in WITHOUT_EFFECT:
-            advice = ""
+            remark = _remark(name, text)
         elif name in LOWER_BOUNDS and not like_kafka:
-            advice = "`--like-kafka`"
-        elif not is_settable and (rule := classify(name, text)) and not rule.refusal:
-            advice = rule.instead
+            remark = "use `--like-kafka`"
+        elif _is_ignored(scope, name, text):
+            remark = _remark(name, text)
             del config[name]
         else:
             continue
-        by_advice.setdefault(advice, []).append(written.get(name, name))
-    lists = [", ".join(names) + (f" (use {advice})" if advice else "") for advice, names in by_advice.items() if names]
+        by_remark.setdefault(remark, []).append(written.get(name, name))
+    lists = [list_names(names) + (f" ({remark})" if remark else "") for remark, names in by_remark.items() if names]
     return Selection(config, f"these settings have no effect here: {'; '.join(lists)}" if lists else "")
+
+
+def _is_ignored(scope: str, name: str, text: str) -> bool:
+    """Return True if a setting is neither stored nor refused."""
+    if name in SETTINGS and scope in SETTINGS[name].scopes:
+        is_excused = name in IGNORED_IF_INVALID and SETTINGS.check(scope, {name: text})[1]
+        if not is_excused:
+            return False
+    if rule := classify(name, text):
+        return not rule.refusal
+    # Each image has variables of its own, and Kafka ignores the settings that it does not know.
+    return is_variable(name) and not SETTINGS.misspelled(name)
+
+
+def _remark(name: str, text: str) -> str:
+    """Return what the note says about a setting without effect: what to use instead, or what will differ."""
+    if rule := classify(name, text):
+        return f"use {rule.instead}" if rule.instead else rule.differs
+    return "" if name in SETTINGS else "unknown"
 
 
 def check_initial_settings(

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from brokerdemo.controller.model import NEVER, ControllerSettings
+from brokerdemo.coordinator.group.assignors import ASSIGNORS
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.compression import Compression
@@ -109,6 +110,11 @@ CONNECTIONS_MAX_IDLE_MS = SETTINGS.define(
     "connections.max.idle.ms", -1, integer(-1, INT64_MAX), (CLUSTER, BROKER),
     "Close a client's connection when it has had no request in progress for this long; -1 keeps it open.",
 )  # fmt: skip
+# Kafka's default is 55 MiB.
+FETCH_MAX_BYTES = SETTINGS.define(
+    "fetch.max.bytes", INT32_MAX, integer(1024, INT32_MAX), (CLUSTER,),
+    "The most record bytes in a response to a fetch. A larger first batch is still returned.",
+)  # fmt: skip
 
 AUTO_CREATE_TOPICS = SETTINGS.define(
     "auto.create.topics.enable", True, boolean, (CLUSTER,),
@@ -152,6 +158,39 @@ CONSUMER_HEARTBEAT_INTERVAL_MS, CONSUMER_SESSION_TIMEOUT_MS = (
         f"Overrides {_default.name} for one group.", broker_setting=_default.name,
     )
     for _default in (GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS, GROUP_CONSUMER_SESSION_TIMEOUT_MS)
+)  # fmt: skip
+
+
+def _rebalance_protocols(text: str) -> str:
+    protocols = list_of("classic", "consumer", "streams")(text)
+    if "classic" not in protocols.split(","):
+        raise ValueError("the classic protocol cannot be disabled; use classic or classic,consumer")
+    return protocols
+
+
+def _assignors(text: str) -> str:
+    """Parse a list of assignors. Kafka 3 needs the names of their classes, and Kafka 4 accepts them."""
+    by_class = {f"org.apache.kafka.coordinator.group.assignor.{name.title()}Assignor": name for name in ASSIGNORS}
+    names = [one_of(*ASSIGNORS)(by_class.get(word, word)) for word in map(str.strip, text.split(","))]
+    return ",".join(dict.fromkeys(names))
+
+
+GROUP_REBALANCE_PROTOCOLS = SETTINGS.define(
+    "group.coordinator.rebalance.protocols", "classic,consumer", Validator(_rebalance_protocols, ConfigType.LIST),
+    (CLUSTER,), "Without consumer, a client with group.protocol=consumer fails. streams has no effect.",
+)  # fmt: skip
+GROUP_CONSUMER_ASSIGNORS = SETTINGS.define(
+    "group.consumer.assignors", "uniform,range", Validator(_assignors, ConfigType.LIST), (CLUSTER,),
+    "The assignors that members may request with group.protocol=consumer. The first is the default.",
+)  # fmt: skip
+GROUP_MIGRATION_POLICY = SETTINGS.define(
+    "group.consumer.migration.policy", "bidirectional", one_of("bidirectional", "upgrade", "downgrade", "disabled"),
+    (CLUSTER,), "Whether a group with members may change to the consumer protocol (upgrade), and back (downgrade).",
+)  # fmt: skip
+# Kafka's default is ten minutes.
+OFFSETS_RETENTION_CHECK_INTERVAL_MS = SETTINGS.define(
+    "offsets.retention.check.interval.ms", 60_000, integer(1, INT64_MAX), (CLUSTER,),
+    "How often groups are checked for offsets.retention.minutes.",
 )  # fmt: skip
 OFFSETS_RETENTION_MINUTES = SETTINGS.define(
     "offsets.retention.minutes", 7 * 24 * 60, integer(1, INT32_MAX), (CLUSTER,),
@@ -348,12 +387,24 @@ _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
         only(INT64_MAX, "timestamp limits other than message.timestamp.before.max.ms and .after.max.ms"),
         "log.message.timestamp.difference.max.ms", "",
     ),
+    ("errors.deadletterqueue.group.enable", False, only(False, "share groups"), "", ""),
+    ("remote.copy.lag.bytes", -1, integer(-1, INT64_MAX), "log.remote.copy.lag.bytes", ""),
+    ("remote.copy.lag.ms", 0, integer(-1, INT64_MAX), "log.remote.copy.lag.ms", ""),
     ("remote.log.copy.disable", False, only(False, "remote logs (tiered storage)"), "", ""),
     ("remote.log.delete.on.disable", False, only(False, "remote logs (tiered storage)"), "", ""),
     ("remote.storage.enable", False, only(False, "remote logs (tiered storage)"), "", ""),
 )  # fmt: skip
 for _name, _default, _parse, _broker_setting, _does in _UNREAD:
     SETTINGS.define(_name, _default, _parse, (TOPIC,), _does, broker_setting=_broker_setting)
+SETTINGS.define(
+    "max.decompressed.message.bytes", INT32_MAX - 8, only(INT32_MAX - 8, "limits on a decompressed record"),
+    (CLUSTER, BROKER, TOPIC), "",
+)  # fmt: skip
+NEWER_THAN_REPORTED = frozenset([
+    "errors.deadletterqueue.group.enable", "log.remote.copy.lag.bytes", "log.remote.copy.lag.ms",
+    "max.decompressed.message.bytes", "remote.copy.lag.bytes", "remote.copy.lag.ms",
+])  # fmt: skip
+"""The settings that Kafka 4.4 has added. Brokers report an older version, and so do not list them by default."""
 
 # Broker settings that people copy from the configuration of an embedded or containerised Kafka, with Kafka's defaults.
 # These tune threads, buffers and intervals that do not exist here, so any value is accepted.

@@ -1,4 +1,4 @@
-"""Resolves and validates the timeouts of groups with `group.protocol=consumer`, from cluster and group settings.
+"""Resolves and validates the timeouts and the policy of groups, from cluster and group settings.
 
 Kafka counterparts: GroupConfig, GroupConfigManager.
 """
@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from brokerdemo.coordinator.group.consumer_state import GroupTiming
+from brokerdemo.coordinator.group.policy import GroupPolicy
 from brokerdemo.settings.definitions import (
     CONSUMER_HEARTBEAT_INTERVAL_MS,
     CONSUMER_MAX_HEARTBEAT_INTERVAL_MS,
@@ -14,8 +15,11 @@ from brokerdemo.settings.definitions import (
     CONSUMER_MIN_HEARTBEAT_INTERVAL_MS,
     CONSUMER_MIN_SESSION_TIMEOUT_MS,
     CONSUMER_SESSION_TIMEOUT_MS,
+    GROUP_CONSUMER_ASSIGNORS,
     GROUP_MAX_SESSION_TIMEOUT_MS,
+    GROUP_MIGRATION_POLICY,
     GROUP_MIN_SESSION_TIMEOUT_MS,
+    GROUP_REBALANCE_PROTOCOLS,
     SETTINGS,
 )
 from brokerdemo.settings.model import CLUSTER, GROUP, Rejected, Setting, Settings, Values
@@ -23,6 +27,17 @@ from brokerdemo.settings.model import CLUSTER, GROUP, Rejected, Setting, Setting
 # Kafka's default session timeout. When a coordinator hangs, the Java client and franz-go wait 30 s for its response
 # before they look for the next one.
 FAILOVER_TIMEOUT_MS = 45_000
+
+
+def group_policy(settings: Settings) -> GroupPolicy:
+    """Return the protocols, assignors and migrations that the cluster offers."""
+    migration = settings.get(GROUP_MIGRATION_POLICY)
+    return GroupPolicy(
+        has_consumer_protocol="consumer" in settings.get(GROUP_REBALANCE_PROTOCOLS).split(","),
+        assignors=tuple(settings.get(GROUP_CONSUMER_ASSIGNORS).split(",")),
+        may_upgrade=migration in ("bidirectional", "upgrade"),
+        may_downgrade=migration in ("bidirectional", "downgrade"),
+    )
 
 
 def group_timing(settings: Settings, group_id: str) -> GroupTiming:

@@ -19,8 +19,10 @@ from brokerdemo import znodes
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
-from brokerdemo.settings.names import dotted, without_secret
-from brokerdemo.settings.unsupported import EQUIVALENT_SETTINGS, classify
+from brokerdemo.settings.names import dotted, is_secret, without_secret
+from brokerdemo.settings.rejected import EXPLAINED_MAX, shortened
+from brokerdemo.settings.rejected import Rejected as Rejected
+from brokerdemo.settings.unsupported import EQUIVALENT_SETTINGS, classify, exact_names
 
 T = TypeVar("T")
 N = TypeVar("N", int, float)
@@ -29,6 +31,8 @@ Values = Mapping[str, Value]
 """Validated values, by setting name."""
 
 CLUSTER, BROKER, TOPIC, GROUP = "cluster", "broker", "topic", "group"
+
+_UNKNOWN = "there is no such setting"
 
 COARSER_UNITS = {
     "log.retention.minutes": ("log.retention.ms", 60_000),
@@ -65,19 +69,6 @@ class Setting(Generic[T]):
     scopes: frozenset[str]
     does: str
     broker_setting: str
-
-
-@dataclass(frozen=True, slots=True)
-class Rejected:
-    """A setting that failed validation. `hint` is the most similar valid setting name, or empty."""
-
-    name: str
-    value: str
-    reason: str
-    hint: str = ""
-
-    def __str__(self) -> str:
-        return f"{self.name}={self.value}: {self.reason}"
 
 
 class ConfigDef:
@@ -120,8 +111,12 @@ class ConfigDef:
 
     def nearest(self, name: str, scope: str) -> str:
         """Return the name of the setting in `scope` that is most similar to `name`, or "" if none is close."""
-        known = [setting.name for setting in self.all() if scope in setting.scopes]
-        return next(iter(difflib.get_close_matches(dotted(name).lower(), known, 1, cutoff=0.65)), "")
+        return _closest(name, (setting.name for setting in self.all() if scope in setting.scopes), 0.65)
+
+    def misspelled(self, name: str) -> str:
+        """Return the known name, whether applied or not, of which an unknown `name` is a near miss, or ""."""
+        # `auto.create.topics` and `auto.create.topics.enable` have a similarity of 0.84.
+        return _closest(name, self._settings, 0.83) or _closest(name, exact_names(), 0.83)
 
     def check(self, scope: str, config: Mapping[str, str]) -> tuple[dict[str, Value], list[Rejected]]:
         """Validate the settings of one znode. Return the parsed values and the rejected settings."""
@@ -130,15 +125,17 @@ class ConfigDef:
         for name, text in config.items():
             setting = self._settings.get(name)
             if setting is None or scope not in setting.scopes:
-                rejected.append(Rejected(name, without_secret(name, text), *self._why_not_settable(name, text, scope)))
+                # The search for a similar name is slow, so skip it for the settings that no message explains.
+                why = self._why_not_settable(name, text, scope, suggest=len(rejected) < EXPLAINED_MAX)
+                rejected.append(Rejected(name, without_secret(name, text), *why))
                 continue
             try:
                 values[name] = setting.parse(text)
             except ValueError as error:
-                rejected.append(Rejected(name, text, str(error), "" if setting.parse.is_fixed else name))
+                rejected.append(_invalid_value(setting, text, str(error)))
         return values, rejected
 
-    def _why_not_settable(self, name: str, text: str, scope: str) -> tuple[str, str]:
+    def _why_not_settable(self, name: str, text: str, scope: str, *, suggest: bool) -> tuple[str, str]:
         """Return why `scope` has no setting `name`, and the name to use there instead, if there is one."""
         setting, rule = self._settings.get(name), classify(name, text)
         instead = f"; use {rule.instead}" if rule and rule.instead else ""
@@ -150,8 +147,7 @@ class ConfigDef:
             ours = EQUIVALENT_SETTINGS.get(name, "")
             return f"{subject} not supported{instead}", ours if ours and scope in self[ours].scopes else ""
         if setting is None:
-            near = self.nearest(name, scope)
-            return "there is no such setting" + (f"; did you mean {near}?" if near else ""), near
+            return self._why_unknown(name, scope) if suggest else (_UNKNOWN, "")
         if not setting.scopes:
             advice = instead or "; leave it out"
             return f"it is read-only, because brokerdemo configures how its brokers start{advice}", ""
@@ -161,6 +157,31 @@ class ConfigDef:
             if synonym.broker_setting == default_name and scope in synonym.scopes:
                 return f"{reason}; use {synonym.name}", synonym.name
         return reason, ""
+
+    def _why_unknown(self, name: str, scope: str) -> tuple[str, str]:
+        near = self.nearest(name, scope)
+        meant = self.misspelled(name) if scope in (CLUSTER, BROKER) else ""
+        is_applied = meant in self and bool(self[meant].scopes) and bool(near)
+        if meant and not is_applied:
+            return f"{_UNKNOWN}; did you mean {meant}, which does not apply here?", ""
+        return _UNKNOWN + (f"; did you mean {near}?" if near else ""), near
+
+
+def _closest(name: str, known: Iterable[str], similarity_min: float) -> str:
+    wanted = dotted(shortened(name)).lower().replace("_", ".")
+    wanted = re.sub(r"^k[afk]{2,5}\.(cfg\.)?", "", wanted)  # the prefix may be misspelled too, as in KAKFA_
+    return next(iter(difflib.get_close_matches(wanted, known, 1, similarity_min)), "")
+
+
+def _invalid_value(setting: Setting[Any], text: str, reason: str) -> Rejected:
+    name, hint = setting.name, "" if setting.parse.is_fixed else setting.name
+    if is_secret(name, text):
+        return Rejected(name, without_secret(name, text), "its value is not valid, and may contain a secret", hint)
+    if re.search(r"\$[{(]|\{\{", text):
+        return Rejected(name, text, "its value comes from a variable or a template; write the value itself", hint)
+    if (rule := classify(name, text)) and rule.refusal:
+        return Rejected(name, text, rule.refusal)
+    return Rejected(name, text, reason, hint)
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,9 +286,9 @@ def _number(read: Callable[[str], N], name: str, minimum: N, maximum: N) -> Call
         try:
             value = read(text)
         except ValueError:
-            raise ValueError(f"{text!r} is not {name}; use {minimum} to {maximum}") from None
+            raise ValueError(f"{shortened(text)!r} is not {name}; use {minimum} to {maximum}") from None
         if not minimum <= value <= maximum:
-            raise ValueError(f"{value} is out of bounds; use {minimum} to {maximum}")
+            raise ValueError(f"{shortened(str(value))} is out of bounds; use {minimum} to {maximum}")
         return value
 
     return parse
@@ -279,7 +300,7 @@ def one_of(*choices: str) -> Validator[str]:
 
     def parse(text: str) -> str:
         if text.lower() not in by_lower_case:
-            raise ValueError(f"{text!r} is not a choice; use {', '.join(choices)}")
+            raise ValueError(f"{shortened(text)!r} is not a choice; use {', '.join(choices)}")
         return by_lower_case[text.lower()]
 
     return Validator(parse, ConfigType.STRING)
@@ -297,7 +318,7 @@ def list_of(*choices: str) -> Validator[str]:
 
 def _boolean(text: str) -> bool:
     if text.lower() not in ("true", "false"):
-        raise ValueError(f"{text!r} is not a boolean; use true or false")
+        raise ValueError(f"{shortened(text)!r} is not a boolean; use true or false")
     return text.lower() == "true"
 
 
@@ -330,7 +351,7 @@ def short_text(length_max: int) -> Validator[str]:
 
 def _version(text: str) -> str:
     if not re.fullmatch(r"\d+(\.\d+)+(-IV\d+)?", text):
-        raise ValueError(f"{text!r} is not a version of Kafka; use one like 3.9")
+        raise ValueError(f"{shortened(text)!r} is not a version of Kafka; use one like 3.9")
     return text
 
 

@@ -3,8 +3,10 @@
 import re
 
 HIDDEN = "***"
+NAME = r"[\w.-]+"
+"""A regular expression for the name of a setting, in any spelling."""
 _SECRET_NAME = re.compile(r"passw|passphrase|secret|credential|jaas|(\bpass|\bpwd|key|token|license|user\.info)$")
-_SECRET_IN_VALUE = re.compile(r"(password|secret|token)\w*\s*=|://[^\s/@]*:[^\s/@]*@", re.IGNORECASE)
+_SECRET_IN_VALUE = re.compile(r"(password|secret|token)\w{0,99}\s*=|://[^\s/@:]*:[^\s/@]*@", re.IGNORECASE)
 
 
 def dotted(name: str) -> str:
@@ -12,6 +14,16 @@ def dotted(name: str) -> str:
     if not name.startswith("KAFKA_"):
         return name
     return name.removeprefix("KAFKA_").removeprefix("CFG_").lower().replace("_", ".")
+
+
+def is_variable(name: str) -> bool:
+    """Return True for the name of a container's variable, such as `KAFKA_HEAP_OPTS` or `POD_IP`."""
+    return re.fullmatch(rf"KAFKA_{NAME}|[A-Z][A-Z\d]*_[A-Z\d_]+", name) is not None
+
+
+def reference_to(variable: str) -> str:
+    """Return the value of a variable that is set elsewhere, such as in the shell that runs Compose."""
+    return f"${{{variable}}}"
 
 
 def is_secret(name: str, text: str) -> bool:

@@ -1,12 +1,12 @@
 """Recognizes the values that a setting accepts here, although Apache Kafka rejects the way they are written."""
 
 from brokerdemo.kafka.api.configs import ConfigType
-from brokerdemo.settings.definitions import LOG_LEVEL, SETTINGS
+from brokerdemo.settings.definitions import GROUP_MIGRATION_POLICY, LOG_LEVEL, SETTINGS
 
 
 def kafka_spelling(name: str, text: str) -> str | None:
     """Return how Kafka needs a valid value to be written, such as `zstd` for `ZSTD`; or None if it takes `text`."""
-    if name not in SETTINGS or name == LOG_LEVEL.name:
+    if name not in SETTINGS or name in (LOG_LEVEL.name, GROUP_MIGRATION_POLICY.name):
         return None
     parse = SETTINGS[name].parse
     try:

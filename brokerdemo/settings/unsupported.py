@@ -1,14 +1,15 @@
-"""Classifies the broker settings of Apache Kafka 3.9 and 4.3, and the variables of its images, that do not apply here.
+"""Classifies the broker settings of Apache Kafka 3.9 to 4.4, and the variables of its images, that do not apply here.
 
 A setting is refused if it provides security or turns on a missing feature, because a test would otherwise pass without
 what it has asked for. The others are ignored. `tests/peers/test_settings.py` compares the rules with Kafka's own list.
 """
 
+import fnmatch
+import functools
 import re
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 
-from brokerdemo.settings.names import dotted, is_secret
+from brokerdemo.settings.names import dotted, is_secret, is_variable
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +22,8 @@ class Unsupported:
     """Why these settings are refused. If it is empty, they are ignored."""
     instead: str = ""
     """What gives the same behaviour here."""
+    differs: str = ""
+    """What a client can notice because these settings are ignored."""
     when: str = ""
     """A regular expression. The rule applies only if `name=value` contains a match."""
 
@@ -66,6 +69,12 @@ _SECURITY = (
     ),
 )
 _CREDENTIALS = Unsupported("", "a setting with credentials is not supported")
+_UNKNOWN_SECURITY = Unsupported("", "this unknown variable may provide security")
+_SECURITY_WORDS = re.compile(
+    r"ssl|tls|sasl|secur|auth|kerberos|krb5|ldap|rbac|jaas|principal|encrypt|(key|trust)store|cert|login|anonymous"
+    r"|passw|secret|token|(\b|_)(acls?|users?|username|keys?|keytab|jwt|oidc|scram|mds|fips)(\b|_)",
+    re.IGNORECASE,
+)
 
 _MISSING_FEATURES = (
     Unsupported("group.share.enable", "share groups are not supported"),
@@ -74,6 +83,7 @@ _MISSING_FEATURES = (
     Unsupported("max.connection*", "a limit on connections is not supported"),
     Unsupported("remote.log.storage.system.enable", "tiered storage is not supported"),
     Unsupported("eligible.leader.replicas.enable", "eligible leader replicas are not supported"),
+    Unsupported("errors.deadletterqueue.auto.create.topics.enable", "share groups are not supported"),
     Unsupported("transaction.two.phase.commit.enable", "two-phase commit is not supported"),
     Unsupported("transaction.partition.verification.enable", "turning this check off is not supported"),
     Unsupported("producer.id.expiration.ms", "choosing when producer ids expire is not supported"),
@@ -96,9 +106,18 @@ _TURNED_OFF = """
     transaction.partition.verification.enable=true transaction.two.phase.commit.enable=false
     unstable.api.versions.enable=false unstable.feature.versions.enable=false zookeeper.metadata.migration.enable=false
     zookeeper.protocol=plaintext zookeeper.set.acl=false zookeeper.ssl.client.enable=false
-    confluent.cluster.link.enable=false
+    confluent.cluster.link.enable=false errors.deadletterqueue.auto.create.topics.enable=false
 """
 """The values with which a refused setting asks for nothing, and is ignored. The empty value is another one."""
+
+IGNORED_IF_INVALID = (
+    "fetch.max.bytes",
+    "group.consumer.assignors",
+    "group.consumer.migration.policy",
+    "group.coordinator.rebalance.protocols",
+    "offsets.retention.check.interval.ms",
+)
+"""Cluster settings that are applied. Earlier releases ignored them, and so accepted any value and any scope."""
 
 _IGNORED = (
     # Options choose the layout of the cluster.
@@ -121,53 +140,97 @@ _IGNORED = (
         reserved.broker.max.id server.max.startup.time.ms zookeeper.clientcnxnsocket zookeeper.connect
         zookeeper.max.in.flight.requests zookeeper.metadata.migration.min.batch.size zookeeper.sync.time.ms
     """),
+    # A client can notice these.
+    Unsupported(" ".join(IGNORED_IF_INVALID), differs="only a valid value for the whole cluster is applied"),
+    Unsupported("errors.deadletterqueue.* group.share.* share.*", differs="there are no share groups"),
+    Unsupported("group.streams.* streams.*", differs="there are no streams groups"),
+    Unsupported("group.coordinator.new.enable", instead="group.coordinator.rebalance.protocols"),
+    Unsupported("group.consumer.*assignment.interval.ms", differs="a group computes each assignment at once"),
+    Unsupported("group.consumer.regex.refresh.interval.ms", differs="a subscription finds a new topic at once"),
+    Unsupported("leader.imbalance.per.broker.percentage", differs="leadership returns however small the imbalance"),
+    Unsupported("unclean.leader.election.interval.ms", differs="unclean elections do not follow this interval"),
+    Unsupported("log.cleaner.backoff.ms", differs="compaction begins within a second"),
+    Unsupported("log.cleaner.io.max.bytes.per.second", differs="compaction is limited only by its share of the CPU"),
+    Unsupported("add.partitions.to.txn.retry.*", differs="a write waits a fixed time for the previous transaction"),
+    Unsupported("log.index.size.max.bytes", differs="a full index starts no new segment"),
+    Unsupported("log.roll.jitter.*", differs="segments roll after exactly log.roll.ms"),
+    Unsupported("log.initial.task.delay.ms", differs="retention begins after log.retention.check.interval.ms"),
+    Unsupported("log.message.downconversion.enable", differs="clients before Kafka 0.11 are always served"),
+    Unsupported("log.message.format.version", differs="records are always stored in the current format"),
+    Unsupported("max.incremental.fetch.session.cache.slots", differs="consumers get no fetch sessions"),
+    Unsupported("max.request.partition.size.limit", differs="a description of topics is not split at this size"),
+    Unsupported("metric.reporters", differs="no reporter runs, and clients push no metrics"),
+    Unsupported("offsets.commit.required.acks offsets.commit.timeout.ms", differs="a commit waits for the whole ISR"),
+    Unsupported(
+        "replica.fetch.backoff.ms replica.fetch.min.bytes replica.fetch.wait.max.ms",
+        differs="followers fetch each record at once",
+    ),
+    Unsupported(
+        "transaction.abort.timed.out.transaction.cleanup.interval.ms",
+        differs="a transaction is aborted as soon as it times out",
+    ),
+    Unsupported(
+        "transaction.remove.expired.transaction.cleanup.interval.ms",
+        differs="a transactional id is forgotten as soon as it expires",
+    ),
     # These tune a missing feature, but do not turn it on.
     Unsupported("""
         *quota.window.* alter.config.policy.kraft.compatibility.enable follower.fetch.last.tiered.offset.enable
-        group.share.* group.streams.* remote.fetch.* remote.list.* remote.log.* share.* streams.*
+        remote.fetch.* remote.list.* remote.log.*
     """),
     # Threads, buffers, internal intervals and metrics
     Unsupported("""
-        *.purgatory.purge.interval.requests add.partitions.to.txn.retry.* auto.include.jmx.reporter
-        controlled.shutdown.max.retries controlled.shutdown.retry.backoff.ms fetch.max.bytes
-        group.consumer.*assignment.interval.ms group.consumer.assignors group.consumer.migration.policy
-        group.consumer.regex.refresh.interval.ms group.coordinator.* kafka.metrics.*
-        leader.imbalance.per.broker.percentage log.cleaner.io.* log.dir.failure.timeout.ms
-        log.flush.*.checkpoint.interval.ms log.initial.task.delay.ms log.roll.jitter.hours
-        max.incremental.fetch.session.cache.slots max.request.partition.size.limit metric.reporters metrics.*
-        num.replica.alter.log.dirs.threads offsets.commit.required.acks offsets.load.buffer.size
-        offsets.retention.check.interval.ms offsets.topic.compression.codec producer.id.expiration.check.interval.ms
-        queued.max.request.bytes replica.fetch.* replica.socket.receive.buffer.bytes request.timeout.ms
-        socket.connection.setup.* socket.listen.backlog.size telemetry.max.bytes transaction.state.log.load.buffer.size
-        unclean.leader.election.interval.ms
-    """),
-    # The scripts of an image read these, or Confluent's server does. A name with `_` has no prefix `KAFKA_`.
-    Unsupported("""
-        *.opts opts client.listener.name cluster.id create.topics.separator enable.kraft jmx.* kraft.* log4j.*
-        tools.log4j.* confluent.*.replicas confluent.*.replication.factor confluent.balancer.* confluent.metrics.*
-        confluent.reporters.* confluent.schema.registry.url confluent.support.* confluent.telemetry.*
-        *_command allow_plaintext_listener bitnami_debug cluster_id confluent_metrics_* confluent_support_* extra_args
-        jmx_port tz
+        *.purgatory.purge.interval.requests auto.include.jmx.reporter
+        controlled.shutdown.max.retries controlled.shutdown.retry.backoff.ms group.consumer.assignor.offload.enable
+        group.coordinator.* kafka.metrics.* log.cleaner.io.* log.dir.failure.timeout.ms
+        log.flush.*.checkpoint.interval.ms metrics.* num.replica.alter.log.dirs.threads offsets.load.buffer.size
+        offsets.topic.compression.codec producer.id.expiration.check.interval.ms queued.max.request.bytes
+        replica.fetch.* replica.socket.receive.buffer.bytes request.timeout.ms socket.connection.setup.*
+        socket.listen.backlog.size telemetry.max.bytes transaction.state.log.load.buffer.size
     """),
 )
+# The scripts of an image read these, or Confluent's server does. A name with `_` has no prefix `KAFKA_`. Do not add
+# more: an unknown variable is ignored anyway. These remain because they are also accepted in lower case.
+_OF_IMAGES = Unsupported("""
+    *.opts opts client.listener.name cluster.id create.topics.separator enable.kraft jmx.* kraft.* log4j.*
+    tools.log4j.* confluent.*.replicas confluent.*.replication.factor confluent.balancer.* confluent.metrics.*
+    confluent.reporters.* confluent.schema.registry.url confluent.support.* confluent.telemetry.*
+    *_command allow_plaintext_listener bitnami_debug cluster_id confluent_metrics_* confluent_support_* extra_args
+    jmx_port tz
+""")
 
 
 def classify(name: str, text: str) -> Unsupported | None:
     """Return the rule for a setting that the brokers do not apply, or None if the setting is unknown."""
-    name = dotted(name).lower()
+    full_name = dotted(name).lower()
     # `listener.name.external.plain.sasl.jaas.config` is `sasl.jaas.config` for one listener and mechanism.
-    general = re.sub(r"^listener\.name\..+?\.(?=sasl\.|ssl\.|connections\.|max\.|principal\.)", "", name)
+    general = re.sub(r"^listener\.name\..+?\.(?=sasl\.|ssl\.|connections\.|max\.|principal\.)", "", full_name)
 
     def applies(rule: Unsupported) -> bool:
-        is_named = any(fnmatchcase(general, pattern) for pattern in rule.names.split())
-        return is_named and re.search(rule.when, f"{name}={text}", re.IGNORECASE) is not None
+        is_named = _compiled(rule.names).match(general) is not None
+        return is_named and re.search(rule.when, f"{full_name}={text}", re.IGNORECASE) is not None
 
     if refused := next(filter(applies, (*_SECURITY, *_MISSING_FEATURES)), None):
         is_off = not text or f"{general}={text.lower()}" in _TURNED_OFF.split()
         return Unsupported(general) if is_off else refused
-    if text and is_secret(name, text):
+    if text and is_secret(full_name, text):
         return _CREDENTIALS
-    return next(filter(applies, _IGNORED), None)
+    if ignored := next(filter(applies, (*_IGNORED, _OF_IMAGES)), None):
+        return ignored
+    may_provide_security = text and is_variable(name) and _SECURITY_WORDS.search(f"{name}={text}")
+    return _UNKNOWN_SECURITY if may_provide_security else None
+
+
+@functools.cache
+def _compiled(patterns: str) -> re.Pattern[str]:
+    return re.compile("|".join(map(fnmatch.translate, patterns.split())))
+
+
+@functools.cache
+def exact_names() -> list[str]:
+    """Return the names that the rules spell out, without those that only a wildcard matches."""
+    rules = (*_SECURITY, *_MISSING_FEATURES, *_IGNORED)
+    return [name for rule in rules for name in rule.names.split() if "*" not in name and "_" not in name]
 
 
 def is_unsupported(name: str) -> bool:

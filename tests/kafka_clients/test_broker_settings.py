@@ -1,9 +1,16 @@
 """Broker settings that people copy from an embedded Kafka take effect, and related ones can be set one at a time."""
 
+from contextlib import closing
+
 import pytest
-from confluent_kafka import KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+from kafka import KafkaConsumer, TopicPartition
 
 from brokerdemo.scenario import Brokers
+
+from .client_process import PATIENCE_S
+from .group_member import GroupMember
 
 EMBEDDED = {
     "transaction.max.timeout.ms": 3_600_000,
@@ -62,3 +69,40 @@ def test_no_event_has_the_value_of_a_secret(brokers: Brokers) -> None:
     with pytest.warns(match=r"ssl.key.password=\*\*\*"):
         brokers.configure("cluster", {"ssl.key.password": "hunter2"})
     assert "hunter2" not in str(brokers.events())
+
+
+def test_a_consumer_sees_the_protocols_and_assignors_of_the_cluster(brokers: Brokers) -> None:
+    settings = {"bootstrap.servers": brokers.bootstrap, "log_level": 0}
+    admin = AdminClient(settings)
+    brokers.configure("cluster", {"group.consumer.assignors": "range"})
+    with closing(GroupMember({**settings, "group.id": "ranges", "group.protocol": "consumer"})) as consumer:
+        consumer.subscribe(["demo"])
+        while not consumer.assignment():
+            consumer.poll(0.1)
+        assert admin.describe_consumer_groups(["ranges"])["ranges"].result().partition_assignor == "range"
+
+    brokers.configure("cluster", {"group.coordinator.rebalance.protocols": "classic"})
+    with closing(Consumer({**settings, "group.id": "refused", "group.protocol": "consumer"})) as consumer:
+        consumer.subscribe(["demo"])
+        assert "API version not supported" in consumer.poll(PATIENCE_S).error().str()
+
+
+def test_a_topic_lists_a_setting_of_kafka_4_4_only_if_it_is_set(brokers: Brokers) -> None:
+    admin = AdminClient({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
+    admin.create_topics([NewTopic("copy", 1, 1, config={"remote.copy.lag.ms": "0"})])["copy"].result()
+    (described,) = admin.describe_configs([ConfigResource("topic", "copy")]).values()
+    assert [name for name in described.result() if name.startswith("remote.copy.")] == ["remote.copy.lag.ms"]
+
+
+def test_fetch_max_bytes_limits_a_response(brokers: Brokers) -> None:
+    brokers.configure("cluster", {"fetch.max.bytes": 1024})
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
+    for _ in range(3):
+        producer.produce("large", bytes(2000))
+        assert producer.flush(PATIENCE_S) == 0
+    with closing(KafkaConsumer(bootstrap_servers=brokers.bootstrap, auto_offset_reset="earliest")) as consumer:
+        consumer.assign([TopicPartition("large", 0)])
+        counts: list[int] = []
+        while sum(counts) < 3:
+            counts += map(len, consumer.poll(100).values())
+    assert counts == [1, 1, 1]

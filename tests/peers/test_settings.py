@@ -10,24 +10,37 @@ from bench import kafka_peer
 from brokerdemo.settings.assignments import select
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
-from brokerdemo.settings.model import CLUSTER
+from brokerdemo.settings.model import CLUSTER, TOPIC
 from brokerdemo.settings.unsupported import classify
 from coordination.testing import apache
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
+VERSIONS = sorted({kafka_peer.VERSION, kafka_peer.KRAFT_VERSION, "4.4.0"})
 SECURITY = re.compile(r"sasl|ssl|auth|acl|passw|secret|token|principal|^security|policy\.class")
 
 
-@pytest.fixture(scope="module", params=[kafka_peer.VERSION, kafka_peer.KRAFT_VERSION])
-def defaults(request: pytest.FixtureRequest) -> dict[str, str]:
-    """The default of each broker setting of a Kafka release, or "" if it has none."""
+def listed_defaults(version: str, scope: str) -> dict[str, str]:
+    """Return the default of each setting of a Kafka release, or "" if it has none."""
     if reason := apache.why_unavailable():
         pytest.skip(reason)
     program = Path(__file__).with_name("BrokerSettings.java")
-    command = ["java", *kafka_peer.SMALL_JVM, "-cp", kafka_peer.class_path(request.param), str(program)]
+    command = ["java", *kafka_peer.SMALL_JVM, "-cp", kafka_peer.class_path(version), str(program), scope]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
-    assert len(lines) > 300
+    assert len(lines) > (30 if scope == TOPIC else 300)
     return dict(line.partition("=")[::2] for line in lines)
+
+
+@pytest.fixture(scope="module", params=VERSIONS)
+def defaults(request: pytest.FixtureRequest) -> dict[str, str]:
+    return listed_defaults(request.param, CLUSTER)
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_a_topic_can_be_copied_with_all_its_defaults(version: str) -> None:
+    defaults = {
+        name: text for name, text in listed_defaults(version, TOPIC).items() if not name.startswith("internal.")
+    }
+    assert SETTINGS.check(TOPIC, defaults)[1] == []
 
 
 def is_refused(name: str, text: str) -> bool:

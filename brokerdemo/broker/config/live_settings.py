@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 import coordination
-from brokerdemo.settings.model import Settings, Value, Values
+from brokerdemo.settings.model import Setting, Settings, Value, Values
 
 
 @dataclass(slots=True)
@@ -53,6 +53,13 @@ class LiveSettings:
         """Return True if each reported change of a znode has been applied. Its parent's watch reports its creation."""
         watch = self.watches.get(znode) or self.watches.get(znode.rpartition("/")[0])
         return watch is not None and watch.is_caught_up
+
+    async def sleep(self, interval_ms: Setting[int]) -> None:
+        """Sleep for as long as a setting says, also if it changes meanwhile."""
+        began_s = trio.current_time()
+        while trio.current_time() < (end_s := began_s + self.present.get(interval_ms) / 1000):
+            with trio.move_on_at(end_s):
+                await self.changed.wait()
 
     async def applied(self, znode: str, values: Values) -> None:
         """Wait until this broker has applied exactly `values` from `znode`."""

@@ -22,6 +22,7 @@ from brokerdemo.coordinator.group.group import Write
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
 from brokerdemo.coordinator.group.offset_expiry import keys_of_expired_groups, keys_of_offsets
+from brokerdemo.coordinator.group.policy import GroupPolicy
 from brokerdemo.coordinator.group.records import Changes, GroupKey, GroupValue, Key, OffsetValue, read, records_of
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.durations import NEVER_MS
@@ -29,10 +30,8 @@ from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.record_batch import Record, TxnMarker
 from brokerdemo.replication.partition import Acknowledge
-from brokerdemo.settings.definitions import OFFSETS_RETENTION_MINUTES
-from brokerdemo.settings.group_timing import group_timing
-
-DEAD_GROUPS_INTERVAL_S = 60.0
+from brokerdemo.settings.definitions import OFFSETS_RETENTION_CHECK_INTERVAL_MS, OFFSETS_RETENTION_MINUTES
+from brokerdemo.settings.group_timing import group_policy, group_timing
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +40,10 @@ class _Context:
 
     metadata: MetadataCache
     live: LiveSettings
+
+    @property
+    def policy(self) -> GroupPolicy:
+        return group_policy(self.live.present)
 
     def timing(self, group_id: str) -> GroupTiming:
         return group_timing(self.live.present, group_id)
@@ -248,7 +251,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
 
     async def _remove_dead_groups(self) -> None:
         while True:
-            await trio.sleep(DEAD_GROUPS_INTERVAL_S)
+            await self._live.sleep(OFFSETS_RETENTION_CHECK_INTERVAL_MS)
             before_ms = wall_ms() - self._live.present.get(OFFSETS_RETENTION_MINUTES) * 60_000
             for shard in self.shards:
                 if shard.loaded:

@@ -33,6 +33,7 @@ from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.legacy import check_legacy
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Values, as_text
 from brokerdemo.settings.names import without_secret
+from brokerdemo.settings.rejected import explain, shortened
 
 ANSWER_WITHIN_MS = 10_000
 
@@ -292,14 +293,15 @@ async def checked(context: ClusterContext, scope: str, settings: Mapping[str, An
     rejected = as_written(rejected, settings)
     if len(rejected) > 1:
         what, do = f"{len(rejected)} settings cannot be set", f"brokerdemo config get {shlex.quote(scope)}"
-        raise ClusterError(Code.USAGE, what, "\n".join(map(str, rejected)), do)
+        raise ClusterError(Code.USAGE, what, "\n".join(explain(rejected)), do)
     if rejected:
         raise _usage(scope, rejected[0])
     return config
 
 
 def _usage(scope: str, one: Rejected) -> ClusterError:
-    what = f"{one.name}={one.value} cannot be set" if one.value else f"{one.name} is not a setting of {scope}"
+    name, value = shortened(one.name), shortened(one.value)
+    what = f"{name}={value} cannot be set" if value else f"{name} is not a setting of {scope}"
     quoted = shlex.quote(scope)
     do = f"brokerdemo config set {quoted} {one.hint}=..." if one.hint else f"brokerdemo config get {quoted}"
     return ClusterError(Code.USAGE, what, one.reason, do)

@@ -105,4 +105,3 @@ ASSIGNORS: dict[str, Callable[[Iterable[Subscriber], Mapping[bytes, int]], dict[
     "uniform": assign_uniform,
     "range": assign_range,
 }
-DEFAULT_ASSIGNOR = "uniform"

@@ -9,7 +9,6 @@ Kafka counterparts: ConsumerGroup, GroupMetadataManager.
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from brokerdemo.coordinator.group.assignors import ASSIGNORS
 from brokerdemo.coordinator.group.consumer_state import ConsumerState
 from brokerdemo.coordinator.group.group import Respond
 from brokerdemo.coordinator.group.members import (
@@ -362,8 +361,3 @@ def check_heartbeat(request: ConsumerGroupHeartbeatRequest, version: int) -> Non
     ):
         if wrong:
             raise KafkaError(ErrorCode.INVALID_REQUEST, message)
-    if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
-        raise KafkaError(
-            ErrorCode.UNSUPPORTED_ASSIGNOR,
-            f"there is no assignor {request.server_assignor}; this coordinator has {', '.join(ASSIGNORS)}",
-        )

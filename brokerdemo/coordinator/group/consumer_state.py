@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol, Self
 
-from brokerdemo.coordinator.group.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Subscriber
+from brokerdemo.coordinator.group.assignors import ASSIGNORS, Subscriber
 from brokerdemo.coordinator.group.group import Answer, Group, Respond, Write
 from brokerdemo.coordinator.group.members import (
     NO_PARTITIONS,
@@ -21,6 +21,7 @@ from brokerdemo.coordinator.group.members import (
     by_topic,
     partitions_of,
 )
+from brokerdemo.coordinator.group.policy import GroupPolicy
 from brokerdemo.coordinator.group.records import (
     Changes,
     ConsumerGroupCurrentMemberAssignmentKey,
@@ -66,6 +67,9 @@ class CoordinatorContext(Protocol):
 
     @property
     def topics(self) -> Mapping[str, Topic] | None: ...
+
+    @property
+    def policy(self) -> GroupPolicy: ...
 
     def timing(self, group_id: str) -> GroupTiming: ...
 
@@ -271,6 +275,7 @@ class ConsumerState(Group[ConsumerMember]):
 
     @property
     def assignor(self) -> str:
-        """The name of the assignor that most members request."""
-        votes = Counter(member.assignor for member in self.members.values() if member.assignor is not None)
-        return votes.most_common(1)[0][0] if votes else DEFAULT_ASSIGNOR
+        """The name of the assignor that most members request, or else of the cluster's default."""
+        offered = self.context.policy.assignors
+        votes = Counter(member.assignor for member in self.members.values() if member.assignor in offered)
+        return max(votes, key=votes.__getitem__, default=None) or offered[0]

@@ -44,8 +44,9 @@ class MixedGroup(ConsumerGroup):
 
     @property
     def is_classic(self) -> bool:
-        """True if the group has members and all of them use the classic protocol."""
-        return bool(self.members) and all(member.classic is not None for member in self.members.values())
+        """True if the group must become a classic one: all its members use that protocol, and the policy allows it."""
+        has_only_classic = bool(self.members) and all(member.classic is not None for member in self.members.values())
+        return has_only_classic and self.context.policy.may_downgrade
 
     # --- JoinGroup, SyncGroup, Heartbeat, LeaveGroup
 
@@ -62,6 +63,8 @@ class MixedGroup(ConsumerGroup):
         request = asked.request
         if request.session_timeout_ms <= 0:
             raise KafkaError(ErrorCode.INVALID_SESSION_TIMEOUT)
+        if not self.context.policy.allows_mixed_groups:
+            raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         subscription = self._subscription(asked)
         static = self.static_member(request.group_instance_id)
         if request.member_id:
@@ -189,6 +192,9 @@ class MixedGroup(ConsumerGroup):
         not_consumers = KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"{classic.group_id} is not a group of consumers")
         if classic.members and classic.protocol_type != "consumer":
             raise not_consumers
+        if classic.members and not context.policy.may_upgrade:
+            message = f"{classic.group_id} has classic members, and group.consumer.migration.policy allows no upgrade"
+            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, message)
         group = cls(classic.group_id, context=context, epoch=max(classic.generation, classic.last_epoch))
         if classic.is_stored:
             group._change(GroupKey(group=classic.group_id), None)

@@ -245,7 +245,7 @@ class History:
         sender = ReplicaState(replica_id=follower.id, replica_epoch=follower.epoch)
         topics = [FetchTopic(topic_id=TOPIC_ID, partitions=[asked])]
         body = FetchRequest(replica_state=sender, max_wait_ms=0, min_bytes=1, session_epoch=NEW_SESSION, topics=topics)
-        apis = SimpleNamespace(replica_manager=leader.manager, metadata=leader.manager.metadata)
+        apis = SimpleNamespace(replica_manager=leader.manager, metadata=leader.manager.metadata, live=leader.live)
         pending = SimpleNamespace(connection=SimpleNamespace(mark_as_broker=_ignore), answer=responses.append)
         fetch(apis, Request(FETCH, 16, 1, "follower", body), pending)
         self._note_commits()

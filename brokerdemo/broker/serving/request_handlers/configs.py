@@ -53,6 +53,7 @@ from brokerdemo.settings.definitions import (
     DEFAULT_REPLICATION_FACTOR,
     INTERNAL_REPLICATION_FACTORS,
     MIN_INSYNC_REPLICAS,
+    NEWER_THAN_REPORTED,
     REASSIGN_DELAY_MS,
     SETTINGS,
     TRANSACTION_VERSION,
@@ -197,7 +198,12 @@ def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> lis
             for setting in SETTINGS.all()
             if setting.scopes not in ({TOPIC}, {GROUP}) and not is_removed(setting.name, apis.live.present)
         ]
-    return [one for one in configs if not names or one.name in names]
+    return [config for config in configs if (config.name in names if names else _is_listed(config))]
+
+
+def _is_listed(config: DescribeConfigsResourceResult) -> bool:
+    """Return False for an unused setting of a newer Kafka, which a tool could not copy to the reported version."""
+    return not (config.is_default and config.name in NEWER_THAN_REPORTED)
 
 
 def _cluster_size(cache: MetadataCache) -> int:
@@ -226,7 +232,8 @@ def describe_topic(
         if TOPIC in setting.scopes and not is_removed(setting.name, settings)
     ]
     is_set = settings.find(REASSIGN_DELAY_MS, topic)[1] in (TOPIC, CLUSTER)
-    return [one for one in found if one.name != REASSIGN_DELAY_MS.name or is_set or one.name in names]
+    listed = [config for config in found if _is_listed(config) or config.name in names]
+    return [config for config in listed if config.name != REASSIGN_DELAY_MS.name or is_set or config.name in names]
 
 
 def _describe(settings: Settings, setting: Setting[object], topic: str = "") -> DescribeConfigsResourceResult:

@@ -25,6 +25,7 @@ from brokerdemo.kafka.api.groups import (
 from brokerdemo.kafka.api.metadata import ON_GROUP
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.group_timing import group_policy
 
 NOT_FOUND_SINCE = 6  # version of DescribeGroups
 
@@ -62,9 +63,11 @@ async def describe_groups(apis: KafkaApis, request: Request, pending: PendingRes
 @handles(CONSUMER_GROUP_DESCRIBE)
 async def consumer_group_describe(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     """Describe the epochs and members of groups that use the consumer protocol (KIP-848)."""
-    groups = [
-        await _describe(apis, request, name, DescribedConsumerGroup(group_id=name)) for name in request.body.group_ids
-    ]
+    names = request.body.group_ids
+    if group_policy(apis.live.present).has_consumer_protocol:
+        groups = [await _describe(apis, request, name, DescribedConsumerGroup(group_id=name)) for name in names]
+    else:
+        groups = [DescribedConsumerGroup(group_id=name, error_code=ErrorCode.UNSUPPORTED_VERSION) for name in names]
     pending.answer(ConsumerGroupDescribeResponse(groups=groups))
 
 

@@ -10,6 +10,7 @@ from brokerdemo import znodes
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.model import GROUP, TOPIC, Rejected
+from brokerdemo.settings.rejected import explain
 from brokerdemo.settings.unsupported import is_unsupported
 
 
@@ -73,7 +74,7 @@ def not_a_list(name: str, operation: str) -> KafkaError:
 def invalid_config(scope: str, rejected: Sequence[Rejected]) -> KafkaError:
     """Return the error that names all invalid settings of a request. Kafka names only the first."""
     name, value = rejected[0].name, rejected[0].value
-    reasons = "; ".join(map(str, rejected))
+    reasons = "; ".join(explain(rejected))
     if name in SETTINGS and scope in SETTINGS[name].scopes:
         return KafkaError(ErrorCode.INVALID_CONFIG, f"Invalid value {value} for configuration {name}: {reasons}")
     if scope == TOPIC or (scope == GROUP and not is_unsupported(name)):

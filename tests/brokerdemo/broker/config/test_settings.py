@@ -233,6 +233,8 @@ message.timestamp.type=CreateTime min.cleanable.dirty.ratio=0.5 min.compaction.l
 preallocate=false remote.log.copy.disable=false remote.log.delete.on.disable=false remote.storage.enable=false
 retention.bytes=-1 retention.ms=604800000 segment.bytes=1073741824 segment.index.bytes=10485760 segment.jitter.ms=0
 segment.ms=604800000 unclean.leader.election.enable=false
+errors.deadletterqueue.group.enable=false max.decompressed.message.bytes=2147483639 remote.copy.lag.bytes=-1
+remote.copy.lag.ms=0
 """
 
 

@@ -8,7 +8,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from brokerdemo.broker.coordinators.group_coordinator_service import DEAD_GROUPS_INTERVAL_S, GroupCoordinatorService
+from brokerdemo import znodes
+from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.serving.request_handlers.group_offsets import offset_fetch
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
@@ -39,11 +40,13 @@ from brokerdemo.kafka.api.group_offsets import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.definitions import OFFSETS_RETENTION_CHECK_INTERVAL_MS
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 from tests.brokerdemo.broker.coordinators.group_broker import ORDERS_ID, SEGMENT_BYTES, TOPIC_ID, Broker
 from tests.steady_clock import steady_clock  # noqa: F401 (fixture)
 
 PRODUCER = Producer(7, 0)
+DEAD_GROUPS_INTERVAL_S = OFFSETS_RETENTION_CHECK_INTERVAL_MS.default / 1000
 
 
 @pytest.fixture
@@ -122,6 +125,21 @@ async def test_a_coordinator_that_has_resigned_deletes_no_segment(broker: Broker
     broker.reads(-1, 1)
     await trio.testing.wait_all_tasks_blocked()
     assert log.log_start_offset == 0
+
+
+async def test_offsets_expire_at_the_configured_interval(
+    broker: Broker, autojump_clock: trio.testing.MockClock
+) -> None:
+    broker.reads(1, 0)
+    shard = await broker.shard()
+    assert isinstance(shard, GroupMetadataManager)
+    broker.commit(shard, 5)  # with a timestamp in 1970
+    await trio.sleep(1)
+    broker.groups._live.put(znodes.CONFIG_CLUSTER, {OFFSETS_RETENTION_CHECK_INTERVAL_MS.name: 5000})
+    await trio.sleep(3)
+    assert list(shard.offsets) == ["g"]
+    await trio.sleep(2)
+    assert shard.offsets == {}
 
 
 async def test_offsets_of_a_topic_deleted_earlier_are_removed(

@@ -9,6 +9,7 @@ from brokerdemo.coordinator.group.group import Write
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.coordinator.group.members import by_topic, partitions_of
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.coordinator.group.policy import GroupPolicy
 from brokerdemo.coordinator.group.records import records_of
 from brokerdemo.kafka.api.group_membership import (
     JOIN,
@@ -37,6 +38,7 @@ class Cluster:
 
     topics: dict[str, Topic] | None = field(default_factory=dict)
     failover_timeout_ms: int = SESSION_MS
+    policy: GroupPolicy = field(default_factory=GroupPolicy)
 
     def timing(self, group_id: str) -> GroupTiming:
         return GroupTiming(100, SESSION_MS, self.failover_timeout_ms)
@@ -109,6 +111,7 @@ class Coordinator:
     def heartbeat(self, sender: object, request: ConsumerGroupHeartbeatRequest, version: int = 1) -> None:
         try:
             check_heartbeat(request, version)
+            self.cluster.policy.check(request)
             before = self.shard.groups.get(GROUP)
             group = self.shard.consumer_group(GROUP, self.now_ms, joins=request.member_epoch == JOIN)
         except KafkaError as error:
