@@ -189,10 +189,7 @@ def _topics(text: str) -> tuple[TopicSpec, ...]:
 def _assignments(text: str) -> tuple[tuple[str, str], ...]:
     from brokerdemo.settings.assignments import parse_assignments  # most commands do not need the settings' definitions
 
-    try:
-        return tuple(parse_assignments(text).items())
-    except ValueError as error:
-        raise ClusterError(Code.USAGE, str(error), "", "brokerdemo up --set num.partitions=3") from None
+    return tuple(parse_assignments(text).items())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -444,16 +441,17 @@ class UpOptions:
         # These are imported late, because most commands do not need the definitions of the settings.
         from brokerdemo.settings.assignments import as_written, check_initial_settings
         from brokerdemo.settings.definitions import chosen_defaults
+        from brokerdemo.settings.rejected import explain, shortened
 
         defaults = chosen_defaults(self.kafka_version, like_kafka=self.like_kafka)
         invalid = check_initial_settings(self.selected_settings.config, defaults, stored)
         rejected = as_written(invalid, dict(self.settings))
         if len(rejected) > 1:
-            what, why = f"{len(rejected)} settings cannot be set for the cluster", "\n".join(map(str, rejected))
+            what, why = f"{len(rejected)} settings cannot be set for the cluster", "\n".join(explain(rejected))
             raise ClusterError(Code.USAGE, what, why, "correct them, or leave them out")
         for one in rejected:
             do = f"--set {one.hint}=..." if one.hint else "leave it out"
-            raise ClusterError(Code.USAGE, f"{one.name} cannot be set for the cluster", one.reason, do)
+            raise ClusterError(Code.USAGE, f"{shortened(one.name)} cannot be set for the cluster", one.reason, do)
 
     @property
     def selected_settings(self) -> "Selection":

@@ -41,6 +41,7 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
 from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochEnd, diverging
 from brokerdemo.replication.log_discard import Discard, FollowerFetch, Wait, must_discard
+from brokerdemo.settings.definitions import FETCH_MAX_BYTES
 from brokerdemo.storage.segment import LogSlice
 
 # The magic byte for each Fetch version that needs legacy message sets. Conversion blocks the event loop, so it is
@@ -80,6 +81,8 @@ def _message_set(found: LogSlice, magic: int, offset: int, read: Callable[[int],
 class _Fetch:
     def __init__(self, apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
         body: FetchRequest = request.body
+        limit_bytes = apis.live.present.get(FETCH_MAX_BYTES)
+        body.max_bytes, body.min_bytes = min(body.max_bytes, limit_bytes), min(body.min_bytes, limit_bytes)
         self._apis = apis
         self._body = body
         self._magic = MESSAGE_SETS.get(request.version)

@@ -200,6 +200,7 @@ def consumer_group_heartbeat(apis: KafkaApis, request: Request, pending: Pending
         before = shard.groups.get(body.group_id)
         try:
             check_heartbeat(body, request.version)
+            shard.context.policy.check(body)
             group = shard.consumer_group(body.group_id, monotonic_ms(), joins=body.member_epoch == JOIN)
         except KafkaError as error:
             pending.answer(rejected_heartbeat(error.code, str(error)))

@@ -102,6 +102,7 @@ def apis(tmp_path: Path, nursery: trio.Nursery) -> Any:
     return SimpleNamespace(
         metadata=metadata,
         replica_manager=manager,
+        live=LiveSettings({}, 1),
         may_serve=lambda: True,
         timers=Timers(),
         leader_hint=lambda *_: (None, None),
