@@ -169,6 +169,5 @@ class DestinationObservations:
     @property
     def replied_before_fault_ns(self) -> int:
         """When the destination last replied before the fault, or 0."""
-        return max(
-            (request.replied_ns for request in self.requests if request.replied_ns < self.triggered_ns), default=0
-        )
+        replies_ns = [request.replied_ns for request in self.requests if request.replied_ns < self.triggered_ns]
+        return max(replies_ns, default=0)

@@ -366,7 +366,7 @@ class _Explorer:
         holds_up_other_points = exploration.first and first.status is Status.FAILED
         if holds_up_other_points:
             self._confirming += 1
-        outcomes = await self._with_further_attempts(runner, first, grace_at_start)
+        outcomes = await self._repeat_point(runner, first, grace_at_start)
         if holds_up_other_points:
             self._confirming -= 1
         result = exploration.result(outcomes)
@@ -379,17 +379,15 @@ class _Explorer:
             return replace(result, cause=result.cause or hint)
         return result
 
-    async def _with_further_attempts(
-        self, runner: Runner, first: Outcome[Run], grace_period: GracePeriod
-    ) -> list[Outcome[Run]]:
+    async def _repeat_point(self, runner: Runner, first: Outcome[Run], grace: GracePeriod) -> list[Outcome[Run]]:
         """Repeat a point until its result is established, and return all of its outcomes, beginning with `first`.
 
-        `grace_period` is the additional wait that all runs had when the first run of this point began.
+        `grace` is the grace period that all runs had when the first run of this point began.
         """
         outcomes = [first]
         while (point := self._exploration.next_point(outcomes)) is not None:
             is_control = is_control_due(outcomes)
-            if is_control and self._clean.grace_period != grace_period:
+            if is_control and self._clean.grace_period != grace:
                 break  # another point has shown that runs were ending too soon
             if repeats := self._repeats_at_once(outcomes):
                 outcomes += await self._attempts(point, repeats)

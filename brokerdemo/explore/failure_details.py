@@ -114,9 +114,8 @@ def _on_wrong_content(difference: Difference) -> Lines:
 def _contrasts(record: TopicRecord, clean: TopicRecord, changes: Sequence[FieldChange]) -> list[str]:
     """Return a text for each of the first `changes` between a record and its counterpart in the clean runs."""
     if changes:
-        return [
-            _contrast(_field_name(change), change.content, change.clean_content) for change in changes[:RECORDS_NAMED]
-        ]
+        first_changes = changes[:RECORDS_NAMED]
+        return [_contrast(_field_name(change), change.content, change.clean_content) for change in first_changes]
     # They differ in case or in spacing, which no field shows: `paid` instead of `Paid`.
     parts = (("the key", record.key, clean.key), ("the value", record.value, clean.value))
     return [_contrast(name, new, old) for name, new, old in parts if new != old]
@@ -350,8 +349,7 @@ def _text(data: bytes, width: int = VALUE_WIDTH) -> str:
 
 def _named(records: Sequence[TopicRecord]) -> str:
     """Name the first few records with their values, such as `orders/0 offset 3 key 'anna' (100004)`."""
-    names = (
-        f"{record} ({_text(record.value, VALUE_WIDTH // 2)})" if record.value else str(record) for record in records
-    )
+    width = VALUE_WIDTH // 2
+    names = (f"{record} ({_text(record.value, width)})" if record.value else str(record) for record in records)
     # A record is listed once for each surplus copy or missing output, but is named only once.
     return some(dict.fromkeys(names), RECORDS_NAMED)

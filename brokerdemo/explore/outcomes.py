@@ -275,9 +275,8 @@ class Results(Generic[R]):
         """Return whether `--list` could have printed a point. Its numbers vary a little with the clean runs' timing."""
         fault = _without_numbers(str(point))
         # There is no lower limit, because a program that sends `Fetch#5` has also sent `Fetch#1`.
-        return any(
-            _without_numbers(str(listed)) == fault and point.nth <= listed.nth + NTH_SLACK for listed in self.derived
-        )
+        same_faults = (listed for listed in self.derived if _without_numbers(str(listed)) == fault)
+        return any(point.nth <= listed.nth + NTH_SLACK for listed in same_faults)
 
     @property
     def verdict(self) -> Verdict:

@@ -68,11 +68,7 @@ def destination_points(requests: Sequence[Request], pause_ns: int) -> list[Point
     numbers = [request.number for request in requests] or [1]  # without a known request, still try the first
     points: list[Point] = [DestinationPoint(DESTINATION, Action.KILL_CLIENT, nth=nth, ms=hold_ms) for nth in numbers]
     # A request that the server does not reply to, as with syslog, has no reply to drop.
-    points += [
-        DestinationPoint(DESTINATION, Action.DROP, after=True, nth=request.number)
-        for request in requests
-        if request.replied_ns
-    ]
+    points += [_lost_reply(request) for request in requests if request.replied_ns]
     points.append(DestinationPoint(DESTINATION, Action.ERROR, error=REFUSED, ms=OUTAGE_MS))
     # A program may commit only once its write has timed out. A longer `hold_ms` already covers that.
     if hold_ms < LONG_HOLD_MS:
@@ -91,11 +87,13 @@ def mid_batch_points(destination: DestinationObservations) -> list[Point]:
     # A batch job has no probe, and a program that buffers its writes may send nothing for a single record.
     if not destination.probe or not per_record:
         return []
-    of_batch = [
-        request for request in destination.requests if request.batch_start > destination.probe and request.replied_ns
-    ]
-    targets = [of_batch[nth - 1] for nth in (per_record, 2 * per_record) if nth <= len(of_batch)]
-    return [DestinationPoint(DESTINATION, Action.DROP, after=True, nth=request.number) for request in targets]
+    after_probe = (request for request in destination.requests if request.batch_start > destination.probe)
+    of_batch = [request for request in after_probe if request.replied_ns]
+    return [_lost_reply(of_batch[nth - 1]) for nth in (per_record, 2 * per_record) if nth <= len(of_batch)]
+
+
+def _lost_reply(request: Request) -> Point:
+    return DestinationPoint(DESTINATION, Action.DROP, after=True, nth=request.number)
 
 
 def _ms_until_idle(pause_ns: int) -> int:
@@ -154,7 +152,7 @@ def early_commit_points(history: ProgramHistory, comparisons: Sequence[Compariso
 def _writes_after_their_commit(history: ProgramHistory, comparison: Comparison) -> list[int]:
     """Return the numbers of the Produce requests to a topic that followed their input's commit, longest gap first."""
     topic = comparison.expectation.outputs
-    writes = [entry for entry in history.sent("Produce") if any(batch.topic == topic for batch in entry.batches)]
+    writes = _to_topic(history.sent("Produce"), topic)
     delays_ns = {}
     for violation in comparison.at_risk:
         # This only narrows the types: an input is at risk only if the program has sent an output for it.
@@ -163,6 +161,11 @@ def _writes_after_their_commit(history: ProgramHistory, comparison: Comparison) 
             nth = sum(write.t_ns <= batch.first_sent_ns for write in writes)
             delays_ns[nth] = batch.first_sent_ns - violation.committed_ns
     return sorted(delays_ns, key=lambda nth: delays_ns[nth], reverse=True)
+
+
+def _to_topic(requests: list[LogEntry], topic: str) -> list[LogEntry]:
+    """Return the requests that write to a topic, or all of them if `topic` is empty."""
+    return [entry for entry in requests if not topic or any(batch.topic == topic for batch in entry.batches)]
 
 
 def early_commit_points_at_destination(
@@ -373,11 +376,9 @@ class _Points:
         A fault at one of these requests is followed by more input, so the program has to show that it still works. If
         the run got all of its input at once, return all requests but the last, so that at least one follows the fault.
         """
-        return (
-            requests[:-1]
-            if self._until_ns is None
-            else [entry for entry in requests if entry.arrived_ns < self._until_ns]
-        )
+        if self._until_ns is None:
+            return requests[:-1]
+        return [entry for entry in requests if entry.arrived_ns < self._until_ns]
 
     def _at(
         self, request: str, action: Action, *, after: bool = False, error: str = "", ms: int = 0
@@ -389,15 +390,9 @@ class _Points:
         """
         topics = self._topics if request == "Produce" else [""]
         for topic in topics:
-            if sent := self._sent_to(request, topic):
+            if sent := _to_topic(self._sent(request), topic):
                 nth = 2 if len(self._in_first_batch(sent)) > 1 and request != "Fetch" else 1
                 yield Point(request, action, after, nth, error, ms, topic)
-
-    def _sent_to(self, request: str, topic: str) -> list[LogEntry]:
-        """Return the requests of a type that write to a topic, or all of that type if `topic` is empty."""
-        return [
-            entry for entry in self._sent(request) if not topic or any(batch.topic == topic for batch in entry.batches)
-        ]
 
     def _time_to_commit_ms(self) -> int:
         """Return how long to hold a Produce request before the kill, or 0 to use the default.

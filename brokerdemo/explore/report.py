@@ -216,11 +216,8 @@ def page(exploration: Exploration) -> str:
     """Return an HTML page with the diagram and the program's output of each failed run, and the table of all points."""
     # A failure that `repeats` the cause of an earlier one gets only its row in the table.
     # So does one that `--accept` tolerates, which has no `details`.
-    failed = [
-        outcome
-        for outcome in exploration.outcomes
-        if outcome.evidence.failures and outcome.run.details and not outcome.repeats
-    ]
+    detailed = (outcome for outcome in exploration.outcomes if outcome.run.details and not outcome.repeats)
+    failed = [outcome for outcome in detailed if outcome.evidence.failures]
     sections = []
     for outcome in sorted(failed, key=lambda outcome: not exploration.is_failure(outcome)):  # warnings come last
         heading = f"{outcome.smallest}: {outcome.run.symptoms}"

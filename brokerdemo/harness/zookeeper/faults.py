@@ -100,12 +100,7 @@ class Injector:
 
     def describe_sessions(self) -> list[str]:
         """Return a line for each session of the current test that the proxy has not seen end."""
-        ports = {
-            connection.session: connection.server_port
-            for connection in set(self._proxy.connections)
-            if connection.server_port
-        }
-        lines = []
+        ports, lines = self._server_ports(), []
         for session_id, session in dict(self._proxy.history.sessions).items():
             if session_id not in self._earlier_sessions:
                 state = "connected" if session_id in ports else "no connection"
@@ -170,12 +165,12 @@ class Injector:
 
     def server_port_of(self, client: object) -> int | None:
         """Return the port of the member that a client is connected to, or None while it has no connection."""
-        ports = (
-            connection.server_port
-            for connection in set(self._proxy.connections)
-            if connection.session == _session_id(client)
-        )
-        return next(filter(None, ports), None)
+        return self._server_ports().get(_session_id(client))
+
+    def _server_ports(self) -> dict[object, int]:
+        """Return the port of the member that each session is connected to."""
+        connections = set(self._proxy.connections)
+        return {connection.session: connection.server_port for connection in connections if connection.server_port}
 
     def cut(self, client: object) -> int | None:
         """Cut off one client, or with None all of them. Return the cut, for `heal`."""
@@ -313,8 +308,7 @@ class ZooKeeperFault:
 
     def _reset(self) -> None:
         self.struck = 0
-        self._chroot = self._injector.chroot
-        self._counter = RequestCounter(self.point, self._chroot)
+        self._counter = RequestCounter(self.point, self._injector.chroot)
         self._received = Counter[tuple[str, str, str]]()  # by name, path, and the reason why they did not count
         self._unanswered: set[Call] = set()
 
@@ -332,7 +326,7 @@ class ZooKeeperFault:
         if not self.point.after:
             return self._count(call)
         self._unanswered.add(call)
-        return self.point.selects(call, self._chroot) and self._is_due(self._counter.matches + 1)
+        return self.point.selects(call, self._counter.chroot) and self._is_due(self._counter.matches + 1)
 
     def count_reply(self, call: Call) -> bool:
         """Take note of a reply, and return whether the fault is due at it."""
@@ -351,7 +345,7 @@ class ZooKeeperFault:
 
     def _name_and_path(self, call: Call) -> tuple[str, str]:
         name, path = name_and_path(call)
-        return name, path.removeprefix(self._chroot) or "/"
+        return name, path.removeprefix(self._counter.chroot) or "/"
 
     def __enter__(self) -> Self:
         self._reset()
@@ -385,7 +379,7 @@ class ZooKeeperFault:
         if self._counter.matches >= self.point.nth:
             lines.append("An older fault took the matching request, and no further one arrived.")
         if any(reason == _OUTSIDE_CHROOT for _name, _path, reason in self._received):
-            lines.append(f"A client without chroot support must begin its paths with {self._chroot}.")
+            lines.append(f"A client without chroot support must begin its paths with {self._counter.chroot}.")
         if disconnected := self._injector.disconnected_sessions():
             lines.append(f"{plural(len(disconnected), 'session')} had no connection; a client may be reconnecting.")
         return "\n".join(lines)
