@@ -24,7 +24,12 @@ Event = Mapping[str, Any]
 
 def on_wait(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Advice | None:
     """Return the advice of the first rule that explains a wait, or None."""
-    rules = chain(_open_transaction(wait, history), _dead_member(wait, history), _late_failover(wait, history, events))
+    rules = chain(
+        _open_transaction(wait, history),
+        _dead_member(wait, history),
+        _failed_read_replica(wait, history, events),
+        _late_failover(wait, history, events),
+    )
     return next(rules, None)
 
 
@@ -93,6 +98,38 @@ def _has_held_up(member: Member, join: LogEntry) -> bool:
     expired_ns = member.last_ns + member.session_timeout_ns
     # The request log does not show the expiry itself, so a response close to its computed time is the evidence.
     return abs(join.t_ns - expired_ns) < SILENCE_NS
+
+
+def _failed_read_replica(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Iterator[Advice]:
+    """Yield advice if a consumer stayed with a follower that had a fault, and did not ask another broker.
+
+    Example: a consumer reads from broker 2, which is cut from the leader. Its fetches succeed and are empty, so it
+    returns to the leader only after `metadata.max.age.ms`.
+    """
+    if wait.verb != "read":
+        return
+    fetches = [
+        (entry, fetched)
+        for entry in history.requests
+        for fetched in entry.fetched
+        if fetched.topic_partition == wait.partition and wait.client_id in (None, entry.client_id)
+    ]
+    earlier = [(entry, fetched) for entry, fetched in fetches if entry.t_ns <= wait.begin_ns]
+    if not earlier:
+        return
+    last, result = earlier[-1]
+    follower = last.broker if result.is_from_follower else result.read_replica
+    if not any(fault["broker"] == follower and fault["t_ns"] < wait.end_ns for fault in _broker_faults(events)):
+        return
+    elsewhere = (entry for entry, _ in fetches if entry.client_id == last.client_id and entry.broker != follower)
+    left_ns = next((entry.arrived_ns for entry in elsewhere if entry.t_ns > wait.begin_ns), wait.end_ns)
+    if (stayed_ns := min(left_ns, wait.end_ns) - wait.begin_ns) > SILENCE_NS:
+        yield Advice(
+            "client.rack",
+            f"the program read {wait.partition} from the follower on broker {follower}, and stayed with it for "
+            f"{stayed_ns / NS_PER_S:.1f} s after it had failed; a consumer asks the leader again only after an error, "
+            "a timeout, or about five minutes",
+        )
 
 
 # --- a client that is slow to follow a failover

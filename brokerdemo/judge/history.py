@@ -113,7 +113,8 @@ class ProgramHistory:
         for fetched in entry.fetched:
             if not fetched.error:
                 self._fetched(entry, fetched)
-            elif fetched.error == ErrorCode.OFFSET_OUT_OF_RANGE:
+            # A follower may merely lag, so its consumer asks the leader next and does not reset its position.
+            elif fetched.error == ErrorCode.OFFSET_OUT_OF_RANGE and not fetched.is_from_follower:
                 self.reads.fetched_out_of_range(entry, fetched)
         for position in entry.positions:
             self.reads.position(entry, position)

@@ -74,6 +74,8 @@ class Cursor:
     """The offset after the last record that the reader has fetched."""
     fetched_ns: int = 0
     """When the reader last got a Fetch response, with or without records; or 0."""
+    sent_to: int | None = None
+    """The follower that the reader's latest Fetch response has told it to continue at."""
     delivered_ns: int = 0
     """When the reader was last known to have records to process, or when it began to fetch."""
     passed: OffsetRanges = field(default_factory=OffsetRanges)
@@ -307,6 +309,7 @@ class Reads:
         # A reader that seeks back to before its start becomes responsible for those records too.
         cursor.start = offset if cursor.start is None else min(offset, cursor.start)
 
+        cursor.sent_to = fetched.read_replica
         cursor.confirm_responses(offset)
         # A transaction marker occupies an offset but is no record, so it is left out of both counts.
         repeated_markers = sum(cursor.passed.common(at, at + 1) for at in fetched.markers)
@@ -367,7 +370,7 @@ class Reads:
         """Return the cursor of the consumer group, or groupless client, that most likely sent a fetch."""
         connection = _ConnectionPartition(entry.connection, partition)
         if connection not in self._by_connection:
-            self._by_connection[connection] = self._guess_reader(entry.client_id, partition, offset)
+            self._by_connection[connection] = self._guess_reader(entry, partition, offset)
         cursor = self._by_connection[connection]
         # The group has begun to fetch, so it is no longer a candidate for the next new connection.
         starting = self._about_to_fetch[_ClientPartition(entry.client_id, partition)]
@@ -375,16 +378,21 @@ class Reads:
             del starting[name]
         return cursor
 
-    def _guess_reader(self, client_id: str, partition: TopicPartition, offset: int) -> Cursor:
+    def _guess_reader(self, entry: LogEntry, partition: TopicPartition, offset: int) -> Cursor:
         """Return the cursor of the reader that a new connection belongs to, given its first fetch offset."""
+        client_id = entry.client_id
+        readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
+        readers.append(self._ungrouped.get(_ClientPartition(client_id, partition)))
+        # A consumer continues at the follower that its leader has just named, while another group may be starting.
+        for reader in readers:
+            if reader and reader.sent_to == entry.broker and offset <= reader.end:
+                return reader
         # A consumer starts. Example: the groups billing and audit have just got the offsets 0 and 5, and this fetch
         # asks for 5, so it is audit's. If no offset agrees, as after `auto.offset.reset`, the first group is taken.
         if starting := self._about_to_fetch[_ClientPartition(client_id, partition)]:
             name = next((name for name, committed in starting.items() if committed == offset), next(iter(starting)))
             return self.groups[name].cursors[partition]
         # A consumer continues at a new leader. Of several at this offset, the longest silent one has lost its leader.
-        readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
-        readers.append(self._ungrouped.get(_ClientPartition(client_id, partition)))
         # It asks for `end` if its last response arrived, and for `asked` again if not. A cursor that has never fetched
         # has 0 for both, and must not claim a fetch from offset 0.
         continuing = [one for one in readers if one and one.fetched_ns and one.asked <= offset <= one.end]

@@ -73,6 +73,10 @@ class PartitionResult(NamedTuple):
     first_timestamp_ms: int = 0
     markers: tuple[int, ...] = ()
     """The offsets of the fetched transaction markers."""
+    read_replica: int | None = None
+    """The follower to which a leader has sent the consumer, instead of returning records."""
+    is_from_follower: bool = False
+    """True if a consumer with a rack has fetched from a replica that does not lead the partition."""
     group: str = ""
     """The group whose offset an OffsetFetch returned."""
 

@@ -315,6 +315,11 @@ def _about_clients(e: BaseEvent) -> str | None:
         return _checked(e)
     if is_a(e, ev.ClientChecked):
         return f"{e['lost']} of {plural(e['acked'], 'acknowledged record')} of a client with acks={e['acks']} lost"
+    if is_a(e, ev.ShareGroupRejected):
+        return f"client {e['client_id']} has asked for the share group {e['group']}, but share groups are not supported"
+    if is_a(e, ev.ReadReplicaChosen):
+        consumer = f"client {e['client_id']} in rack {e['rack']}"
+        return f"broker {e['broker']} sends {consumer} to broker {e['follower']} for {_partitions(e['partitions'])}"
     if is_a(e, ev.GroupResumed):
         return f"group {e['group']} has found broker {e['broker']}, its new coordinator"
     if is_a(e, ev.GroupStoodStill):
@@ -367,8 +372,8 @@ _EVENTS_OF: Mapping[str, tuple[str, ...]] = {
     ),
     "warn": (
         "broker_fenced", "broker_lost", "controller_resigned", "coordination_looking", "group_stood_still",
-        "replica_moves_scheduled", "session_closed", "session_expired", "session_given_up", "writes_refused",
-        "writes_stalled",
+        "replica_moves_scheduled", "session_closed", "session_expired", "session_given_up", "share_group_rejected",
+        "writes_refused", "writes_stalled",
     ),
     "accent": (
         "assignment_planned", "assignment_written", "controller_elected", "coordination_voted", "records_checked",

@@ -856,6 +856,27 @@ class ConnectionClosed(Attributable):
     reason: str
 
 
+class ShareGroupRejected(Attributable):
+    """A client has tried to join a share group (KIP-932). Share groups are not supported, so it gets no records."""
+
+    event: Literal["share_group_rejected"]
+    broker: int
+    client_id: str
+    group: str
+
+
+class ReadReplicaChosen(Attributable):
+    """A leader has told a consumer to fetch from a follower in the consumer's rack (`replica.selector.class`)."""
+
+    event: Literal["read_replica_chosen"]
+    broker: int
+    client_id: str
+    rack: str
+    """The consumer's `client.rack`."""
+    follower: int
+    partitions: list[str]
+
+
 class ConfigRejected(Attributable):
     """A broker has rejected an invalid value in a znode. A setting keeps its last valid value."""
 
@@ -1159,7 +1180,7 @@ BrokerEvent: TypeAlias = (
     | BrokerStopping | ControllerElected | ControllerResigned | LeaderStarted | FollowerStarted | IsrChanged
     | LogTruncated | LogDiscarded | SessionGivenUp
     | GroupResumed | GroupStoodStill | ConfigApplied | ConfigRejected | RequestFaultStruck
-    | LoginRejected | ConnectionClosed
+    | LoginRejected | ConnectionClosed | ShareGroupRejected | ReadReplicaChosen
 )  # fmt: skip
 ControllerEvent: TypeAlias = (
     BrokerLost | AssignmentPlanned | AssignmentWritten | ReplicaMovesScheduled | ReplicaMovesFinished
@@ -1192,11 +1213,12 @@ EventName: TypeAlias = Literal[
     "fault_injected", "fault_recovered", "fault_unnoticed", "first_ack", "follower_started", "group_resumed",
     "group_stood_still", "isr_changed", "leader_started", "load_limited", "log_discarded", "log_truncated",
     "login_rejected", "mark", "partition_offline", "partitions_checked", "process_exited", "process_started",
-    "records_checked", "records_given_up", "records_lost", "registration_ended", "replica_moves_finished",
-    "replica_moves_scheduled", "request_fault_armed", "request_fault_disarmed", "request_fault_struck",
-    "scenario_ended", "scenario_started", "session_closed", "session_expired", "session_given_up",
-    "session_timeout_changed", "stop_began", "threshold_judged", "topic_created", "topic_deleted", "unclean_election",
-    "write_failed", "writes_refused", "writes_resumed", "writes_stalled", "znodes_read",
+    "read_replica_chosen", "records_checked", "records_given_up", "records_lost", "registration_ended",
+    "replica_moves_finished", "replica_moves_scheduled", "request_fault_armed", "request_fault_disarmed",
+    "request_fault_struck", "scenario_ended", "scenario_started", "session_closed", "session_expired",
+    "session_given_up", "session_timeout_changed", "share_group_rejected", "stop_began", "threshold_judged",
+    "topic_created", "topic_deleted", "unclean_election", "write_failed", "writes_refused", "writes_resumed",
+    "writes_stalled", "znodes_read",
 ]  # fmt: skip
 
 

@@ -122,4 +122,6 @@ def _result(entry: LogEntry) -> str:
     ]
     fetched = (fetch for fetch in entry.fetched if fetch.next_offset)
     texts += [f"{fetch.topic}/{fetch.partition} offsets {fetch.offset} to {fetch.next_offset - 1}" for fetch in fetched]
+    redirected = (fetch for fetch in entry.fetched if fetch.read_replica is not None)
+    texts += [f"read {fetch.topic}/{fetch.partition} from broker {fetch.read_replica}" for fetch in redirected]
     return some(texts, 2)

@@ -47,6 +47,8 @@ class FetchSession:
         self.epoch = NEW_SESSION  # of the last request
         self.partitions: dict[Key, FetchPartition] = {}
         self.waiting: WaitingFetch | None = None
+        self.high_watermarks: dict[Key, int] = {}
+        """The last high watermark sent for each partition. It is recorded only while followers serve consumers."""
         # Partitions that may have new data. One that is fetched again moves to the end, so that none is starved.
         self._news: dict[Key, None] = {}
 
@@ -62,6 +64,13 @@ class FetchSession:
             for number in forgotten.partitions:
                 self.partitions.pop((forgotten.topic_id, number), None)
                 self._news.pop((forgotten.topic_id, number), None)
+                self.high_watermarks.pop((forgotten.topic_id, number), None)
+
+    def note_high_watermarks(self, response: FetchResponse) -> None:
+        """Record the high watermarks that a response brings to the follower."""
+        for topic in response.responses:
+            for data in topic.partitions:
+                self.high_watermarks[topic.topic_id, data.partition_index] = data.high_watermark
 
     def mark(self, key: Key) -> None:
         """Mark a partition for inclusion in the next response, if it is in the session."""

@@ -9,6 +9,7 @@ from .system.kernel import Load
 ORDERS, INVOICES, SCRATCH, IDLE = "orders", "invoices", "scratch", "idle"
 """The topics: the input and the output of the transactions, one that is recreated, and one without records."""
 ID_EXPIRATION = "transactional.id.expiration.ms"
+REPLICA_SELECTOR = "replica.selector.class"
 
 LIMITS = {
     "broker.coordinators.broker_requests.CONNECTIONS_MAX": (1,),
@@ -120,7 +121,7 @@ class Parameters:
             settings[ID_EXPIRATION] = int(1000 * session_s)
         if rng.random() < 0.2:
             settings["connections.max.idle.ms"] = int(1000 * session_s)
-        return cls(
+        parameters = cls(
             brokers=rng.choice((3, 3, 4, 4, 5)),
             session_s=session_s,
             load=rng.choice(LOADS),
@@ -141,6 +142,9 @@ class Parameters:
             like_kafka=rng.random() < LIKE_KAFKA_SHARE,
             has_rare_case=rng.random() < 0.2,
         )
+        if parameters.has_racks and rng.random() < 0.8:
+            settings[REPLICA_SELECTOR] = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+        return parameters
 
     def syncs_every_record(self, topic: str) -> bool:
         """Return True if a topic has `flush.messages=1`. No operation changes that."""

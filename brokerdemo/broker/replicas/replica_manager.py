@@ -30,6 +30,7 @@ from brokerdemo.replication.partition import UNKNOWN, Acknowledge, IsrChange, Pa
 from brokerdemo.settings.definitions import (
     LOG_RETENTION_CHECK_INTERVAL_MS,
     REPLICA_LAG_TIME_MAX_MS,
+    REPLICA_SELECTOR,
     log_settings,
     replication_settings,
 )
@@ -96,6 +97,14 @@ class ReplicaManager:
         self._live = live
         self._settings = live.present, "", log_settings(live.present, ""), replication_settings(live.present, "")
         """A one-entry cache for `_settings_of`."""
+        self.followers_serve = False
+        """True while `replica.selector.class` lets consumers fetch from followers."""
+        self.pushes_high_watermarks = False
+        """True if a new high watermark ends the waiting fetches of followers, because their consumers wait for it.
+
+        On Kafka, it reaches a follower only with the next records or after `replica.fetch.wait.max.ms`.
+        """
+        self._apply_replica_selector()
         self._nursery = nursery
         self._fetchers: dict[int, ReplicaFetcher] = {}
         self._to_notify: set[FetchSession] = set()  # followers that have something new to fetch
@@ -412,7 +421,10 @@ class ReplicaManager:
                 # At startup, `data_directory.py` detects missing logs by comparing them with the checkpoint.
                 self._checkpoint_is_due.set()
             replica.notified_high_watermark = partition.high_watermark
-            self._mark(replica)
+            if self.pushes_high_watermarks and partition.role is Role.LEADER:
+                self.notify_followers(replica)
+            else:
+                self._mark(replica)
             replica.answer_waiting_consumers()
         if partition.role is Role.LEADER:
             change = partition.isr_change(monotonic_ms(), replica.has_log_start)
@@ -536,6 +548,10 @@ class ReplicaManager:
         for fetcher in self._fetchers.values():
             fetcher.fetch_again()
 
+    def _apply_replica_selector(self) -> None:
+        self.followers_serve = bool(self._live.present.get(REPLICA_SELECTOR))
+        self.pushes_high_watermarks = self.followers_serve and self.metadata.takes_shortcuts
+
     async def _follow_settings(self) -> None:
         """Apply each change of the settings to the replicas that it affects."""
         previous_lag_ms = 0
@@ -547,6 +563,7 @@ class ReplicaManager:
             if (lag_ms := self._live.present.get(REPLICA_LAG_TIME_MAX_MS)) < previous_lag_ms:
                 self._end_idle_fetches()
             previous_lag_ms = lag_ms
+            self._apply_replica_selector()
             affects_all = not changed_znodes.isdisjoint(defaults)
             topics = {znode.removeprefix(f"{znodes.CONFIG_TOPICS}/") for znode in changed_znodes}
             changed_znodes.clear()

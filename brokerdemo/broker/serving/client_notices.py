@@ -1,10 +1,10 @@
-"""Reports the logins that a broker rejects and the connections that it closes, as events."""
+"""Reports what a broker does to a client as events: rejections, closed connections, and the choice of a replica."""
 
 from time import monotonic
 
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.kafka.client_ids import is_internal_client
-from brokerdemo.observe.event_types import ConnectionClosed, LoginRejected
+from brokerdemo.observe.event_types import ConnectionClosed, LoginRejected, ReadReplicaChosen, ShareGroupRejected
 
 REPEAT_AFTER_S = 1.0
 
@@ -15,7 +15,7 @@ class ClientNotices:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._since_s = 0.0
-        self._emitted: set[tuple[str, str, str]] = set()
+        self._emitted: set[str] = set()
 
     def login_rejected(self, client_id: str, reason: str) -> None:
         broker = self._channel.broker_id
@@ -25,10 +25,26 @@ class ClientNotices:
         broker = self._channel.broker_id
         self._emit(ConnectionClosed(event="connection_closed", broker=broker, client_id=client_id, reason=reason))
 
-    def _emit(self, event: LoginRejected | ConnectionClosed) -> None:
+    def share_group_rejected(self, client_id: str, group: str) -> None:
+        broker = self._channel.broker_id
+        self._emit(ShareGroupRejected(event="share_group_rejected", broker=broker, client_id=client_id, group=group))
+
+    def read_replica_chosen(self, client_id: str, rack: str, follower: int, partitions: list[str]) -> None:
+        self._emit(
+            ReadReplicaChosen(
+                event="read_replica_chosen",
+                broker=self._channel.broker_id,
+                client_id=client_id,
+                rack=rack,
+                follower=follower,
+                partitions=partitions,
+            )
+        )
+
+    def _emit(self, event: LoginRejected | ConnectionClosed | ShareGroupRejected | ReadReplicaChosen) -> None:
         if monotonic() > self._since_s + REPEAT_AFTER_S:
             self._since_s, self._emitted = monotonic(), set()
-        key = event["event"], event["client_id"], event["reason"]
+        key = repr(event)
         if key not in self._emitted and not is_internal_client(event["client_id"]):
             self._emitted.add(key)
             self._channel.emit(event)

@@ -89,7 +89,7 @@ class RequestLog:
         def log(response: Any, **more: object) -> None:
             if request.api is FETCH and not is_connected():
                 return
-            answered = _response_fields(self._metadata, request.body, response) | more
+            answered = _response_fields(self._broker_id, self._metadata, request.body, response) | more
             if error := getattr(response, "error_code", 0):
                 answered["error"] = int(error)
             self._write({"t_ns": time.monotonic_ns(), "asked_ns": asked_ns, **fields, **answered})
@@ -170,7 +170,7 @@ def _hash(content: object) -> int:
     return int.from_bytes(hashlib.blake2b(repr(content).encode(), digest_size=6).digest())
 
 
-def _response_fields(metadata: MetadataCache, body: Any, response: Any) -> Fields:
+def _response_fields(broker_id: int, metadata: MetadataCache, body: Any, response: Any) -> Fields:
     """Return the log fields of a response: its records, offsets, group membership and transaction state."""
     match body:
         case ProduceRequest():
@@ -181,7 +181,7 @@ def _response_fields(metadata: MetadataCache, body: Any, response: Any) -> Field
             ]
             return {"produced": produced}
         case FetchRequest():
-            return {"fetched": _fetched(metadata, body, response)}
+            return {"fetched": _fetched(broker_id, metadata, body, response)}
         case ListOffsetsRequest():
             asked = [(topic.name, p) for topic in body.topics for p in topic.partitions]
             return {"latest": [(name, p.partition_index) for name, p in asked if p.timestamp == LATEST]}
@@ -245,7 +245,7 @@ def _positions(body: OffsetFetchRequest, response: OffsetFetchResponse) -> Field
     return {"positions": positions, "locked_groups": locked}
 
 
-def _fetched(metadata: MetadataCache, body: FetchRequest, response: FetchResponse) -> list[Fields]:
+def _fetched(broker_id: int, metadata: MetadataCache, body: FetchRequest, response: FetchResponse) -> list[Fields]:
     """List each partition's fetch offset, the offset after the returned records, and any transaction markers."""
     offsets = {
         (topic.topic, topic.topic_id, asked.partition): asked.fetch_offset
@@ -264,6 +264,12 @@ def _fetched(metadata: MetadataCache, body: FetchRequest, response: FetchRespons
                 one |= {"next_offset": headers[-1].last_offset + 1, "first_timestamp_ms": headers[0].base_timestamp_ms}
             if markers := [header.base_offset for header in headers if header.is_control]:
                 one["markers"] = markers
+            if data.preferred_read_replica >= 0:
+                one["read_replica"] = data.preferred_read_replica
+            if body.rack_id and data.error_code in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE):
+                partition = metadata.partition(name, data.partition_index)
+                if partition is not None and partition.leader != broker_id:
+                    one["is_from_follower"] = True
             found.append(one)
     return found
 

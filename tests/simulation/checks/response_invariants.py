@@ -1,4 +1,4 @@
-"""Checks what a leader tells its consumers against the committed records, at the moment of each response."""
+"""Checks what a replica tells its consumers against the committed records, at the moment of each response."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -8,6 +8,7 @@ from brokerdemo.kafka.api.fetch import FETCH, READ_COMMITTED, PartitionData
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
 from brokerdemo.kafka.api.topics import DELETE_RECORDS
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.replication.partition import Role
 from tests.simulation.clients.reading import LAST_MESSAGE_SET_VERSION, committed_batches
 from tests.simulation.cluster import BrokerProcess, Cluster, Observer
 from tests.simulation.system.file_seams import unobserved
@@ -16,6 +17,9 @@ from tests.simulation.system.kernel import kernel
 from .committed_log import CommittedLog, decode, outcomes_of, read_log
 from .replication_invariants import ReplicationInvariants
 
+FOLLOWER_READ = "a consumer gets records from a follower"
+STALE_FOLLOWER_READ = "a consumer gets records from a follower that is out of sync"
+
 
 class ResponseInvariants(Observer):
     """Checks the responses to Fetch, ListOffsets, OffsetForLeaderEpoch and DeleteRecords."""
@@ -23,6 +27,7 @@ class ResponseInvariants(Observer):
     def __init__(self, cluster: Cluster, replication: ReplicationInvariants) -> None:
         self._cluster = cluster
         self._committed_at = replication.committed_at
+        kernel.situations.update({FOLLOWER_READ: 0, STALE_FOLLOWER_READ: 0})
 
     def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
         if request.api is FETCH and request.body.replica.replica_id < 0:
@@ -65,6 +70,9 @@ def _problems_of_fetch(
         batches = decode(data.records.read_bytes()) if data.records else []
     if not batches:
         return
+    if replica.partition.role is not Role.LEADER:
+        is_in_sync = replica.partition.broker_id in replica.partition.isr
+        kernel.situations[FOLLOWER_READ if is_in_sync else STALE_FOLLOWER_READ] += 1
     if batches[-1].end > model.end:
         yield f"has {model} up to offset {batches[-1].end}, but only {model.end} is committed"
     yield from model.problems_of_copy(batches, asked.fetch_offset, batches[-1].end, replica.log.settings)

@@ -18,6 +18,7 @@ from brokerdemo.listeners import PLAINTEXT
 from coordination.faults.sockets import TcpStream
 from tests.simulation.checks.committed_log import NAME
 from tests.simulation.cluster import OUTSIDE, Cluster
+from tests.simulation.parameters import REPLICA_SELECTOR
 from tests.simulation.system.kernel import kernel
 from tests.simulation.system.network import network
 
@@ -35,8 +36,15 @@ class Coordinator(NamedTuple):
     key: str
 
 
+class ReadReplica(NamedTuple):
+    """The follower that a leader has named, and the time at which the client asks the leader again."""
+
+    broker_id: int
+    expires_s: float
+
+
 ANY_BROKER = None
-Route = Leader | Coordinator | None
+Route = Leader | Coordinator | ReadReplica | None
 
 
 def error_of(message: Any) -> ErrorCode:
@@ -60,6 +68,8 @@ class Client:
     Attributes:
         lost_responses: How many requests got no response. A broker may still execute them at any time.
         versions: The request version of each API, by name, for which it is not `Api.sent_version`.
+        rack: The client's `client.rack`, which it has only if the brokers have a replica selector.
+        read_replicas: The follower from which the client reads each partition, unless it reads from the leader.
     """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
@@ -69,6 +79,9 @@ class Client:
         self.lost_responses = 0
         self.versions = {"Fetch": 12}  # the last version that names topics
         self._listener = kernel.random.choice((PLAINTEXT, OUTSIDE))
+        has_selector = REPLICA_SELECTOR in cluster.parameters.settings
+        self.rack = kernel.random.choice(("rack-0", "rack-0", "rack-1", "rack-1", "")) if has_selector else ""
+        self.read_replicas: dict[Leader, ReadReplica] = {}
         self._connections: dict[int, tuple[TcpStream, ClientConnection]] = {}
         self._routes: dict[Route, int] = {}
 
@@ -95,7 +108,7 @@ class Client:
         error = error_of(responses) if len(responses) == len(bodies) else ErrorCode.NETWORK_EXCEPTION
         if error is not ErrorCode.NONE:
             kernel.note(self.name, f"{api.name} to broker {broker_id}: {error.name}")
-        if error is ErrorCode.NONE or not error.retriable:
+        if (error is ErrorCode.NONE or not error.retriable) and not isinstance(route, ReadReplica):
             self._routes[route] = broker_id
         return responses
 
@@ -116,6 +129,8 @@ class Client:
                 request = FindCoordinatorRequest(key_type=key_type, coordinator_keys=[key])
                 for response in await self.attempt(ANY_BROKER, FIND_COORDINATOR, request):
                     return response.coordinators[0].node_id
+            case ReadReplica(broker_id):
+                return broker_id
             case _:
                 return kernel.random.choice(list(self.cluster.brokers))
         return -1

@@ -8,7 +8,7 @@ from brokerdemo.kafka.record_batch import Record
 from tests.simulation.checks.committed_log import Batch, decode
 from tests.simulation.system.kernel import kernel
 
-from .client import Client, Leader
+from .client import Client, Leader, ReadReplica
 
 READ_UNCOMMITTED = 0
 LAST_MESSAGE_SET_VERSION = 3
@@ -28,9 +28,16 @@ async def fetch(
         min_bytes=1,
         isolation_level=isolation_level,
         topics=[FetchTopic(topic=where.topic, partitions=[wanted])],
+        rack_id=client.rack,
     )
-    response = await client.call(where, FETCH, request, accept=[ErrorCode.OFFSET_OUT_OF_RANGE])
-    data = response.responses[0].partitions[0]
+    data = await _fetch_from_follower(client, where, request)
+    if data is None:
+        response = await client.call(where, FETCH, request, accept=[ErrorCode.OFFSET_OUT_OF_RANGE])
+        data = response.responses[0].partitions[0]
+    if data.preferred_read_replica >= 0:
+        expires_s = kernel.now + kernel.random.choice((1, 3, 6)) * client.cluster.parameters.session_s
+        client.read_replicas[where] = ReadReplica(data.preferred_read_replica, expires_s)
+        data = await _fetch_from_follower(client, where, request) or data
     if data.error_code:
         start = await list_offset(client, where, offsets.EARLIEST)
         return [], start if position <= start else min(position, await list_offset(client, where, offsets.LATEST))
@@ -38,6 +45,19 @@ async def fetch(
     delivered = committed_batches(batches, data) if isolation_level == READ_COMMITTED else batches
     records = [record for batch in delivered for record in batch.records if record.offset >= position]
     return records, batches[-1].end if batches else position
+
+
+async def _fetch_from_follower(client: Client, where: Leader, request: FetchRequest) -> PartitionData | None:
+    """Fetch once from the client's read replica. Return None, and forget that replica, if the leader must be asked."""
+    follower = client.read_replicas.pop(where, None)
+    if follower is None or kernel.now > follower.expires_s:
+        return None
+    for response in await client.attempt(follower, FETCH, request):
+        data = response.responses[0].partitions[0]
+        if not data.error_code and data.preferred_read_replica < 0:
+            client.read_replicas[where] = follower
+            return data
+    return None
 
 
 def committed_batches(batches: list[Batch], data: PartitionData) -> list[Batch]:

@@ -7,6 +7,9 @@ A fetch that finds fewer than `min_bytes` waits until there is enough data, its 
 arrives on its connection. Followers use incremental fetch sessions (`brokerdemo/replication/fetch_session.py`).
 Consumers are declined a session, which every client accepts, so each of their requests lists all partitions.
 
+With `replica.selector.class`, a consumer that names its rack may also read from a follower, up to that follower's own
+high watermark (`brokerdemo/broker/replicas/replica_selector.py`).
+
 Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, DelayedFetch.
 """
 
@@ -16,6 +19,8 @@ from functools import partial
 import trio
 
 from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.replicas.replica_fetcher import MAX_WAIT_MS
+from brokerdemo.broker.replicas.replica_selector import preferred_read_replica, serves_as_follower
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import Timer, monotonic_ms
@@ -38,9 +43,11 @@ from brokerdemo.kafka.message_set import from_batches
 from brokerdemo.kafka.record_batch import batches
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.observe.events import partition_name
 from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
 from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochEnd, diverging
 from brokerdemo.replication.log_discard import Discard, FollowerFetch, Wait, must_discard
+from brokerdemo.replication.partition import Role
 from brokerdemo.settings.definitions import FETCH_MAX_BYTES
 from brokerdemo.storage.segment import LogSlice
 
@@ -87,7 +94,10 @@ class _Fetch:
         self._body = body
         self._magic = MESSAGE_SETS.get(request.version)
         self._pending = pending
+        self._client_id = request.client_id or ""
         self._follower = body.replica.replica_id
+        self._followers_serve = apis.replica_manager.followers_serve
+        self._rack = body.rack_id if self._followers_serve and self._follower < 0 else ""
         self._read_committed = body.isolation_level == READ_COMMITTED
         self._found_bytes = 0
         self._urgent = False  # respond without waiting, for example to report an error
@@ -121,7 +131,11 @@ class _Fetch:
         # On Kafka, a consumer's next request on this connection has to wait for the fetch.
         if self._follower >= 0 or self._apis.metadata.takes_shortcuts:
             self._pending.end_wait = self._end_wait
-        self._timer = self._apis.timers.call_at(trio.current_time() + body.max_wait_ms / 1000, self._end_wait)
+        wait_ms = body.max_wait_ms
+        if self._followers_serve and self._follower >= 0 and not self._apis.metadata.takes_shortcuts:
+            # As on Kafka, the end of this wait brings the high watermark for which the follower's consumers wait.
+            wait_ms = min(wait_ms, MAX_WAIT_MS)
+        self._timer = self._apis.timers.call_at(trio.current_time() + wait_ms / 1000, self._end_wait)
 
     def answer_if_enough(self) -> None:
         if self._pending.frame is None:
@@ -147,7 +161,21 @@ class _Fetch:
             response.session_id = self._session.id
             for key in self._up_to_date:
                 self._session.unmark(key)
+            if self._followers_serve:
+                self._session.note_high_watermarks(response)
+        elif self._rack:
+            self._report_read_replicas(response)
         self._pending.answer(response)
+
+    def _report_read_replicas(self, response: FetchResponse) -> None:
+        partitions: dict[int, list[str]] = {}
+        for asked, topic in zip(self._body.topics, response.responses, strict=True):
+            for data in topic.partitions:
+                if data.preferred_read_replica >= 0:
+                    name = partition_name(self._topic_name(asked) or "", data.partition_index)
+                    partitions.setdefault(data.preferred_read_replica, []).append(name)
+        for follower, names in partitions.items():
+            self._apis.client_notices.read_replica_chosen(self._client_id, self._rack, follower, names)
 
     # --- reading
 
@@ -215,6 +243,11 @@ class _Fetch:
             return self._reject(asked, self._apis.absence_error(topic, asked.partition), topic)
         partition, log = replica.partition, replica.log
         error = partition.leader_error(asked.current_leader_epoch)
+        if error is ErrorCode.NOT_LEADER_OR_FOLLOWER and self._rack and serves_as_follower(replica):
+            has_offset = log.log_start_offset <= asked.fetch_offset <= log.log_end_offset
+            # With this replica's high watermark in the response, librdkafka would reset its position instead of asking
+            # the leader, which may have the offset.
+            error = ErrorCode.NONE if has_offset else ErrorCode.OFFSET_OUT_OF_RANGE
         if error is ErrorCode.NONE and self._follower < 0 and not self._apis.may_serve():
             error = ErrorCode.NOT_LEADER_OR_FOLLOWER
         if error is not ErrorCode.NONE:
@@ -233,6 +266,8 @@ class _Fetch:
                 self._tell_follower(replica, decision, data)
             elif parted is not None:
                 data.diverging_epoch = EpochEndOffset(epoch=parted.epoch, end_offset=parted.end_offset)
+            elif self._rack and (follower := self._read_replica(replica, asked)) is not None:
+                data.preferred_read_replica = follower
             else:
                 self._read_records(replica, asked, data)
                 return data
@@ -242,6 +277,12 @@ class _Fetch:
             data.log_start_offset = log.first_offset
         self._urgent = True
         return data
+
+    def _read_replica(self, replica: Replica, asked: FetchPartition) -> int | None:
+        if replica.partition.role is not Role.LEADER:
+            return None
+        brokers = self._apis.metadata.visible_brokers()
+        return preferred_read_replica(replica, asked.fetch_offset, self._rack, self._pending.listener, brokers)
 
     def _tell_follower(self, replica: Replica, decision: Discard | Wait, data: PartitionData) -> None:
         """Make the follower discard its log, or retry. Start the sync that it has to wait for, if any."""
@@ -264,6 +305,8 @@ class _Fetch:
             end = log.log_end_offset
             # Report a new log start offset promptly, so that the follower deletes the same records.
             self._urgent |= asked.log_start_offset < log.log_start_offset <= asked.fetch_offset
+            if self._session is not None and self._apis.replica_manager.pushes_high_watermarks:
+                self._urgent |= self._session.high_watermarks.get(replica.key) != data.high_watermark
             # A follower of a coordinator's log takes an empty response as proof that it has the copies of the deleted
             # records, so the size limit must not cause one.
             at_least_one |= asked.log_start_offset < log.log_start_offset and replica.topic in INTERNAL_TOPICS
