@@ -1,9 +1,10 @@
-"""The schemas of the APIs for quotas, SCRAM credentials and delegation tokens, none of which can be changed here.
+"""The schemas of the APIs for missing features: quotas, SCRAM credentials, delegation tokens and share groups.
 
-Every Kafka broker lists these APIs, and tools derive a broker's release from that list.
+Every Kafka broker lists the first three, and tools derive a broker's release from that list.
 """
 
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.api.group_membership import Assignment
 from brokerdemo.kafka.schema import Float64, Int8, Int16, Int32, Int64, message, since
 
 # --- quotas
@@ -278,4 +279,33 @@ EXPIRE_DELEGATION_TOKEN = Api(
 )
 DESCRIBE_DELEGATION_TOKEN = Api(
     41, DescribeDelegationTokenRequest, DescribeDelegationTokenResponse, versions=(0, 3), flexible_since=2
+)
+
+# --- share groups
+
+
+@message
+class ShareGroupHeartbeatRequest:
+    """ShareGroupHeartbeat (key 76): join, stay in or leave a share group (KIP-932). Kafka has no version 0."""
+
+    group_id: str
+    member_id: str
+    member_epoch: Int32
+    rack_id: str | None = None
+    subscribed_topic_names: list[str] | None = None
+
+
+@message
+class ShareGroupHeartbeatResponse:
+    throttle_time_ms: Int32 = 0
+    error_code: Int16 = 0
+    error_message: str | None = None
+    member_id: str | None = None
+    member_epoch: Int32 = 0
+    heartbeat_interval_ms: Int32 = 0
+    assignment: Assignment | None = None
+
+
+SHARE_GROUP_HEARTBEAT = Api(
+    76, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, versions=(1, 1), flexible_since=0
 )

@@ -61,7 +61,7 @@ def all_apis() -> list[Api[Any, Any]]:
 
 APIS = all_apis()
 DELEGATION_TOKENS = (38, 39, 40, 41)
-ONLY_IN_KIO = (*DELEGATION_TOKENS, 68, 69)
+ONLY_IN_KIO = (*DELEGATION_TOKENS, 68, 69, 76)
 MESSAGES = [
     pytest.param(api, kind, id=f"{api.name}{kind.title()}")
     for api in APIS
@@ -176,7 +176,7 @@ def test_encoding_matches_kio(api: Api[Any, Any], full: bool) -> None:
     from kio.serial import entity_reader, entity_writer
 
     package = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", api.name).lower()
-    oldest = 1 if api.key in DELEGATION_TOKENS else 0  # Kafka 4 has removed their version 0
+    oldest = 1 if api.key in DELEGATION_TOKENS else api.first_version  # Kafka 4 has removed their version 0
     for version in range(oldest if api.key in ONLY_IN_KIO else api.last_version, api.last_version + 1):
         for kind in ("request", "response"):
             message = getattr(api, kind)

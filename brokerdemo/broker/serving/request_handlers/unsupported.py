@@ -1,4 +1,4 @@
-"""Handlers for quotas, SCRAM credentials and delegation tokens: descriptions are truthful, and every change fails."""
+"""Handlers for quotas, SCRAM users, delegation tokens and share groups: descriptions are true, and changes fail."""
 
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
@@ -13,6 +13,7 @@ from brokerdemo.kafka.api.unsupported import (
     RENEW_DELEGATION_TOKEN,
     SCRAM_SHA_256,
     SCRAM_SHA_512,
+    SHARE_GROUP_HEARTBEAT,
     AlterClientQuotasResponse,
     AlterUserScramCredentialsResponse,
     CredentialInfo,
@@ -77,3 +78,14 @@ def alter_user_scram_credentials(_apis: KafkaApis, request: Request, pending: Pe
 def delegation_token(_apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     """Respond as a Kafka broker does on a plaintext listener."""
     pending.answer(request.api.response(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED))
+
+
+@handles(SHARE_GROUP_HEARTBEAT)
+def share_group_heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Reject a share consumer, as Kafka does while share groups are turned off.
+
+    This API is listed only so that it can be rejected. Otherwise librdkafka finds its coordinator, sends nothing more
+    and reports no error, so that neither the application nor the broker learns what is wrong.
+    """
+    apis.client_notices.share_group_rejected(request.client_id or "", request.body.group_id)
+    pending.answer(request.api.response(error_code=UNSUPPORTED, error_message="share groups are not supported"))
