@@ -280,6 +280,7 @@ class Broker:
             groups=GroupCoordinatorService(*shared, self._live, self._topics),
             transactions=transactions,
             verifier=TransactionVerifier(self.replicas, transactions, brokers),
+            broker_requests=brokers,
             timers=self._timers,
             request_log=request_log,
         )

@@ -3,7 +3,7 @@
 from contextlib import closing
 
 import pytest
-from confluent_kafka import KafkaException, ShareConsumer
+from confluent_kafka import Consumer, KafkaException, ShareConsumer, TopicPartition
 
 from brokerdemo.harness.clients.watch import WatchStart
 from brokerdemo.harness.fixtures.failure_report import diagnose
@@ -70,6 +70,23 @@ def test_a_follower_hides_aborted_and_open_transactions(brokers, topic, follower
             end(PATIENCE_S)
         assert member.poll(PATIENCE_S).value() == b"committed"
     assert brokers.event("read_replica_chosen", client_id="shop")["follower"] == follower
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nth", [1, 2], ids=["at the leader", "at the follower"])
+@pytest.mark.parametrize(("error", "value"), [("FENCED_LEADER_EPOCH", b"a"), ("OFFSET_OUT_OF_RANGE", b"b")])
+def test_the_error_of_a_request_fault_is_true_of_the_whole_partition(brokers, nth, error, value):
+    topic = brokers.topic("orders", partitions=1)
+    leader = brokers.leader(topic, 0)
+    follower = max(set(brokers.isr(topic, 0)) - {leader})
+    send(producer(brokers, acks="all"), topic, b"a", b"b")
+    settings = {"bootstrap.servers": brokers.bootstrap, "group.id": topic, "auto.offset.reset": "earliest"}
+    settings |= {"client.rack": RACKS[follower], "fetch.error.backoff.ms": 50, "log_level": 0}
+    with brokers.on("Fetch", topic=topic, nth=nth).error(error), closing(Consumer(settings)) as reader:
+        reader.assign([TopicPartition(topic, 0, 0)])
+        assert reader.poll(PATIENCE_S).value() == value
+    assert brokers.event("request_fault_struck", topics=[topic])["broker"] == (leader if nth == 1 else follower)
+    assert (brokers.leader(topic, 0) != leader) is (error == "FENCED_LEADER_EPOCH")
 
 
 def test_a_share_consumer_is_rejected_and_reported(brokers, topic):

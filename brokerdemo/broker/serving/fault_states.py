@@ -12,6 +12,7 @@ import trio
 
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.replicas.replica_selector import serves_as_follower
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.reassignments import request_elections
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
@@ -22,12 +23,15 @@ from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest
 from brokerdemo.kafka.api.group_membership import MemberIdentity
 from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
+from brokerdemo.kafka.api.topics import DELETE_RECORDS, DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.request_faults import EXPIRED_ID, IMPLICIT_ADDS, REBALANCE_ERRORS, STALE_EPOCH, Action, Point
-from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.replication.partition import Role
+from brokerdemo.settings.definitions import CLEANUP_POLICY
 from brokerdemo.znodes import ElectionRequest
 
 ELECTED_WITHIN_S = 5.0
+DELETED_WITHIN_MS = 5_000
 COMPLETING_REBALANCE_MS = 1_000
 """How long a group stays in CompletingRebalance after an injected error has said so."""
 
@@ -126,23 +130,32 @@ def expire_id(apis: KafkaApis, transactional_id: str, respond: Callable[[ErrorCo
     apis.transactions.when_ready(transactional_id, forget, respond)
 
 
-def delete_next_record(apis: KafkaApis, point: Point, body: FetchRequest) -> None:
+async def delete_next_record(apis: KafkaApis, point: Point, body: FetchRequest) -> None:
     """Delete the records up to and including the fetch offset, as retention would."""
     for replica, asked in list(_unread(apis, point, body)):
-        apis.replica_manager.delete_records(replica, asked.fetch_offset + 1)
-        apis.replica_manager.notify_followers(replica)
+        if replica.partition.role is Role.LEADER:
+            apis.replica_manager.delete_records(replica, asked.fetch_offset + 1)
+            apis.replica_manager.notify_followers(replica)
+            continue
+        # The consumer would find the record at the leader, which responds once its followers have deleted it too.
+        partition = DeleteRecordsPartition(partition_index=replica.number, offset=asked.fetch_offset + 1)
+        topic = DeleteRecordsTopic(name=replica.topic, partitions=[partition])
+        request = DeleteRecordsRequest(topics=[topic], timeout_ms=DELETED_WITHIN_MS)
+        await apis.broker_requests.ask_leader(replica.partition.leader, [replica.where], DELETE_RECORDS, request)
 
 
 async def elect_followers(apis: KafkaApis, point: Point, body: FetchRequest) -> None:
     """Hand the leadership of the fetched partitions to followers, which increments their leader epochs."""
-    partitions = _transferable(apis, point, body)
+    old_leaders = {replica: replica.partition.leader for replica in _transferable(apis, point, body)}
 
-    def has_resigned() -> bool:
-        return all(isinstance(apis.led_replica(*partition), ErrorCode) for partition in partitions)
+    def have_resigned() -> bool:
+        return all(replica.partition.leader != leader for replica, leader in old_leaders.items())
 
     with trio.move_on_after(ELECTED_WITHIN_S), suppress(KafkaError, *OUTCOME_UNKNOWN):
-        await request_elections(apis, ElectionRequest(partitions, resigning=apis.replica_manager.broker_id))
-        await apis.metadata.until(has_resigned, ELECTED_WITHIN_S)
+        for resigning in sorted(set(old_leaders.values())):
+            partitions = frozenset(replica.where for replica, leader in old_leaders.items() if leader == resigning)
+            await request_elections(apis, ElectionRequest(partitions, resigning=resigning))
+        await apis.metadata.until(have_resigned, ELECTED_WITHIN_S)
 
 
 def topic_name(apis: KafkaApis, topic: Any) -> str:
@@ -168,24 +181,32 @@ def _members(apis: KafkaApis, body: Any) -> list[str]:
     return [member for member in (group.members if group else ()) if body.member_id in ("", member)]
 
 
-def _led(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple[PartitionKey, Replica, FetchPartition]]:
+def _served(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple[Replica, FetchPartition]]:
+    """Yield the selected partitions that this broker serves to the consumer, as their leader or as a follower."""
+    may_follow = bool(body.rack_id) and apis.replica_manager.followers_serve and apis.may_serve()
     for topic in body.topics:
         for asked in topic.partitions if point.concerns(name := topic_name(apis, topic)) else ():
-            if not isinstance(replica := apis.led_replica(name, asked.partition), ErrorCode):
-                yield (name, asked.partition), replica, asked
+            replica = apis.replica_manager.replicas.get((name, asked.partition))
+            leads = not isinstance(apis.led_replica(name, asked.partition), ErrorCode)
+            if replica is not None and (leads or (may_follow and serves_as_follower(replica))):
+                yield replica, asked
 
 
 def _unread(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple[Replica, FetchPartition]]:
     """Yield the partitions whose next record may be deleted. Those of the coordinators are no client's to delete."""
-    for _, replica, asked in _led(apis, point, body):
-        if asked.fetch_offset < replica.partition.high_watermark and replica.topic not in INTERNAL_TOPICS:
+    for replica, asked in _served(apis, point, body):
+        # A follower has to send DeleteRecords, which the leader rejects for a topic that is only compacted.
+        is_leader = replica.partition.role is Role.LEADER
+        may_delete = is_leader or "delete" in apis.live.present.get(CLEANUP_POLICY, replica.topic)
+        has_record = asked.fetch_offset < replica.partition.high_watermark
+        if may_delete and has_record and replica.topic not in INTERNAL_TOPICS:
             yield replica, asked
 
 
-def _transferable(apis: KafkaApis, point: Point, body: FetchRequest) -> frozenset[PartitionKey]:
+def _transferable(apis: KafkaApis, point: Point, body: FetchRequest) -> list[Replica]:
     """Return the partitions that are fetched with a leader epoch, and have an in-sync follower that could lead."""
-    return frozenset(
-        partition
-        for partition, replica, asked in _led(apis, point, body)
+    return [
+        replica
+        for replica, asked in _served(apis, point, body)
         if len(replica.partition.isr) > 1 and asked.current_leader_epoch >= 0
-    )
+    ]

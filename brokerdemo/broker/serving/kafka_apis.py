@@ -13,6 +13,7 @@ from typing import Any
 import coordination
 from brokerdemo.broker.config.config_znodes import BusyZnodeError
 from brokerdemo.broker.config.live_settings import LiveSettings
+from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
 from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.coordinators.transaction_coordinator_service import (
     ProducerIds,
@@ -93,6 +94,7 @@ class KafkaApis:
     groups: GroupCoordinatorService
     transactions: TransactionCoordinatorService
     verifier: TransactionVerifier
+    broker_requests: BrokerRequests
     timers: Timers
     request_log: RequestLog | None = None
     session: "coordination.Client | None" = None

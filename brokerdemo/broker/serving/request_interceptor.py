@@ -304,8 +304,7 @@ class _Injection:
         elif error is ErrorCode.INVALID_PRODUCER_ID_MAPPING:
             fault_states.expire_id(self.apis, body.transactional_id, respond)
         elif error is ErrorCode.OFFSET_OUT_OF_RANGE:
-            fault_states.delete_next_record(self.apis, point, body)
-            self.serve()
+            self.pending.connection.start_soon(self._serve_after_deletion, self.request)
         elif error is ErrorCode.FENCED_LEADER_EPOCH:
             self.pending.connection.start_soon(self._serve_after_election, self.request)
         elif error is ErrorCode.SASL_AUTHENTICATION_FAILED:
@@ -344,6 +343,10 @@ class _Injection:
         if topics := [] if isinstance(body, OffsetFetchRequest) else body.topics:
             body.topics = list(filterfalse(self._is_selected, topics))
         self.pending.intercept = respond
+        self.serve()
+
+    async def _serve_after_deletion(self) -> None:
+        await fault_states.delete_next_record(self.apis, self._point, self.request.body)
         self.serve()
 
     async def _serve_after_election(self) -> None:

@@ -21,5 +21,5 @@ async def test_offset_out_of_range_deletes_no_committed_offsets(tmp_path: Path, 
     asked = FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1)
     body = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[FetchTopic(topic=OFFSETS_TOPIC, partitions=[asked])])
     assert fault_states.missing_state(apis, point, body) == "a record at its fetch offset"
-    fault_states.delete_next_record(apis, point, body)
+    await fault_states.delete_next_record(apis, point, body)
     assert replica.log.log_start_offset == 0
