@@ -5,7 +5,7 @@ import shutil
 import signal
 import sysconfig
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -95,6 +95,10 @@ def run(
             else:
                 for line in ("", f"{command[0]} ended with exit code {code}.", "", *text.splitlines()):
                     screen.say(line)
+        else:
+            with suppress(ClusterError, OSError):  # the command may have stopped the cluster
+                for warning in fixture.warnings():
+                    screen.warn(warning)
     raise typer.Exit(code)
 
 

@@ -18,7 +18,7 @@ from brokerdemo.syntax_trees import definition_of
 
 UNREPORTED_EVENTS: Final = (
     "assignment_planned", "broker_fenced", "broker_stopping", "broker_unfenced", "config_applied", "config_rejected",
-    "connection_closed", "login_rejected",
+    "connection_closed", "login_rejected", "read_replica_chosen", "share_group_rejected",
     "controller_resigned", "log_truncated", "process_exited", "process_started", "registration_ended",
     "replica_moves_finished", "replica_moves_scheduled", "session_closed", "session_expired", "unclean_election",
 )  # fmt: skip

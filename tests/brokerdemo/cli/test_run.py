@@ -228,3 +228,24 @@ def test_the_help_shows_the_defaults_of_run(cli: Cli) -> None:
     assert "free ports (default: auto)" in text
     assert "0 disables them (default: 0)" in text
     assert "(default: default)" not in text
+
+
+SHARE_CONSUMER = """
+import contextlib, os, sys
+from confluent_kafka import KafkaException, ShareConsumer
+
+consumer = ShareConsumer({"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "group.id": "workers"})
+consumer.subscribe(["jobs"])
+with contextlib.suppress(KafkaException):
+    consumer.poll(60)
+os._exit(int(sys.argv[1]))
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("code", [0, pytest.param(1, marks=pytest.mark.long)])
+def test_run_reports_a_share_consumer_that_has_ignored_its_error(code: int) -> None:
+    command = [*RUN, "-n", "1", "--", sys.executable, "-c", SHARE_CONSUMER, str(code)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100)
+    assert done.returncode == code
+    assert (done.stdout + done.stderr).count("share group workers, but share groups are not supported") == 1
