@@ -113,6 +113,7 @@ def certify(
     script: Annotated[bool, typer.Option("--script", help="Allow the program to exit with code 0.")] = False,
     like_kafka: program_options.LikeKafka = None,
     session_timeout: program_options.SessionTimeout = "",
+    racks: program_options.Racks = "",
     certificates: program_options.Certificates = None,
     settings: program_options.Set = None,
     host: program_options.Host = "",
@@ -149,7 +150,7 @@ def certify(
     )  # fmt: skip
     flags: dict[str, str | bool | list[str] | None] = {
         "like_kafka": like_kafka, "session_timeout": session_timeout, "certificates": certificates, "set": settings,
-        "kafka_version": kafka_version,
+        "kafka_version": kafka_version, "racks": racks,
     }  # fmt: skip
     if external:
         _refuse_for_external_cluster(**flags, host=host, advertise=advertise, tls=tls or None, sasl=sasl)

@@ -101,6 +101,7 @@ def explore(
     ] = "",
     like_kafka: program_options.LikeKafka = None,
     session_timeout: program_options.SessionTimeout = "",
+    racks: program_options.Racks = "",
     certificates: program_options.Certificates = None,
     settings: program_options.Set = None,
     host: program_options.Host = "",
@@ -232,7 +233,7 @@ def explore(
 
     behaviour = chosen_behaviour(
         like_kafka=like_kafka, session_timeout=session_timeout, certificates=certificates, set=settings,
-        kafka_version=kafka_version,
+        kafka_version=kafka_version, racks=racks,
     )  # fmt: skip
     options = Options(
         command=command or "", topic=topic or [], feed=feed, feed_from=feed_from, key_delimiter=key_delimiter,

@@ -36,7 +36,7 @@ JOBS_PER_CORE, JOBS_MAX = 4, 12
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 INSTANCES_MAX = 16
 NOT_SAVED = "(not saved)"
-_BEHAVIOUR = ("kafka-version", "like-kafka", "session-timeout", "certificates", "set")
+_BEHAVIOUR = ("kafka-version", "like-kafka", "session-timeout", "certificates", "set", "racks")
 _NAMES_IN_ERRORS = {"command": "the command", "kafka_version": "the Kafka version (--kafka-version)"}
 
 
@@ -72,6 +72,7 @@ class Options:
     session_timeout: str = ""
     certificates: str = ""
     set: str = ""
+    racks: str = ""
 
     @property
     def behaviour(self) -> dict[str, Setting]:

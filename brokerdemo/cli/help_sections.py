@@ -5,11 +5,11 @@ from typing import Any
 
 from typer.core import TyperCommand
 
-BEHAVIOUR = {"Broker Behaviour": "--like-kafka --kafka-version --set --session-timeout --certificates --unsafe"}
+BEHAVIOUR = {"Broker Behaviour": "--like-kafka --kafka-version --set --session-timeout --certificates --racks --unsafe"}
 NETWORK = {"Network and Security": "--host --base-port --advertise --tls --sasl"}
 EXTERNAL = {"External Cluster": "--bootstrap --client-config --shared --kill --stop --restart --pause --resume"}
 OF_UP = {
-    "Cluster": "--brokers --broker-ids --racks --topic --name --data",
+    "Cluster": "--brokers --broker-ids --topic --name --data",
     **BEHAVIOUR,
     **NETWORK,
     "Coordination Service": "--coordination --observers --connect",

@@ -30,6 +30,7 @@ Tls = Annotated[bool, command_line_option("tls")]
 Sasl = Annotated[str, command_line_option("sasl")]
 KafkaVersion = Annotated[str, command_line_option("kafka-version")]
 LikeKafka = Annotated[bool | None, command_line_option("like-kafka")]
+Racks = Annotated[str, command_line_option("racks")]
 SessionTimeout = Annotated[
     str,
     typer.Option("--session-timeout", metavar="DURATION", help="Time until a silent broker is declared dead."),

@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -386,12 +386,15 @@ class _Points:
         """Yield the point for a request type, or one point per topic if the program writes to several topics.
 
         If possible the fault hits the second request, so that the program has work both before and after it. For Fetch
-        it always hits the first, which may return the entire input.
+        it always hits the first that is not sent on to a follower, which may return the entire input.
         """
         topics = self._topics if request == "Produce" else [""]
         for topic in topics:
             if sent := _to_topic(self._sent(request), topic):
-                nth = 2 if len(self._in_first_batch(sent)) > 1 and request != "Fetch" else 1
+                if request == "Fetch":
+                    nth = 1 + sum(1 for _ in takewhile(_is_redirected, sent))
+                else:
+                    nth = 2 if len(self._in_first_batch(sent)) > 1 else 1
                 yield Point(request, action, after, nth, error, ms, topic)
 
     def _time_to_commit_ms(self) -> int:
@@ -410,3 +413,9 @@ class _Points:
             return 0  # the default hold is already more than twice the gap
         # Add a fifth and 500 ms, and round up to a multiple of 500 ms, so that the point rarely varies between runs.
         return min(KILL_CLIENT_AFTER_MS_MAX, 500 * math.ceil(1.2 * gap_ms / 500 + 1))
+
+
+def _is_redirected(fetch: LogEntry) -> bool:
+    """Return whether the response to a Fetch request had no records, and named a follower to fetch them from."""
+    has_records = any(result.next_offset for result in fetch.fetched)
+    return not has_records and any(result.read_replica is not None for result in fetch.fetched)

@@ -166,3 +166,9 @@ def test_each_topic_counts_its_own_requests_and_commits_have_no_topic(clients):
     clients.write("audit", "a")
     drops = [point for point in points(clients) if "before:drop" in point]
     assert drops == ["Produce#1:before:drop@audit", "Produce#2:before:drop@invoices", "OffsetCommit#2:before:drop"]
+
+
+def test_a_point_at_the_first_fetch_passes_over_a_response_that_only_names_a_follower(clients):
+    clients.ask("Fetch", fetched=[{"topic": "orders", "partition": 0, "offset": 0, "read_replica": 2}])
+    clients.read(0, 3)
+    assert [point for point in points(clients) if point.endswith(":after:drop")] == ["Fetch#2:after:drop"]
