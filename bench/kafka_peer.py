@@ -142,6 +142,7 @@ def with_kraft(
     count: int = 3,
     jvm: Sequence[str] = SMALL_JVM,
     settings: Mapping[str, str] | None = None,
+    racks: Sequence[str] = (),
 ) -> Iterator[Kafka]:
     """Run `count` brokers of Kafka 4 during the block. By default, each of them is also a controller.
 
@@ -169,6 +170,8 @@ def with_kraft(
                 "sasl.enabled.mechanisms": "PLAIN",
                 "listener.name.sasl_plaintext.plain.sasl.jaas.config": f'{_PLAIN} user_tester="for-tests";',
             }
+            if racks and node in brokers:
+                own["broker.rack"] = racks[(node - 1) % len(racks)]
             if has_acls:
                 own["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
                 own["super.users"] = "User:ANONYMOUS"
