@@ -16,7 +16,7 @@ from coordination.testing.apache import free_ports
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 from tests.docs.pages import PAGES, ROOT, blocks
 
-TEST_PAGES = ("testing.md", "testing-zookeeper.md", "security.md", "explore.md")
+TEST_PAGES = ("testing.md", "testing-zookeeper.md", "security.md", "faults.md", "explore.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/tour/test_readme.py",
