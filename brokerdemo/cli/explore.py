@@ -123,6 +123,9 @@ def explore(
     Advice such as "offset 1 was committed 4 ms before its output was sent" can name an input that was not lost. A lost
     input has no output whose time could be quoted, so the advice uses another input.
 
+    Besides writes and commits, crashes hit the writes whose input was already committed in a clean run, the work on the
+    first half of the input, its end, and a periodic commit, for which input is fed 25 to 400 ms earlier.
+
     ### When a run ends
 
     | kind of program | it has finished when |
@@ -132,9 +135,10 @@ def explore(
     | a source | it has begun to write, and is quiet again; one that writes heartbeats is not judged |
     | a batch job | it exits with 0 |
 
-    *Quiet* means about 2 s without a new record or commit, plus the program's usual pause. Clean runs wait longer, to
-    learn that pause. If a second instance has left the group, the 2 s begin when the remaining instance learns of the
-    rebalance. A program that has finished gets SIGTERM, and may still write what it holds.
+    *Quiet* means about 2 s without a new record or commit, plus the longest pause that the program made in the clean
+    runs. Those wait longer, to learn that pause. If a second instance has left the group, the 2 s begin when the
+    remaining instance learns of the rebalance. A program that has finished gets SIGTERM, and may still write what it
+    holds.
 
     ### When a failure counts
 
@@ -203,20 +207,20 @@ def explore(
             behind. `psql -f schema.sql` exits with 0 even if a statement fails, so give it `-v ON_ERROR_STOP=1`, in a
             feed command too. With a setup or a feed command, `explore` first overlaps some runs as an experiment, and
             stays parallel only if they share no state. The first points may run during the experiment, and are
-            discarded if it finds shared state. Those runs, and two runs of the experiment, call the setup but may never
-            call the check. So if your check drops the tables that the setup has created, some tables stay behind.
+            discarded if it finds shared state. Those runs, and two runs of the experiment, call the setup but not
+            always the check, so do not rely on the check to clean up.
         --check: If the check also passes without the program, the program is judged only if it has an output topic.
         --destination: There is at most one. If none of its faults is reached, the program is not judged. Error replies
             of the server, and outages of more than 4 s, are not tried. A server that never replies, such as syslog, has
             only the request `#1`. A client that follows redirects, as with Redis Cluster, bypasses the proxy.
         --at: Some points fail in only half of their runs, because the program's batches vary. A point that you name is
             therefore run up to ten times, for about a minute at most, or for 20 to 30 s if you name several. Its row
-            says how many runs it has survived. One failed run is enough to fail it, unless a longer wait might have let
-            that run pass.
+            says how many runs it has survived. The point fails if any run fails. If the program may only have been
+            slow, that run is first repeated with a longer wait.
         --list: A run may never reach a listed point: with larger batches, there may be no `Produce#2`. A job that gets
             such a point with `--at` is judged by its other points. The job is not judged if it reaches none of its
-            points, or if it misses a point that its own clean runs would not list, such as `EndTxn:after:drop` for a
-            program without transactions.
+            points. The same holds if an unreached point does not apply to the program, such as `EndTxn:after:drop`
+            without transactions.
         --resume: It repeats the clean runs, and tries the remaining points with the same options. Only `--jobs` may
             change, and `--sasl` must be given again. It does not notice a changed program. The folder holds your
             commands, with any passwords in them.
@@ -225,9 +229,9 @@ def explore(
         --jobs: By default, up to four runs share each core. Runs that mostly wait, for example for a commit every 5 s,
             need little CPU time. On Linux, up to 32 of them are active, as far as the CPU time of the clean runs and
             half of the free memory allow. That many programs can exhaust the connections of your database, so after the
-            first failure `explore` returns to the usual number, and repeats the failed point. If the point now passes,
-            the failure counts as not reproduced. The usual number is never exceeded with `--jobs`, `--at` or
-            `--strict`, or for a program that uses ZooKeeper.
+            first failure `explore` returns to four runs per core, and repeats the failed point. If the point now
+            passes, the failure counts as not reproduced. The automatic increase is off with `--jobs`, `--at` or
+            `--strict`, and for a program that uses ZooKeeper.
     """
     from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
 

@@ -53,11 +53,11 @@ def begin(
     These rules also apply to `brokers.watch()`, and to the same options of `certify`.
 
     Args:
-        --expect: If the service commits nothing, it fails only for an input that has no output although an earlier and
-            a later input have one. If inputs and outputs can only be counted, one missing output pairs each later
-            commit with the output of the next input, so that those commits seem early. There is no verdict if the two
-            topics are swapped, if one does not exist, or if nobody has read the input: a command then exits with 2, and
-            a `watch` block raises `ClusterError` at its end. With `--drain`, unread input is a failure instead.
+        --expect: If the service never commits, only gaps fail: an input without an output, between two inputs that have
+            one. If inputs and outputs share no id, they are paired by position. One missing output then shifts all
+            later pairs, so later commits are wrongly reported as early. There is no verdict if the two topics are
+            swapped, if one does not exist, or if nobody has read the input: a command then exits with 2, and a `watch`
+            block raises `ClusterError` at its end. With `--drain`, unread input is a failure instead.
         --group: Fetch requests carry no group id, so without this option the service is taken to be the group whose
             commits follow the outputs. Each group is judged separately.
     """
