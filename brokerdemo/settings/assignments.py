@@ -1,5 +1,6 @@
 """Parses and validates settings as a user writes them, such as `session.timeout=2s` or `KAFKA_NUM_PARTITIONS=3`."""
 
+import functools
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
@@ -11,7 +12,7 @@ from brokerdemo.settings.group_timing import check_heartbeat_interval
 from brokerdemo.settings.legacy import check_legacy
 from brokerdemo.settings.model import BROKER, CLUSTER, Settings, Values, as_text
 from brokerdemo.settings.names import dotted, is_variable
-from brokerdemo.settings.pasted import check_count, read_pasted
+from brokerdemo.settings.pasted import SETTINGS_MAX, check_count, read_pasted
 from brokerdemo.settings.rejected import NAMED_MAX, Rejected, explain, list_names
 from brokerdemo.settings.unsupported import IGNORED_IF_INVALID, classify
 
@@ -113,7 +114,12 @@ def _is_ignored(scope: str, name: str, text: str) -> bool:
     if rule := classify(name, text):
         return not rule.refusal
     # Each image has variables of its own, and Kafka ignores the settings that it does not know.
-    return is_variable(name) and not SETTINGS.misspelled(name)
+    return is_variable(name) and not _is_misspelled(name)
+
+
+@functools.lru_cache(maxsize=SETTINGS_MAX)  # this takes a millisecond, and a start selects its settings several times
+def _is_misspelled(name: str) -> bool:
+    return bool(SETTINGS.misspelled(name))
 
 
 def _remark(name: str, text: str) -> str:

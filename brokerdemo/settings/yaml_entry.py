@@ -16,6 +16,7 @@ Item = tuple[str, str] | str
 """A name and its value, or a line such as `KEY=VALUE` that may have further settings."""
 
 _DEPTH_MAX = 8
+_EVENTS_MAX = 10_000
 
 
 class _NotSettingsError(Exception):
@@ -32,14 +33,14 @@ def parse_yaml_entry(text: str) -> list[Item] | None:
 
 
 def _check_size(text: str) -> None:
-    """Reject aliases, with which a short text can stand for a huge one, and nesting that would exhaust the stack."""
+    """Reject aliases, with which a short text can stand for a huge one, and collections that are too deep or long."""
     depth = 0
-    for event in yaml.parse(text, yaml.BaseLoader):
+    for count, event in enumerate(yaml.parse(text, yaml.BaseLoader)):
         if isinstance(event, yaml.CollectionStartEvent):
             depth += 1
         elif isinstance(event, yaml.CollectionEndEvent):
             depth -= 1
-        if isinstance(event, yaml.AliasEvent) or depth > _DEPTH_MAX:
+        if isinstance(event, yaml.AliasEvent) or depth > _DEPTH_MAX or count > _EVENTS_MAX:
             raise _NotSettingsError
 
 
