@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from coordination.text_files import JAVA, TextFileError, read_text
+from coordination.text_files import WINDOWS, TextFileError, read_settings, read_text
 from coordination.tools.commands import COMMANDS, Exit, duration_ms, port_number
 from coordination.tools.commands import run as run_tool
 
@@ -87,7 +87,7 @@ def _serve(options: argparse.Namespace) -> int:
     config_file: Path | None = options.check or options.config
 
     def read(file: Path) -> dict[str, str]:
-        text = read_text(file, legacy=JAVA)
+        text = read_settings(file)
         for key, line in lines_of(text).items():
             places.setdefault(key.removeprefix("-D").removeprefix("zookeeper."), f"{file}:{line}")  # the first one wins
         return parse_properties(text)
@@ -102,7 +102,7 @@ def _serve(options: argparse.Namespace) -> int:
         properties = read(options.props) if options.props else {}
         login = "java.security.auth.login.config"
         jaas_file = zoo_cfg.get(login) or properties.get(login) or properties.get("-D" + login)
-        jaas_text = read_text(jaas_file) if jaas_file else None
+        jaas_text = read_settings(jaas_file, legacy=WINDOWS) if jaas_file else None
         config = build(zoo_cfg, properties, given, jaas_text=jaas_text, dynamic=dynamic, my_id=my_id, places=places)
         config = replace(config, file=config_file)
         if options.check:
@@ -111,7 +111,8 @@ def _serve(options: argparse.Namespace) -> int:
             report = "\n".join(check(config))
     except (OSError, TextFileError) as error:
         hint = " Check the paths given, and those inside the files." if isinstance(error.__cause__, OSError) else ""
-        print(f"Cannot read the settings: {str(error).removesuffix('.')}.{hint}", file=sys.stderr)
+        sentence = str(error) if str(error).endswith((".", "?")) else f"{error}."
+        print(f"Cannot read the settings: {sentence}{hint}", file=sys.stderr)
         return Exit.USAGE
     except ConfigError as error:
         print(f"Cannot use the settings: {error.located(places)}", file=sys.stderr)
@@ -144,7 +145,7 @@ def _with_directories(words: list[str]) -> list[str]:
     from coordination.properties import parse_properties
 
     try:
-        settings = parse_properties(read_text(file, legacy=JAVA))
+        settings = parse_properties(read_settings(file))
     except TextFileError:
         return words  # not a zoo.cfg; `doctor` will report that it is not a directory
     if "dataDir" not in settings:

@@ -17,6 +17,8 @@ from typing import Any, BinaryIO, NamedTuple
 from coordination.durable_file import replace_file
 
 FILE_BYTES_MAX = 64 << 20
+SETTINGS_BYTES_MAX = 1 << 20
+SETTINGS_LINES_MAX = 10_000
 LINE_BYTES_MAX = 64 << 20
 JSON_DEPTH_MAX = 400  # leaves room for the recursion of whatever prints or copies the value
 
@@ -59,6 +61,14 @@ def read_text(path: _Path, *, legacy: str = WINDOWS, bytes_max: int = FILE_BYTES
     cannot be opened, is larger than `bytes_max`, or is not text.
     """
     return decode(read_bytes(path, bytes_max=bytes_max), path, legacy=legacy)
+
+
+def read_settings(path: _Path, *, legacy: str = JAVA) -> str:
+    """Read a file of settings, such as zoo.cfg, as `read_text` does. Its limits are lower, because parsing is slow."""
+    text = read_text(path, legacy=legacy, bytes_max=SETTINGS_BYTES_MAX)
+    if text.count("\n") > SETTINGS_LINES_MAX:
+        raise TextFileError(path, f"longer than the limit of {SETTINGS_LINES_MAX:,} lines. Is it the right file?")
+    return text
 
 
 def read_stream(stream: BinaryIO, name: str = "stdin", *, bytes_max: int = FILE_BYTES_MAX) -> str:

@@ -223,11 +223,11 @@ def _read_file(path: Path) -> dict[str, str]:
     """
     import tomllib
 
-    from coordination.text_files import TextFileError, read_text
+    from coordination.text_files import WINDOWS, TextFileError, read_settings
 
     do = "correct the file, or move it away"
     try:
-        document = tomllib.loads(read_text(path))
+        document = tomllib.loads(read_settings(path, legacy=WINDOWS))
     except TextFileError as error:
         raise opt.usage(str(error), do) from None
     except (ValueError, RecursionError) as error:

@@ -12,7 +12,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 
 import trio
@@ -35,7 +35,7 @@ from coordination.server.ensemble_member import EnsembleMember
 from coordination.server.four_letter_words import FourLetterWords
 from coordination.server.group_commit import LogWriter
 from coordination.server.member_ports import listen_host, open_member_listeners
-from coordination.server.server_config import Config, ConfigError
+from coordination.server.server_config import KEYS_NAMED_MAX, Config, ConfigError
 from coordination.server.server_log import ServerLog
 from coordination.server.server_loop import ServerLoop, Standalone
 from coordination.server.server_stats import ServerStats, StorageStats
@@ -226,14 +226,20 @@ def notify_systemd(state: str) -> None:
             manager.sendto(state.encode(), f"\0{address[1:]}" if address.startswith("@") else address)
 
 
+def _first(items: Sequence[str]) -> list[str]:
+    """Return the first keys or warnings, and a count of the others."""
+    others = len(items) - KEYS_NAMED_MAX
+    return [*items[:KEYS_NAMED_MAX], f"and {others:,} more"] if others > 0 else list(items)
+
+
 def _log_ignored_settings(config: Config, server_log: ServerLog) -> None:
-    for key in config.unknown_keys:
+    for key in _first(config.unknown_keys):
         hint = {"did_you_mean": config.did_you_mean[key]} if key in config.did_you_mean else {}
         server_log.write("config_unknown_key", key=key, **hint)
-    for warning in config.warnings:
+    for warning in _first(config.warnings):
         server_log.write("config_without_effect", what=warning)
     if config.keys_without_effect:
-        server_log.write("config_keys_without_effect", keys=list(config.keys_without_effect))
+        server_log.write("config_keys_without_effect", keys=_first(config.keys_without_effect))
 
 
 async def _end_at_signal(scope: trio.CancelScope, task_status: trio.TaskStatus[None]) -> None:
@@ -259,15 +265,15 @@ def check(config: Config) -> Iterator[str]:
     yield from (f"  {key}={value}" for key, value in sorted(config.effective.items()))
     if config.keys_without_effect:
         yield "without effect here, as this server works in another way:"
-        yield from (f"  {key}" for key in config.keys_without_effect)
+        yield from (f"  {key}" for key in _first(config.keys_without_effect))
     if config.unknown_keys:
         yield "unknown, and ignored:"
-        for key in config.unknown_keys:
+        for key in _first(config.unknown_keys):
             near = config.did_you_mean.get(key)
             yield f"  {key}" + (f" (did you mean {near}?)" if near else "")
     if config.warnings:
         yield "warnings:"
-        yield from (f"  {warning}" for warning in config.warnings)
+        yield from (f"  {warning}" for warning in _first(config.warnings))
 
 
 def _addresses(config: Config) -> Iterator[str]:

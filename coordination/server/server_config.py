@@ -59,6 +59,8 @@ __all__ += ["MetricsSettings", "build", "parse_properties"]
 ALL_WORDS = frozenset(word.decode() for word in WORDS)
 SNAP_COUNT_DEFAULT = 100_000
 SLOW_SYNC_MS = 1000  # fsync.warningthresholdms
+KEYS_NAMED_MAX = 100
+"""How many keys or warnings of one kind are printed and logged."""
 _SECRETS = ("password", "digest", "secret", "token")
 _NO_SECRETS = ("connection_throttle_tokens", "digest.enabled", "admin.tokenFile")
 _COMMENT = re.compile(r"\s#")
@@ -144,7 +146,7 @@ class Config:
     effective: Mapping[str, str] = field(default_factory=dict)
     """Every setting in effect, with its value or default. Secrets are masked."""
     did_you_mean: Mapping[str, str] = field(default_factory=dict)
-    """Maps unknown keys to the most similar known key."""
+    """Maps each of the first unknown keys to the most similar known key."""
     keys_without_effect: tuple[str, ...] = ()
     """Keys that Apache ZooKeeper knows and this server ignores."""
     warnings: tuple[str, ...] = ()
@@ -337,7 +339,7 @@ def _with_diagnostics(
     }
     ignored_config_keys.check_ignored(reader, merged)
     unknown = sorted(key for key in merged if key not in reader.read and not ignored_config_keys.is_known(key))
-    nearest = {key: ignored_config_keys.nearest(key, reader.read) for key in unknown}
+    nearest = {key: ignored_config_keys.nearest(key, reader.read) for key in unknown[:KEYS_NAMED_MAX]}
     ensemble_keys: frozenset[str] = frozenset()
     warnings: list[str] = []
     if config.ensemble is not None:

@@ -19,7 +19,13 @@ from typing import TYPE_CHECKING, Any, NoReturn, TextIO
 
 from coordination.durations import parse_ms
 from coordination.properties import JAVA_INT_MAX, PORT_MAX, parse_properties
-from coordination.text_files import JAVA, TextFileError, read_bytes, read_lines, read_text, without_bom
+from coordination.text_files import (
+    TextFileError,
+    read_bytes,
+    read_lines,
+    read_settings,
+    without_bom,
+)
 
 if TYPE_CHECKING:
     import ssl
@@ -201,7 +207,7 @@ def context_of_file(path: str) -> "ssl.SSLContext | None":
     """
     from coordination import tls
 
-    properties = parse_properties(read_text(path, legacy=JAVA))
+    properties = parse_properties(read_settings(path))
     values = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
     if values.get("client.secure", "false").lower() != "true":
         return None

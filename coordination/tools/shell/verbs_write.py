@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 from coordination.errors import KeeperError, NoNodeError, RuntimeInconsistencyError
 from coordination.paths import join
-from coordination.text_files import JAVA, TextFileError, read_text
+from coordination.text_files import TextFileError, read_settings
 from coordination.tools.shell import zkcli_texts
 from coordination.tools.shell.verb import Call, Options, Verb, VerbError, as_given
 from coordination.tools.shell.verbs_read import READS_IN_FLIGHT_MAX, walk
@@ -218,7 +218,7 @@ def _members_in(name: str) -> str:
     from coordination.properties import lines_of, parse_properties
 
     try:
-        text = read_text(name, legacy=JAVA)
+        text = read_settings(name)
     except TextFileError as error:
         raise VerbError(f"Error processing {error}") from None
     members = []

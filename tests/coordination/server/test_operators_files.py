@@ -117,3 +117,22 @@ def test_systemd_is_told_when_clients_are_served(tmp_path: Path, monkeypatch: py
         with serve(tmp_path / "data") as server:
             assert manager.recv(100) == b"READY=1"
             RawClient(server.port).close()
+
+
+@pytest.mark.parametrize(
+    ("text", "limit"),
+    [("#" * (1 << 20) + "\n", "1,048,576 bytes"), ("a=b\n" * 10_001, "10,000 lines")],
+    ids=["bytes", "lines"],
+)
+def test_a_huge_file_is_refused(text: str, limit: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "zoo.cfg").write_text(text)
+    assert main(["serve", "--check", str(tmp_path / "zoo.cfg")]) == 2
+    assert f"the limit of {limit}" in capsys.readouterr().err
+
+
+def test_only_the_first_unknown_keys_are_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "zoo.cfg").write_text(f"dataDir={tmp_path}\n" + "".join(f"colour{n}=red\n" for n in range(4000)))
+    assert main(["serve", "--check", str(tmp_path / "zoo.cfg")]) == 0
+    report = capsys.readouterr().out
+    assert report.count("colour") == 100
+    assert "and 3,900 more" in report
