@@ -27,10 +27,10 @@ CHARACTERS_MAX = 200_000
 
 _SHELL_PREFIX = r"(?:(?:export|-e)\s+)?"
 _LEADING_NAME = re.compile(rf"""(?:-\s+)?{_SHELL_PREFIX}["']?({NAME})["']?(?=\s*[=:]|\s*$)""")
-_YAML_ENTRY = re.compile(rf"""-\s|["'\[{{]|{NAME}\s*:(\s|$)""")
+_YAML_ENTRY = re.compile(rf"""-\s|<<:|["'\[{{]|{NAME}\s*:(\s|$)""")
 _KEY_WITHOUT_VALUE = re.compile(rf"""["']?({NAME})["']?:(\s+&\S+)?(\s+[|>][-+]?)?""")
 _HEADING = re.compile(r"env|config|properties|^data$|^x-", re.IGNORECASE)
-_YAML_BLOCK = re.compile(r"[\[{]|-\s+(name|value):\s|\S+\s+[|>][-+\d]*$")
+_YAML_BLOCK = re.compile(r"\[|\{(?![{%])|-\s+(name|value):\s|\S+\s+[|>][-+\d]*$")
 """Matches the start of a collection in brackets, of a variable in Kubernetes, or of a block of text."""
 _QUOTED_OR_COMMENT = re.compile(r"""(?:^|(?<=[=\s]))("[^"]*"|'[^']*')|\s#.*""")
 
@@ -139,11 +139,11 @@ class _Entry:
 
 
 def _split_entries(text: str) -> list[_Entry]:
-    """Split a text into entries. Skip headings and empty lines."""
+    """Split a text into entries. Skip headings, empty lines, and the delimiters of YAML and Markdown."""
     entries: list[_Entry] = []
     for written in text.split("\n"):
         line, indent = written.strip(), len(written) - len(written.lstrip())
-        if line in ("", "---"):
+        if line in ("", "---") or line.startswith("```"):
             continue
         if entries and entries[-1].is_continued_by(line, indent):
             entries[-1].rest.append((indent, line))

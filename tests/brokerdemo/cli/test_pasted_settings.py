@@ -57,6 +57,7 @@ FURTHER_FORMS = {
     "other separators of Java": "node.id:1\nnum.partitions 3",
     "shell": "export KAFKA_NODE_ID=1\n-e KAFKA_NUM_PARTITIONS=3 \\",
     "lone CR": "# Kafka\rKAFKA_NODE_ID: 1\rKAFKA_NUM_PARTITIONS: 3\r",
+    "Markdown": "```yaml\nnum.partitions: 3\n```",
     "byte order mark": "\ufeff# Kafka\nnum.partitions=3",
 }
 FORMS = RELEASED_FORMS | FURTHER_FORMS
@@ -99,12 +100,13 @@ def test_any_text_gives_settings_or_a_usage_error(pieces: list[str]) -> None:
 
 def test_one_error_names_unreadable_lines_and_invalid_settings(cli: Cli) -> None:
     bad = {
-        "<<: *common": "<<: *common",
+        "  <<: *common": "<<: *common",
         "KAFKA_SSL_KEY_PASSWORD: hunter2": "KAFKA_SSL_KEY_PASSWORD=***",
         "colour.of.logs=red": "colour.of.logs=red",
         "KAFKA_LOG_SEGMENT_BYTES: 1000": "KAFKA_LOG_SEGMENT_BYTES=1000: Kafka 4 requires",
         "- KAFKA_NUM_PARTITIONS": "KAFKA_NUM_PARTITIONS=${KAFKA_NUM_PARTITIONS}: its value comes from a variable",
         "{{- if .Values.jmx }}": "{{- if",
+        "  KAFKA_LOG_LEVEL: loud": "KAFKA_LOG_LEVEL=loud",
         'KAFKA_OPTS: "-Dpassword=hunter2\n  -Da': "KAFKA_OPTS:",
         "services:\n  kafka:\n    image: kafka": "'services:' is not KEY=VALUE; paste only the block",
     }
