@@ -75,6 +75,10 @@ def get(
     """Show settings and their current values.
 
     Lists each setting of the scope with the value in force, its default, and where the value comes from.
+    \f
+    If someone writes an invalid value to a znode, each broker keeps the last valid value until it restarts. This
+    command then shows the value in force, and warns why the znode was rejected. If the brokers now differ, it shows the
+    controller's value, and the warning lists the values of the other brokers.
     """
     if not key and _SETTING.fullmatch(scope):
         scope, key = "cluster", scope
@@ -152,6 +156,11 @@ def set_(
     """Change settings.
 
     Waits until every live broker has applied the change.
+    \f
+    An argument may also consist of [pasted lines](settings.md#pasted-settings).
+
+    The brokers report how long a change took to apply only for this command, because they do not know when another
+    client began its write.
     """
     scope, settings = _with_scope(scope, settings or ())
     lacks_equals_sign = len(settings) == 2 and "=" not in "".join(settings)

@@ -69,6 +69,13 @@ def up(
 
     Cluster options can also be set in environment variables (such as BROKERDEMO_BROKERS), in ./brokerdemo.toml, or in
     ~/.config/brokerdemo/config.toml.
+    \f
+    In a file, options go at the top level or in an `[up]` table, which takes precedence. Write `--no-certificates` as
+    `certificates = false`. In `data`, `~` means your home directory.
+
+    Args:
+        --set: Takes one setting, or [pasted lines](settings.md#pasted-settings). The command line, the environment and
+            the files are merged, so each overrides only the keys that it has. `reset` keeps these values.
     """
     given["name"] = given["name"] or os.environ.get("BROKERDEMO_CLUSTER")
     if print_config:
