@@ -257,6 +257,8 @@ class Worker:
             after a possible loss, and 0 for a broker of an earlier release.
         endpoints: The advertised addresses that `host`, `port` and `secure_port` do not imply, by listener name.
         is_bound_to_loopback: The broker listens on loopback only, whatever it advertises.
+        clean_since: Like `intact_since`, but any unclean stop counts as a possible loss, as in Kafka. It is 0 unless
+            the broker elects as Kafka 4 does (`controller/eligible_leaders.py`).
     """
 
     host: str
@@ -269,6 +271,7 @@ class Worker:
     intact_since: int = 0
     endpoints: Endpoints = field(default_factory=dict)
     is_bound_to_loopback: bool = False
+    clean_since: int = 0
 
     @property
     def is_on_loopback(self) -> bool:
@@ -292,7 +295,7 @@ class Worker:
     def encode(self) -> bytes:
         endpoints = format_endpoints(self.endpoints)
         optional = {"secure_port": self.secure_port, "intact_since": self.intact_since, "endpoints": endpoints}
-        optional["loopback"] = int(self.is_bound_to_loopback)
+        optional |= {"loopback": int(self.is_bound_to_loopback), "clean_since": self.clean_since}
         optional = {key: value for key, value in optional.items() if value}
         fields = {"host": self.host, "port": self.port, "rack": self.rack}
         return to_json(self.extra, **fields, owner=self.owner, incarnation=self.incarnation, **optional)
@@ -301,6 +304,7 @@ class Worker:
     def decode(cls, value: bytes, znode: str = WORKERS) -> "Worker":
         read = Reader(znode, value)
         intact_since = read.whole("intact_since", THIS_REGISTRATION, 0)
+        clean_since = read.whole("clean_since", THIS_REGISTRATION, 0)
         is_bound_to_loopback = bool(read.whole("loopback", 0, 0))
         text = read.text("endpoints", "")
         try:
@@ -310,25 +314,28 @@ class Worker:
         return cls(
             read.text("host"), read.whole("port", 0), read.text("rack", ""), read.text("owner", ""),
             read.text("incarnation", ""), read.whole("secure_port", 0, 0), read.rest(), intact_since, endpoints,
-            is_bound_to_loopback,
+            is_bound_to_loopback, clean_since,
         )  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
 class DataDirectory:
-    """The value of /data_directories/<id>: the last process that ran as this broker, and its `Worker.intact_since`."""
+    """The value of /data_directories/<id>: the last process that ran as this broker, and two fields of its `Worker`."""
 
     incarnation: str
     intact_since: int
     extra: Mapping[str, object] = field(default_factory=dict)
+    clean_since: int = 0
 
     def encode(self) -> bytes:
-        return to_json(self.extra, incarnation=self.incarnation, intact_since=self.intact_since)
+        optional = {"clean_since": self.clean_since} if self.clean_since else {}
+        return to_json(self.extra, incarnation=self.incarnation, intact_since=self.intact_since, **optional)
 
     @classmethod
     def decode(cls, value: bytes, znode: str = DATA_DIRECTORIES) -> "DataDirectory":
         read = Reader(znode, value)
-        return cls(read.text("incarnation"), read.whole("intact_since", 1), read.rest())
+        clean_since = read.whole("clean_since", 0, 0)
+        return cls(read.text("incarnation"), read.whole("intact_since", 1), read.rest(), clean_since)
 
 
 @dataclass(frozen=True, slots=True)
@@ -513,6 +520,9 @@ class PartitionState:
     `former_isr` and `log_ends` support the election after possible data loss (`controller/log_recovery.py`). The
     controller requests reports by changing `log_ends` from None to an empty mapping, and each replica adds its own.
     `loss_epoch` is the last leader epoch whose leader may have lacked committed records when it was elected, or 0.
+
+    `elr` and `last_leader` are None unless the partition elects as in Kafka 4 (`controller/eligible_leaders.py`). They
+    are its eligible leader replicas and, while it is offline, the broker that led it last.
     """
 
     leader: int
@@ -525,6 +535,8 @@ class PartitionState:
     former_isr: Mapping[int, FormerMember] = field(default_factory=dict)
     log_ends: Mapping[int, LogEnd] | None = None
     loss_epoch: int = 0
+    elr: tuple[int, ...] | None = None
+    last_leader: int | None = None
 
     def with_isr(self, isr: tuple[int, ...], epochs: Mapping[int, int], replicas: Container[int]) -> "PartitionState":
         """Return the state with this ISR and its broker epochs. Replicas that leave the ISR go to `former_isr`."""
@@ -532,6 +544,10 @@ class PartitionState:
         leaving = {b: FormerMember(self.broker_epochs.get(b, -1), self.leader_epoch, rank) for b in self.isr}
         former = {b: one for b, one in {**self.former_isr, **leaving}.items() if b in replicas and b not in isr}
         return replace(self, isr=isr, broker_epochs=epochs, former_isr=former)
+
+    def last_in_sync_epoch(self, broker: int) -> int:
+        """Return the broker epoch with which a replica is or last was in the ISR, or -1."""
+        return self.broker_epochs.get(broker, self.former_isr.get(broker, NEVER_A_MEMBER).broker_epoch)
 
     def predates_loss(self, broker: int) -> bool:
         """Return True if a replica has not been in sync since an election that may have lost committed records."""
@@ -551,6 +567,8 @@ class PartitionState:
             **({"former_isr": former} if former else {}),
             **({"log_ends": _log_ends_to_json(self.log_ends)} if self.log_ends is not None else {}),
             **({"loss_epoch": self.loss_epoch} if self.loss_epoch else {}),
+            **({"elr": list(self.elr)} if self.elr is not None else {}),
+            **({"last_leader": self.last_leader} if self.last_leader is not None else {}),
         )
 
     @classmethod
@@ -567,7 +585,16 @@ class PartitionState:
         former = _by_broker(znode, "former_isr", read.objects("former_isr", {}), _former_member)
         log_ends = _by_broker(znode, "log_ends", read.objects("log_ends", {}), _log_end) if "log_ends" in read else None
         topic_id, loss = read.text("topic_id", ""), read.whole("loss_epoch", 0, 0)
-        return cls(leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends, loss)
+        elr = read.ids("elr") if "elr" in read else None
+        last_leader = read.whole("last_leader", 0) if "last_leader" in read else None
+        if leader != NO_LEADER:
+            last_leader = (
+                None  # an operator, or the controller of an earlier release, has elected one and left the field
+            )
+        return cls(
+            leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends, loss, elr,
+            last_leader,
+        )  # fmt: skip
 
 
 _Record = TypeVar("_Record", FormerMember, LogEnd)

@@ -81,7 +81,7 @@ from brokerdemo.settings.definitions import (
 )
 from brokerdemo.settings.model import BROKER, Settings
 from brokerdemo.settings.startup import StartSettings
-from brokerdemo.znodes import THIS_REGISTRATION, Worker
+from brokerdemo.znodes import Worker
 from coordination.durable_file import replace_file
 from coordination.exception_groups import first_leaf
 from coordination.storage.directory_lock import DirectoryLock
@@ -95,6 +95,8 @@ SWITCH_INTERVAL_S = 0.0005
 GC_THRESHOLD = 10_000
 # The session timeouts until a session without heartbeats has expired: the last one may be slow, and servers round up.
 EXPIRY_TIMEOUTS = 2
+
+ELIGIBLE_LEADERS_SINCE = 4  # major version of Kafka
 
 OWNER_FILE = "owner"
 LOCK_FILE = ".lock"
@@ -186,7 +188,10 @@ class Broker:
         self._watchdog: Watchdog | None = None
         self._disk_failure = ""
         self._serves_while_fenced = start.like_kafka
-        self.metadata = MetadataCache(takes_shortcuts=not start.like_kafka)
+        self.metadata = MetadataCache(
+            takes_shortcuts=not start.like_kafka,
+            has_eligible_leaders=start.like_kafka and start.kafka_version >= ELIGIBLE_LEADERS_SINCE,
+        )
         self._topics = CurrentTopics(self.metadata)
         self._timers = Timers()
 
@@ -356,12 +361,16 @@ class Broker:
             raise StorageError(f"cannot use {self.replicas.data_dir}: {error}") from error
         await self._read_advertised_listeners(zk)
         while True:
-            intact_since = await self._directory.intact_since(zk)
-            self._worker = replace(self._registration(self._live.present), intact_since=intact_since)
+            intact_since, clean_since = await self._directory.continuity(zk)
+            self._worker = replace(
+                self._registration(self._live.present),
+                intact_since=intact_since,
+                clean_since=clean_since if self.metadata.has_eligible_leaders else 0,
+            )
             registration = await register(
                 zk, self._id, self._worker, patience_s=self._live.present.get(SESSION_TIMEOUT_MS) / 1000
             )
-            await self._directory.claim(zk, registration.epoch if intact_since == THIS_REGISTRATION else intact_since)
+            await self._directory.claim(zk, self._worker, registration.epoch)
             if possible_loss := self._directory.possible_loss:
                 self._channel.log("warning", "records_may_be_lost", reason=possible_loss)
             self.replicas.registered(registration.epoch)

@@ -15,7 +15,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.metadata.controller_context import ControllerContext, side_by_side
 from brokerdemo.cluster.replies import TopicStatus
-from brokerdemo.controller import log_recovery
+from brokerdemo.controller import eligible_leaders, log_recovery
 from brokerdemo.controller.model import ControllerView, Draining, TopicView
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import PartitionStatus
@@ -146,6 +146,7 @@ def _add_partitions(state: ClusterState, name: str, topic: TopicView, view: Cont
     for number, assigned in topic.topic.partitions.items():
         stored, _version = topic.states.get(number, (NO_STATE, 0))
         if (case := (id(assigned), id(stored))) not in cases:
+            by_kafkas_rule = eligible_leaders.awaited(stored) if view.has_eligible_leaders else ()
             partition = Partition(
                 assigned.replicas,
                 stored.leader,
@@ -153,7 +154,7 @@ def _add_partitions(state: ClusterState, name: str, topic: TopicView, view: Cont
                 stored.isr,
                 assigned.adding,
                 assigned.removing,
-                log_recovery.awaited(assigned, stored, live, intact_since),
+                by_kafkas_rule or log_recovery.awaited(assigned, stored, live, intact_since),
                 assigned.original if assigned.moving else (),
             )
             stale = {broker for broker, epoch in stored.broker_epochs.items() if live.get(broker, epoch) != epoch}

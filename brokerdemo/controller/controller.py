@@ -22,7 +22,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from brokerdemo import znodes
-from brokerdemo.controller import elections, placement
+from brokerdemo.controller import elections, eligible_leaders, placement
 from brokerdemo.controller.balanced_brokers import Shares
 from brokerdemo.controller.model import (
     ANY_VERSION,
@@ -49,7 +49,7 @@ from brokerdemo.topic_partition import TopicPartition
 from brokerdemo.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import AssignmentPlanned
+    from brokerdemo.observe.event_types import AssignmentPlanned, PartitionOffline
 
 STEPS_MAX = 2000
 # Up to this many elections are written together, because a second multi would take longer than the elections do.
@@ -86,6 +86,47 @@ class _Writes:
         return list(
             chain(self.urgent_elections, self.other_elections, self.creations, self.reassignments, *self.deletions)
         )
+
+
+class _Elector:
+    """Applies the rule that elects in this cluster: that of `elections.py`, or Kafka's in `eligible_leaders.py`."""
+
+    def __init__(self, view: ControllerView, controller_epoch: int) -> None:
+        self._view = view
+        self._controller_epoch = controller_epoch
+        # The view computes these at each access.
+        self._live, self._intact_since, self._clean_since = view.live, view.intact_since, view.clean_since
+        self._is_on_loopback, self._has_eligible_leaders = view.is_on_loopback, view.has_eligible_leaders
+
+    def elect(
+        self, topic: str, assignment: ReplicaAssignment, state: PartitionState, *, to_preferred: bool, forced: bool
+    ) -> tuple[PartitionState | None, bool]:
+        """Return a partition's next state, or None if it needs no change, and whether the election is unclean."""
+        settings, epoch = self._view.settings, self._controller_epoch
+        unclean = self._is_on_loopback and settings.may_elect_uncleanly(topic)
+        elect = partial(
+            elections.next_state,
+            assignment,
+            state,
+            self._live,
+            controller_epoch=epoch,
+            return_to_preferred=to_preferred,
+            stopping=self._view.stopping,
+            intact_since=self._intact_since,
+            is_internal=topic in INTERNAL_TOPICS,
+        )
+        if not (self._has_eligible_leaders and eligible_leaders.applies_to(state)):
+            new = elect(unclean=unclean, forced=forced)
+            return new, (unclean or forced) and new is not None and new.leader != NO_LEADER and new != elect()
+
+        minimum = settings.min_insync_replicas_of(topic)
+        election = eligible_leaders.Election(
+            assignment, state, self._live, self._clean_since, self._intact_since, minimum, epoch
+        )
+        if election.has_surviving_member:
+            return election.with_survivors(elect()), False
+        new = election.without_survivors(unclean=unclean or forced)
+        return new, new is not None and new.loss_epoch > state.loss_epoch and len(assignment.replicas) > 1
 
 
 class Controller:
@@ -218,7 +259,7 @@ class Controller:
 
     def _election_steps(self, view: ControllerView, unsettled: list[_Unsettled], now_ms: int) -> Iterator[Step]:
         request = view.elections or ElectionRequest(frozenset())
-        live, intact_since, is_on_loopback = view.live, view.intact_since, view.is_on_loopback
+        elector = _Elector(view, self.controller_epoch)
         # Equal values are decoded to the same object, so a large topic has only a few dozen cases to decide.
         decided: dict[tuple[str, int, int, bool], tuple[PartitionState, bytes, bool] | None] = {}
         for name, partition, assignment, state, version in unsettled:
@@ -226,24 +267,10 @@ class Controller:
             if (case := (name, id(assignment), id(state), is_asked)) not in decided:
                 if is_asked and request.resigning is not None:
                     assignment = elections.preferring_a_follower(assignment, state, request.resigning)
-                elect = partial(
-                    elections.next_state,
-                    assignment,
-                    state,
-                    live,
-                    controller_epoch=self.controller_epoch,
-                    return_to_preferred=(is_asked and not request.unclean)
-                    or self._may_return(view, assignment, state, now_ms),
-                    stopping=view.stopping,
-                    intact_since=intact_since,
-                    is_internal=name in INTERNAL_TOPICS,
+                to_preferred = (is_asked and not request.unclean) or self._may_return(view, assignment, state, now_ms)
+                new, is_unclean = elector.elect(
+                    name, assignment, state, to_preferred=to_preferred, forced=is_asked and request.unclean
                 )
-                unclean, forced = (
-                    is_on_loopback and view.settings.may_elect_uncleanly(name),
-                    is_asked and request.unclean,
-                )
-                new = elect(unclean=unclean, forced=forced)
-                is_unclean = (unclean or forced) and new is not None and new.leader != NO_LEADER and new != elect()
                 decided[case] = None if new is None else (new, new.encode(), is_unclean)
             if (decision := decided[case]) is not None:
                 new, value, is_unclean = decision
@@ -280,10 +307,13 @@ class Controller:
         facts: list[Fact] = []
         # fmt: off
         if new.leader == NO_LEADER:
-            facts.append({
+            offline: PartitionOffline = {
                 "event": "partition_offline", "topic": topic, "partition": partition, "leader_epoch": new.leader_epoch,
                 "controller_epoch": epoch, "isr": list(new.isr),
-            })
+            }
+            if awaited := eligible_leaders.awaited(new):
+                offline["waiting_for"] = list(awaited)
+            facts.append(offline)
         elif old is not None and set(old.isr) != set(new.isr):
             facts.append({
                 "event": "isr_changed", "topic": topic, "partition": partition, "leader_epoch": new.leader_epoch,
@@ -302,7 +332,7 @@ class Controller:
     def _creations(self, view: ControllerView, topics: Topics, active: Topics) -> Iterator[Step]:
         """Yield the steps that place and create the new ones of the `active` topics. All `topics` count as load."""
         taken: placement.Loads | None = None
-        live, placements = view.live, 0
+        live, has_eligible_leaders, placements = view.live, view.has_eligible_leaders, 0
         for name, topic in active.items():
             if topic.topic.request is not None and not topic.topic.partitions:
                 if placements == PLACEMENTS_MAX:
@@ -344,6 +374,8 @@ class Controller:
                 )
                 if state is None:
                     continue
+                if has_eligible_leaders:
+                    state = replace(state, elr=())
                 operations = parents
                 if partition not in topic.partition_nodes:
                     operations += (Create(znodes.partition_path(name, partition)),)

@@ -7,7 +7,7 @@
     no live member                                no leader; the ISR is unchanged and the partition is offline
 
 In the last two cases an unclean election does not wait for dead brokers: the best live replica leads, and the records
-that it lacks are lost.
+that it lacks are lost. With `--like-kafka`, `eligible_leaders.py` replaces all cases but the first.
 
 Invariants:
 
@@ -54,6 +54,7 @@ def is_at_rest(assignment: ReplicaAssignment, state: PartitionState, live: Mappi
     return (
         state.leader == assignment.replicas[0]
         and not assignment.moving
+        and not state.elr
         and state.broker_epochs.keys() == set(state.isr)
         and state.broker_epochs.keys() <= set(assignment.replicas)
         and state.broker_epochs.items() <= live.items()
@@ -104,6 +105,8 @@ def next_state(
             leader_epoch=state.leader_epoch + 1,
             controller_epoch=controller_epoch,
             log_ends={} if asks_for_log_ends else None,
+            elr=None,
+            last_leader=None,
         )
 
     def after_possible_loss(leader: int) -> PartitionState:

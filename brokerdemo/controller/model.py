@@ -198,6 +198,20 @@ class ControllerView:
         }
 
     @property
+    def clean_since(self) -> dict[int, int]:
+        """For each live broker, the broker epoch since which all its stops were clean; see `has_eligible_leaders`."""
+        return {
+            broker_id: broker.epoch if since == znodes.THIS_REGISTRATION else since
+            for broker_id, broker in self.brokers.items()
+            if (since := broker.worker.clean_since)
+        }
+
+    @property
+    def has_eligible_leaders(self) -> bool:
+        """True if all live brokers elect as Kafka 4 does. Only such brokers tell whether they have stopped cleanly."""
+        return all(broker.worker.clean_since for broker in self.brokers.values())
+
+    @property
     def racks(self) -> dict[int, str]:
         """The rack of each broker that may receive replicas: those that are live and are not being drained."""
         return {b: broker.rack for b, broker in sorted(self.brokers.items()) if b not in self.draining.brokers}

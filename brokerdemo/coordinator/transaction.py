@@ -168,6 +168,8 @@ class Transaction:
     writes: list[Write] = field(default_factory=list)
     decided: bool = False  # markers must be written; the broker resets this
     holds_requests: bool = True  # if False, they get CONCURRENT_TRANSACTIONS without a wait, as from Kafka
+    honours_loaded_previous: bool = True  # if False, InitProducerId does not survive a failover, as in Kafka
+    _loaded_previous: Producer = NO_PRODUCER  # `Stored.previous`, as an earlier coordinator has left it
     _storing: bool = False
     _marked: bool = False  # every partition has its marker
     _retry_ms: int = 0
@@ -177,7 +179,9 @@ class Transaction:
     @classmethod
     def load(cls, transactional_id: str, stored: Stored) -> "Transaction":
         """Restore a transaction from its committed record. If it was already decided, its markers are sent again."""
-        return cls(transactional_id, stored, decided=stored.state in ENDING, _changed_ms=stored.changed_ms)
+        transaction = cls(transactional_id, stored, decided=stored.state in ENDING, _changed_ms=stored.changed_ms)
+        transaction._loaded_previous = stored.previous
+        return transaction
 
     # --- requests
 
@@ -206,6 +210,9 @@ class Transaction:
         elif stored is None:
             self._begin(Stored(Producer(unused_id, 0), timeout_ms, issued_in=loss.current_epoch), respond, now_ms)
         elif asked not in (NO_PRODUCER, stored.producer, stored.previous):
+            self._answer(respond, ErrorCode.PRODUCER_FENCED)
+        elif asked == self._loaded_previous != NO_PRODUCER and not self.honours_loaded_previous:
+            # Kafka keeps the previous epoch only in memory, so its next coordinator takes a retry for a zombie's.
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
         elif stored.state is State.ONGOING:
             fenced = stored.producer.successor

@@ -3,7 +3,7 @@
 A leader enforces it. The cluster's model applies it too, and everything that reports an outage asks the model.
 """
 
-from collections.abc import Sized
+from collections.abc import Collection, Container, Iterable, Sized
 
 from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
 
@@ -21,3 +21,15 @@ def effective_min_isr(configured: int, original: Sized, target: Sized) -> int:
     `original` and `target` are the replicas before and after a reassignment, and the same if none is in progress.
     """
     return min(configured, len(original), len(target))
+
+
+def eligible_replicas(
+    candidates: Container[int], isr: Collection[int], replicas: Iterable[int], minimum: int
+) -> tuple[int, ...]:
+    """Return the eligible leader replicas beside this ISR (`controller/eligible_leaders.py`), in order of their ids.
+
+    `candidates` have every committed record now. They keep having them only while the ISR is too small to commit more.
+    """
+    if len(isr) >= minimum:
+        return ()
+    return tuple(sorted(broker for broker in replicas if broker in candidates and broker not in isr))

@@ -95,6 +95,11 @@ class Features(NamedTuple):
     transaction_version: int = V1
     has_legacy_versions: bool = True
     epoch: int = 0
+    has_eligible_leaders: bool = False
+
+    def lists(self, api: Api[Any, Any]) -> bool:
+        """Return True if ApiVersions lists an API. Listing DescribeTopicPartitions makes admin clients use it."""
+        return self.has_eligible_leaders or api.name != "DescribeTopicPartitions"
 
     def oldest_version(self, api: Api[Any, Any]) -> int:
         """Return the oldest version of an API that the broker serves."""
@@ -122,6 +127,7 @@ class ServedApis:
                 max_version=api.last_version,
             )
             for key, api in sorted(self.by_key.items())
+            if features.lists(api)
         ]
 
 

@@ -130,8 +130,8 @@ def _at_leader(partition: Partition, log: Log, fetch: FollowerFetch) -> Discard 
     if asked.fetch_offset <= log.log_start_offset:
         return Discard.BEHIND_LOG_START if asked.fetch_offset < log.first_offset else None
     if follower not in partition.maximal_isr:
-        if asked.last_fetched_epoch < 0:
-            return Discard.NO_EPOCH
+        if asked.last_fetched_epoch < 0 and (reason := _without_epoch(partition, fetch)):
+            return reason
         if log.is_compacted and partition.is_new_follower(follower):
             return Discard.LEFT_OVER
         if fetch.is_internal and asked.log_start_offset > log.log_start_offset and partition.predates_loss(follower):
@@ -142,6 +142,19 @@ def _at_leader(partition: Partition, log: Log, fetch: FollowerFetch) -> Discard 
         if partition.is_first_fetch(follower, fetch.broker_epoch) and (lost := _lost_tombstone(partition, log, fetch)):
             return lost
     return Discard.BEYOND_LOG_END if asked.fetch_offset > log.log_end_offset else None
+
+
+def _without_epoch(partition: Partition, fetch: FollowerFetch) -> Discard | Wait | None:
+    """Decide about an empty log outside the ISR.
+
+    An eligible leader replica that has lost nothing ends at a committed offset, like an ISR member whose records have
+    all expired. If it started again at an earlier offset and were elected, committed offsets would be used twice.
+    """
+    if partition.state is None or fetch.follower not in (partition.state.elr or ()):
+        return Discard.NO_EPOCH
+    if fetch.intact_since is None:
+        return Wait.FOR_REGISTRATION
+    return None if fetch.intact_since <= partition.last_in_sync_epoch(fetch.follower) else Discard.NO_EPOCH
 
 
 def _lost_tombstone(partition: Partition, log: Log, fetch: FollowerFetch) -> Discard | Wait | None:

@@ -14,7 +14,8 @@ The safety of acknowledged records depends on these invariants:
   is in flight. It never decreases. A removal counts only after its write has succeeded.
 * The leader learns a follower's log end offset only from a fetch in the current leader epoch.
 * The ISR is changed by compare-and-set, so a deposed leader cannot shrink it and commit alone.
-* Nothing is committed while fewer than `min.insync.replicas` are in sync (KAFKA-15583).
+* Nothing is committed while fewer than `min.insync.replicas` are in sync (KAFKA-15583), or while the stored state
+  has eligible leader replicas. These therefore have every committed record, even if the setting has changed since.
 * An ISR write is conditional on the assignment that the leader has read, and never adds a replica that is being
   removed. A follower joins only after it has read that assignment too, because an older one may yet make it delete
   its log. No ISR therefore includes a broker that has deleted its log.
@@ -32,9 +33,9 @@ from itertools import count
 
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.min_isr import effective_min_isr
+from brokerdemo.kafka.min_isr import effective_min_isr, eligible_replicas
 from brokerdemo.replication.leader_epochs import LeaderEpochs
-from brokerdemo.znodes import NEVER_A_MEMBER, LogEnd, PartitionState, ReplicaAssignment
+from brokerdemo.znodes import LogEnd, PartitionState, ReplicaAssignment
 
 UNKNOWN = -1
 FIRST_FETCH_GRACE = 5  # times replica.lag.time.max.ms
@@ -129,7 +130,8 @@ class Partition:
     heard_ms: Mapping[int, int] = field(default_factory=dict)  # when each broker last sent a fetch request
     acknowledgements: list[tuple[Acknowledge, ErrorCode]] = field(default_factory=list)  # ready for the broker to call
     _remotes: dict[int, Remote] = field(default_factory=dict)
-    _unacknowledged: list[tuple[int, int, Acknowledge]] = field(default_factory=list)  # a heap, by end offset
+    # A heap of the end offset, the number of the append, its callback, and whether it outlasts a small ISR.
+    _unacknowledged: list[tuple[int, int, Acknowledge, bool]] = field(default_factory=list)
     _append_numbers: Iterator[int] = field(default_factory=count)
     _pending: PendingWrite | None = None
     _ticked_ms: int = UNKNOWN
@@ -285,10 +287,14 @@ class Partition:
             self.flushed_offset = offset
             self._advance_high_watermark()
 
-    def wait_for(self, end_offset: int, acknowledge: Acknowledge) -> None:
-        """Queue `acknowledge` until all records before `end_offset` are committed, or can no longer be."""
+    def wait_for(self, end_offset: int, acknowledge: Acknowledge, *, outlasts_small_isr: bool = False) -> None:
+        """Queue `acknowledge` until all records before `end_offset` are committed, or can no longer be.
+
+        If the ISR falls below its minimum, it gets NOT_ENOUGH_REPLICAS_AFTER_APPEND, although the records may be
+        committed later. With `outlasts_small_isr` it keeps waiting instead, as in Kafka.
+        """
         assert self.role is Role.LEADER, "only a leader acknowledges"
-        heappush(self._unacknowledged, (end_offset, next(self._append_numbers), acknowledge))
+        heappush(self._unacknowledged, (end_offset, next(self._append_numbers), acknowledge, outlasts_small_isr))
         self._advance_high_watermark()
 
     def follower_fetched(
@@ -324,7 +330,7 @@ class Partition:
     def last_in_sync_epoch(self, replica: int) -> int:
         """Return the broker epoch with which a follower is or last was in the ISR, or -1."""
         assert self.state is not None
-        return self.state.broker_epochs.get(replica, self.state.former_isr.get(replica, NEVER_A_MEMBER).broker_epoch)
+        return self.state.last_in_sync_epoch(replica)
 
     def is_level(self, replica: int) -> bool:
         """Return whether further fetches of this follower can change nothing until the log grows.
@@ -367,35 +373,46 @@ class Partition:
     def _advance_high_watermark(self) -> None:
         """Advance the high watermark to the lowest log end offset in the maximal ISR, and queue acknowledgements.
 
-        Below `min.insync.replicas` it stays where it is. Waiting requests then fail immediately, although their records
-        may be committed later.
+        Below `min.insync.replicas` it stays where it is.
         """
-        if self.role is not Role.LEADER:
+        if self.role is not Role.LEADER or self.state is None:
             return
         lowest = self.log_end_offset if self.flushed_offset is None else self.flushed_offset
         for member in self.maximal_isr:
             if member != self.broker_id:
                 remote = self._remotes.get(member)
                 lowest = min(lowest, remote.log_end_offset if remote is not None else UNKNOWN)
-        if self.can_commit:
+        can_commit = self.can_commit
+        if can_commit and not self.state.elr:
             self.high_watermark = max(self.high_watermark, lowest)
         self._acknowledge(self.high_watermark)
-        self._acknowledge(lowest, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
+        if not can_commit:
+            self._fail_for_small_isr(lowest)
 
-    def _acknowledge(self, up_to_offset: int, error: ErrorCode = ErrorCode.NONE) -> None:
+    def _fail_for_small_isr(self, up_to_offset: int) -> None:
+        appends, self._unacknowledged = sorted(self._unacknowledged), []
+        for append in appends:
+            end_offset, _, acknowledge, outlasts_small_isr = append
+            if outlasts_small_isr or end_offset > up_to_offset:
+                self._unacknowledged.append(append)  # sorted, and so still a heap
+            else:
+                self.acknowledgements.append((acknowledge, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND))
+
+    def _acknowledge(self, up_to_offset: int) -> None:
         while self._unacknowledged:
-            end_offset, _, acknowledge = self._unacknowledged[0]
+            end_offset, _, acknowledge, _ = self._unacknowledged[0]
             if end_offset > up_to_offset:
                 return
             heappop(self._unacknowledged)
-            self.acknowledgements.append((acknowledge, error))
+            self.acknowledgements.append((acknowledge, ErrorCode.NONE))
 
     def fail_unacknowledged(self, behind_offset: int = -1) -> None:
         """Fail the pending acknowledgements of the appends that end after `behind_offset`; by default, all of them."""
         appends = sorted(self._unacknowledged)
-        kept = sum(end_offset <= behind_offset for end_offset, _, _ in appends)
+        kept = sum(end_offset <= behind_offset for end_offset, *_ in appends)
         self._unacknowledged = appends[:kept]  # sorted, and so still a heap
-        self.acknowledgements += [(acknowledge, ErrorCode.NOT_LEADER_OR_FOLLOWER) for *_, acknowledge in appends[kept:]]
+        for _, _, acknowledge, _ in appends[kept:]:
+            self.acknowledgements.append((acknowledge, ErrorCode.NOT_LEADER_OR_FOLLOWER))
 
     # --- the ISR
 
@@ -426,12 +443,18 @@ class Partition:
                 replica in before or (self._may_join(replica, remote) and has_log_start(replica))
             ):
                 members.add(replica)
-        if members == set(before) and self._pending is None:
+        has_obsolete_elr = bool(self.state.elr) and self.can_commit  # `min.insync.replicas` was lowered
+        if members == set(before) and self._pending is None and not has_obsolete_elr:
             return None
         isr = tuple(b for b in self.assignment.replicas if b in members)
         epochs = {b: epoch for b, epoch in self.state.broker_epochs.items() if b in members}
         epochs |= {b: self._remotes[b].broker_epoch for b in isr if b not in before}
-        return self._begin_write(self.state.with_isr(isr, epochs, self.assignment.replicas))
+        state = self.state.with_isr(isr, epochs, self.assignment.replicas)
+        if state.elr is not None:
+            # A replica that a reassignment adds is not eligible, because it may have to discard its log.
+            elr = eligible_replicas((*state.elr, *before), isr, self.assignment.original, self.min_insync_replicas)
+            state = replace(state, elr=elr)
+        return self._begin_write(state)
 
     def log_end_report(self, epochs: LeaderEpochs) -> IsrChange | None:
         """Return the write that reports this log's end, if the controller has asked for it; see `log_recovery`.

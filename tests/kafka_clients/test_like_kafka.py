@@ -64,3 +64,22 @@ def test_the_cleanup_does_not_wait_for_a_session(brokers, _broker_clusters):  # 
     fault = brokers.kill("controller")
     assert _broker_clusters.clean_up(brokers) == ""
     assert brokers.event("broker_registered", since=fault.seq, broker=fault.target)["replaced"]
+
+
+@pytest.mark.brokers(n=3, like_kafka=True, session_timeout="2s", topics={"orders": (1, 2)})
+def test_a_partition_waits_for_an_eligible_replica_and_not_for_its_killed_leader(brokers):
+    brokers.configure("topic:orders", {"min.insync.replicas": "2"})
+    leader = brokers.leader("orders", 0)
+    (follower,) = set(brokers.isr("orders", 0)) - {leader}
+    fault = brokers.kill(follower, signal="TERM")
+    brokers.event("isr_changed", since=fault.seq, topic="orders", isr=[leader])
+    fault = brokers.kill(leader)
+    brokers.event("partition_offline", since=fault.seq, topic="orders", waiting_for=sorted([leader, follower]))
+
+    brokers.restart(leader)
+    brokers.event("partition_offline", since=fault.seq, topic="orders", waiting_for=[follower])
+    (orders,) = brokers.view().status["topics"]
+    assert orders["partitions"][0]["waiting_for"] == [follower]
+
+    brokers.restart(follower)
+    assert brokers.event("leader_started", since=fault.seq, topic="orders")["broker"] == follower

@@ -9,6 +9,8 @@ proof has three parts:
   empty directory, an old backup, and the directory of another broker.
 * No log ends before its checkpointed high watermark. This detects a log that was deleted or truncated by hand.
 
+Kafka accepts only a clean stop as proof. `Continuity.clean_since` applies that stricter rule, for `--like-kafka`.
+
 A false alarm only delays elections, so the steps are ordered such that a crash errs on that side.
 
 Kafka counterparts: CleanShutdownFileHandler and the previous broker epoch of KIP-966; meta.properties.
@@ -22,6 +24,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 
@@ -71,6 +74,13 @@ class LastRun:
         replace_file(directory / LAST_RUN_FILE, json.dumps(asdict(self)) + "\n")
 
 
+class Continuity(NamedTuple):
+    """The values of `Worker.intact_since` and `Worker.clean_since` for a broker's next registration."""
+
+    intact_since: int = THIS_REGISTRATION
+    clean_since: int = THIS_REGISTRATION
+
+
 class DataDirectory:
     """The data directory of one broker process. All methods raise `OSError` if the disk fails."""
 
@@ -79,6 +89,8 @@ class DataDirectory:
         self._znode = znodes.data_directory_path(broker_id)
         self._incarnation = incarnation
         self._run: LastRun | None = None
+        self._not_crashed = [incarnation]
+        """This process, and the previous one if that has stopped cleanly."""
         self.possible_loss = ""
         """Why the broker may have lost records before its latest registration; empty if it has not, or is new."""
 
@@ -126,6 +138,8 @@ class DataDirectory:
             with syncing(self._path):
                 power_cuts.sync_logs(self._path)
         earlier = [] if last is None or self.possible_loss else last.incarnations[-INCARNATIONS_KEPT:]
+        if last is not None and last.stopped_cleanly:
+            self._not_crashed += earlier[-1:]
         migrations.store_cluster_id(self._path, cluster_id)
         run = LastRun([*earlier, self._incarnation], self._page_cache())
         run.write(self._path)
@@ -154,23 +168,28 @@ class DataDirectory:
                 return f"{boot} {(self._path / migrations.VERSION_FILE).stat().st_ctime_ns}"
         return ""
 
-    async def intact_since(self, zk: "coordination.Client") -> int:
-        """Return the broker epoch since which no data was lost, for `Worker.intact_since` in the next registration."""
+    async def continuity(self, zk: "coordination.Client") -> Continuity:
+        """Return the broker epochs since which no data was lost, and since which all stops were clean."""
         assert self._run is not None, "the broker has joined"
         try:
             value, _ = await migrations.retrying(zk, partial(zk.get, self._znode))
             last = znodes.DataDirectory.decode(value, self._znode)
         except (coordination.NoNodeError, ZnodeValueError):
-            return THIS_REGISTRATION
+            return Continuity()
         if last.incarnation in self._run.incarnations:
             self.possible_loss = ""
-            return last.intact_since
+            if last.incarnation not in self._not_crashed:
+                return Continuity(last.intact_since)
+            return Continuity(last.intact_since, last.clean_since or last.intact_since)  # 0 without `--like-kafka`
         self.possible_loss = self.possible_loss or "its data directory is not the one that it last used"
-        return THIS_REGISTRATION
+        return Continuity()
 
-    async def claim(self, zk: "coordination.Client", intact_since: int) -> None:
+    async def claim(self, zk: "coordination.Client", worker: znodes.Worker, broker_epoch: int) -> None:
         """Record that this process serves from this directory. Call it after registering, before opening any log."""
-        value = znodes.DataDirectory(self._incarnation, intact_since).encode()
+        intact_since, clean_since = (
+            broker_epoch if since == THIS_REGISTRATION else since for since in (worker.intact_since, worker.clean_since)
+        )
+        value = znodes.DataDirectory(self._incarnation, intact_since, clean_since=clean_since).encode()
 
         async def write() -> None:
             try:

@@ -109,9 +109,11 @@ def topic_id_bytes(text: str) -> bytes:
 class MetadataCache:
     """The brokers, topics and partition states that this broker has read. The cache outlives sessions."""
 
-    def __init__(self, *, takes_shortcuts: bool = True) -> None:
+    def __init__(self, *, takes_shortcuts: bool = True, has_eligible_leaders: bool = False) -> None:
         self.takes_shortcuts = takes_shortcuts
         """False with `--like-kafka`: the broker then neither anticipates an election nor holds a request for one."""
+        self.has_eligible_leaders = has_eligible_leaders
+        """True with `--like-kafka`, unless `--kafka-version` is 3; see `controller/eligible_leaders.py`."""
         self.complete = False
         """True once this session has read all metadata. Clients forget brokers and topics that a response omits."""
         self.brokers: dict[int, LiveBroker] = {}

@@ -77,6 +77,69 @@ class MetadataResponse:
 METADATA = Api(3, MetadataRequest, MetadataResponse, versions=(0, 13), flexible_since=9, sends=12)
 
 
+PARTITIONS_PER_RESPONSE_MAX = 2000  # the default of Kafka's max.request.partition.size.limit
+
+
+@message
+class TopicRequest:
+    name: str
+
+
+@message
+class Cursor:
+    """The first partition of a page of DescribeTopicPartitions."""
+
+    topic_name: str
+    partition_index: Int32
+
+
+@message
+class DescribeTopicPartitionsRequest:
+    """DescribeTopicPartitions (key 75): partitions in pages, with their eligible leader replicas (KIP-966).
+
+    To request all topics, send an empty list.
+    """
+
+    topics: list[TopicRequest]
+    response_partition_limit: Int32 = PARTITIONS_PER_RESPONSE_MAX
+    cursor: Cursor | None = None
+
+
+@message
+class DescribeTopicPartitionsResponsePartition:
+    error_code: Int16 = 0
+    partition_index: Int32
+    leader_id: Int32
+    leader_epoch: Int32 = -1
+    replica_nodes: list[Int32]
+    isr_nodes: list[Int32]
+    eligible_leader_replicas: list[Int32] | None = None
+    last_known_elr: list[Int32] | None = None
+    offline_replicas: list[Int32]
+
+
+@message
+class DescribeTopicPartitionsResponseTopic:
+    error_code: Int16 = 0
+    name: str | None
+    topic_id: Uuid = NO_UUID
+    is_internal: bool = False
+    partitions: list[DescribeTopicPartitionsResponsePartition]
+    topic_authorized_operations: Int32 = NOT_ASKED
+
+
+@message
+class DescribeTopicPartitionsResponse:
+    throttle_time_ms: Int32 = 0
+    topics: list[DescribeTopicPartitionsResponseTopic]
+    next_cursor: Cursor | None = None
+
+
+DESCRIBE_TOPIC_PARTITIONS = Api(
+    75, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, versions=(0, 0), flexible_since=0
+)
+
+
 @message
 class LeaderIdAndEpoch:
     """A hint about a partition's current leader, from a broker that no longer leads it (KIP-951).

@@ -19,6 +19,7 @@ HEALTHY = {
     "is_compacted": False, "was_compacted": False, "clean_offset": 0, "has_gaps": False, "last_epoch": 3,
     # The partition. The follower has left the ISR in leader epoch 3 and broker epoch 20, and has restarted since.
     "high_watermark": 50, "is_in_sync": False, "replicas": (1, 2), "adding": (), "loss_epoch": 0, "has_fetched": False,
+    "elr": None,
     # The follower's request.
     "fetch_offset": 30, "last_fetched_epoch": 3, "follower_start": 10,
     "is_diverging": False, "is_internal": False, "intact_since": 20,
@@ -36,7 +37,9 @@ EMPTY = {"first_offset": 50, "log_start_offset": 50, "size_bytes": 0, "last_epoc
 def replica(broker_id: int, case: SimpleNamespace) -> tuple[Partition, SimpleNamespace]:
     epochs = {LEADER: 10} | ({FOLLOWER: 20} if case.is_in_sync else {})
     former = {} if case.is_in_sync else {FOLLOWER: FormerMember(20, 3, 1)}
-    state = PartitionState(LEADER, 5, tuple(epochs), 1, epochs, former_isr=former, loss_epoch=case.loss_epoch)
+    state = PartitionState(
+        LEADER, 5, tuple(epochs), 1, epochs, former_isr=former, loss_epoch=case.loss_epoch, elr=case.elr
+    )
     partition = Partition(broker_id, ReplicationSettings(1, 10_000), case.high_watermark, case.log_end_offset)
     partition.apply_state(state, 0, ReplicaAssignment(case.replicas, case.adding), 10, 0)
     if case.has_fetched:
@@ -55,6 +58,9 @@ AT_LEADER = [
     ({"last_fetched_epoch": -1}, Discard.NO_EPOCH),
     ({"last_fetched_epoch": -1, "fetch_offset": 10}, None),
     ({"last_fetched_epoch": -1, "is_in_sync": True}, None),
+    ({"last_fetched_epoch": -1, "elr": (FOLLOWER,)}, None),
+    ({"last_fetched_epoch": -1, "elr": (FOLLOWER,), "intact_since": None}, Wait.FOR_REGISTRATION),
+    ({"last_fetched_epoch": -1, "elr": (FOLLOWER,), "intact_since": 21}, Discard.NO_EPOCH),
     ({"adding": (2,)}, None),
     (COMPACTED | {"adding": (2,)}, Discard.LEFT_OVER),
     (COMPACTED | {"adding": (2,), "has_fetched": True}, None),

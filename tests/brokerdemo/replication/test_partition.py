@@ -79,6 +79,31 @@ def test_acks_all_fails_when_the_isr_shrank_after_the_append() -> None:
     assert partition.acknowledgements == [("request", ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)]
 
 
+def test_a_write_can_outlast_a_small_isr() -> None:
+    partition = leader((1, 2))
+    partition.appended(11)
+    partition.wait_for(11, "like Kafka", outlasts_small_isr=True)
+    partition.wait_for(11, "ours")
+    partition.isr_written(partition.isr_change(2000))
+    assert partition.acknowledgements == [("ours", ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)]
+    fetched(partition, 2, 11, 2000)
+    partition.isr_written(partition.isr_change(2000))
+    assert partition.acknowledgements[1:] == [("like Kafka", ErrorCode.NONE)]
+
+
+def test_nothing_is_committed_until_an_eligible_replica_is_no_longer_stored_as_one() -> None:
+    partition = leader((1, 2))
+    partition.apply_state(replace(state(isr=(1, 2)), elr=()), 8, ASSIGNED, 11, 0)
+    partition.appended(11)
+    partition.isr_written(partition.isr_change(2000))
+    assert (partition.isr, partition.state.elr) == ((1,), (2,))
+    partition.apply_settings(ReplicationSettings(1, 1000))
+    change = partition.isr_change(2000)
+    assert (change.state.elr, partition.high_watermark) == ((), 10)
+    partition.isr_written(change)
+    assert partition.high_watermark == 11
+
+
 def test_a_deposed_leader_acknowledges_what_its_successor_has_committed() -> None:
     partition = leader()
     for end_offset in (11, 12):

@@ -20,14 +20,17 @@ from brokerdemo.kafka.api.metadata import (
     CONTROLLERS,
     DESCRIBE_CLUSTER,
     DESCRIBE_LOG_DIRS,
+    DESCRIBE_TOPIC_PARTITIONS,
     METADATA,
     NOT_ASKED,
     ON_CLUSTER,
     ON_TOPIC,
+    PARTITIONS_PER_RESPONSE_MAX,
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
+    Cursor,
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,
@@ -36,6 +39,10 @@ from brokerdemo.kafka.api.metadata import (
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
+    DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse,
+    DescribeTopicPartitionsResponsePartition,
+    DescribeTopicPartitionsResponseTopic,
     MetadataRequest,
     MetadataResponse,
     MetadataResponseBroker,
@@ -172,8 +179,69 @@ def _partition(live: Container[int], number: int, partition: PartitionMetadata) 
         leader_id=leader if led else NO_LEADER,
         leader_epoch=state.leader_epoch if state is not None else -1,
         replica_nodes=list(partition.replicas),
-        isr_nodes=list(state.isr) if state is not None else [],
+        # With eligible leader replicas, Kafka reports no ISR for an offline partition.
+        isr_nodes=list(state.isr) if state is not None and state.last_leader is None else [],
         offline_replicas=[broker for broker in partition.replicas if broker not in live],
+    )
+
+
+@handles(DESCRIBE_TOPIC_PARTITIONS)
+async def describe_topic_partitions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Respond with one page of partitions, in the order of their topics' names, and the cursor of the next page."""
+    if not apis.knows_cluster() and await apis.disconnect_if_fenced(pending):
+        return
+    body: DescribeTopicPartitionsRequest = request.body
+    asked = {topic.name for topic in body.topics}
+    cursor = body.cursor or Cursor(topic_name="", partition_index=0)
+    response = DescribeTopicPartitionsResponse(topics=[])
+    if body.cursor is not None and (cursor.partition_index < 0 or (asked and cursor.topic_name not in asked)):
+        response.topics = [_undescribed(topic.name, ErrorCode.INVALID_REQUEST) for topic in body.topics]
+        pending.answer(response)
+        return
+    room = max(1, min(body.response_partition_limit, PARTITIONS_PER_RESPONSE_MAX))
+    live = apis.metadata.visible_brokers()
+    for name in sorted(name for name in asked or apis.metadata.topics if name >= cursor.topic_name):
+        if not room:
+            response.next_cursor = Cursor(topic_name=name, partition_index=0)
+            break
+        if (topic := apis.metadata.topics.get(name)) is None:
+            response.topics.append(_undescribed(name, _why_unknown(name)))
+            continue
+        first = cursor.partition_index if name == cursor.topic_name else 0
+        numbers = sorted(number for number in topic.partitions if number >= first)
+        described = DescribeTopicPartitionsResponseTopic(
+            name=name,
+            topic_id=topic.topic_id,
+            is_internal=name in OWN_TOPICS,
+            partitions=[_described_partition(live, number, topic.partitions[number]) for number in numbers[:room]],
+            topic_authorized_operations=ON_TOPIC,
+        )
+        response.topics.append(described)
+        if len(numbers) > room:
+            response.next_cursor = Cursor(topic_name=name, partition_index=numbers[room])
+            break
+        room -= len(numbers)
+    pending.answer(response)
+
+
+def _undescribed(name: str, error: ErrorCode) -> DescribeTopicPartitionsResponseTopic:
+    return DescribeTopicPartitionsResponseTopic(error_code=error, name=name, partitions=[])
+
+
+def _described_partition(
+    live: Container[int], number: int, partition: PartitionMetadata
+) -> DescribeTopicPartitionsResponsePartition:
+    listed, state = _partition(live, number, partition), partition.state
+    elr, last_leader = (None, None) if state is None else (state.elr, state.last_leader)
+    return DescribeTopicPartitionsResponsePartition(
+        partition_index=number,
+        leader_id=listed.leader_id,
+        leader_epoch=listed.leader_epoch,
+        replica_nodes=listed.replica_nodes,
+        isr_nodes=listed.isr_nodes,
+        eligible_leader_replicas=list(elr or ()),
+        last_known_elr=[] if last_leader is None else [last_leader],  # Kafka 4 keeps only the last leader there
+        offline_replicas=listed.offline_replicas,
     )
 
 

@@ -184,7 +184,11 @@ class _Produce:
         acknowledge = None
         if self._body.acks == ACKS_ALL:
             self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
-            acknowledge = partial(self._acknowledge, number)
+            if self._apis.metadata.takes_shortcuts:
+                acknowledge = partial(self._acknowledge, number)
+            else:
+                # If the ISR falls below its minimum, Kafka holds the request until the ISR grows or the time is up.
+                replica.partition.wait_for(offsets.stop, partial(self._acknowledge, number), outlasts_small_isr=True)
         elif self._body.acks == ACKS_LEADER and log.is_flush_due:
             self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
             replica.flush_waiters.append(FlushWaiter(log.log_end_offset, partial(self._acknowledge, number)))

@@ -172,7 +172,7 @@ def _ask(apis: KafkaApis, request: Request, answer: Reply, method: Callable[...,
 
     def serve(shard: TransactionStateManager) -> None:
         transaction = shard.transaction(body.transactional_id)
-        transaction.holds_requests = apis.metadata.takes_shortcuts
+        transaction.holds_requests = transaction.honours_loaded_previous = apis.metadata.takes_shortcuts
         method(transaction, Producer(body.producer_id, body.producer_epoch), *arguments, reply, wall_ms())
         apis.transactions.process_outputs(shard, transaction)
 

@@ -68,7 +68,7 @@ def with_written_isr(known: Partition, event: "IsrChanged | PartitionOffline") -
         return with_leader(known, event["leader"], epoch, t_ns) if "leader" in event else known
     if epoch < known.leader_epoch:
         return known  # a leader has been elected since it went offline
-    return known._replace(leader=NO_LEADER, leader_epoch=epoch, waiting_for=isr)
+    return known._replace(leader=NO_LEADER, leader_epoch=epoch, waiting_for=tuple(event.get("waiting_for", isr)))
 
 
 def with_assignment(known: Partition, replicas: tuple[int, ...], t_ns: int) -> Partition:

@@ -16,6 +16,7 @@ from brokerdemo import migrations, znodes
 from brokerdemo.broker.membership import data_directory
 from brokerdemo.broker.membership.data_directory import (
     LAST_RUN_FILE,
+    Continuity,
     DataDirectory,
     OtherClusterError,
     simulate_power_cut,
@@ -35,14 +36,20 @@ FIRST_EPOCH = 7
 
 async def start(zk: coordination.Client, path: Path, broker_id: int = 1) -> tuple[DataDirectory, bool]:
     """Join as a starting broker does. Return the directory, and whether it is intact since the first start."""
+    directory, continuity = await register(zk, path, broker_id)
+    return directory, continuity.intact_since == FIRST_EPOCH
+
+
+async def register(zk: coordination.Client, path: Path, broker_id: int = 1) -> tuple[DataDirectory, Continuity]:
     await trio.Path(path).mkdir(exist_ok=True)
     migrations.migrate(path)
     directory = DataDirectory(path, broker_id, uuid4().hex)
     await directory.join(zk)
     is_first = await zk.exists(znodes.data_directory_path(broker_id)) is None
-    since = await directory.intact_since(zk)
-    await directory.claim(zk, FIRST_EPOCH if is_first else 99 if since == znodes.THIS_REGISTRATION else since)
-    return directory, since == FIRST_EPOCH
+    continuity = await directory.continuity(zk)
+    worker = znodes.Worker("", 0, "", "", "", **continuity._asdict())
+    await directory.claim(zk, worker, FIRST_EPOCH if is_first else 99)
+    return directory, continuity
 
 
 def commit_record(path: Path) -> None:
@@ -86,6 +93,18 @@ async def test_whether_a_directory_is_proven_intact(
     happen(path)
     for _ in range(2):  # another restart neither forgets a loss nor invents one
         assert (await start(cluster.zk, path))[1] == expected[is_clean]
+
+
+async def test_a_kill_ends_the_series_of_clean_stops_and_a_new_session_does_not(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    (await register(cluster.zk, tmp_path))[0].close()
+    killed, continuity = await register(cluster.zk, tmp_path)
+    assert continuity == await killed.continuity(cluster.zk) == Continuity(FIRST_EPOCH, FIRST_EPOCH)
+    stopped, continuity = await register(cluster.zk, tmp_path)
+    assert continuity == Continuity(FIRST_EPOCH, znodes.THIS_REGISTRATION)
+    stopped.close()
+    assert (await register(cluster.zk, tmp_path))[1] == Continuity(FIRST_EPOCH, 99)
 
 
 async def test_a_reboot_needs_a_clean_stop(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

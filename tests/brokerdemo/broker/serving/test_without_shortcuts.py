@@ -3,12 +3,15 @@
 import math
 import signal
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
+from brokerdemo import znodes
+from brokerdemo.broker.config.config_znodes import change_config
 from brokerdemo.broker.coordinators import coordinator_runtime, transaction_verifier
 from brokerdemo.broker.membership.controlled_shutdown import hand_over
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
@@ -16,7 +19,7 @@ from brokerdemo.broker.serving.request_handlers import group_membership, metadat
 from brokerdemo.client.connection import Connection
 from brokerdemo.coordinator import transaction
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
-from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, HEARTBEAT, FindCoordinatorRequest, HeartbeatRequest
 from brokerdemo.kafka.api.group_offsets import (
@@ -27,7 +30,15 @@ from brokerdemo.kafka.api.group_offsets import (
     OffsetCommitRequestTopic,
     OffsetFetchRequest,
 )
-from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from brokerdemo.kafka.api.metadata import (
+    DESCRIBE_TOPIC_PARTITIONS,
+    METADATA,
+    Cursor,
+    DescribeTopicPartitionsRequest,
+    MetadataRequest,
+    MetadataRequestTopic,
+    TopicRequest,
+)
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
 from brokerdemo.kafka.errors import ErrorCode
@@ -238,3 +249,89 @@ async def test_the_fault_expire_retries_until_the_markers_are_written(autojump_c
     transactions = Mock(partition_of=lambda _: (TRANSACTIONS_TOPIC, 0))
     await transaction_verifier.TransactionVerifier(Mock(), transactions, brokers).time_out(Mock())
     assert brokers.ask_leader.await_count == len(errors)
+
+
+async def test_a_pending_write_waits_until_the_isr_is_back_at_its_minimum(
+    cluster: Cluster, client: Client, nursery: trio.Nursery
+) -> None:
+    await change_config(cluster.zk, znodes.CONFIG_CLUSTER, lambda _: {"min.insync.replicas": 2})
+    await cluster.events.first(event="config_applied", znode=znodes.CONFIG_CLUSTER)
+    await kill_second_broker(cluster, {"orders": (1, 2)})
+    partition, errors = client.broker.replicas.replicas["orders", 0].partition, []
+
+    async def write() -> None:
+        errors.append(await client.write(-1))
+
+    nursery.start_soon(write)
+    await until(lambda: partition.has_unacknowledged)
+    await cluster.zk.delete(znodes.worker_path(2))
+    await until(lambda: partition.isr == (1,))
+    assert partition.has_unacknowledged
+    await cluster.up(2, **LIKE_KAFKA)
+    await until(lambda: errors)
+    assert errors == [ErrorCode.NONE]
+
+
+@pytest.mark.parametrize(("like_kafka", "error"), [(True, ErrorCode.PRODUCER_FENCED), (False, ErrorCode.NONE)])
+async def test_the_next_coordinator_fences_a_repeated_init_producer_id(
+    like_kafka: bool, error: ErrorCode, cluster: Cluster, nursery: trio.Nursery
+) -> None:
+    await cluster.up(1, like_kafka=like_kafka, session_timeout_ms=30_000)
+    await cluster.topic(TRANSACTIONS_TOPIC, (1,))
+    client = Client(cluster, nursery)
+
+    async def init(**producer: int) -> Any:
+        request = InitProducerIdRequest(transactional_id="shop", transaction_timeout_ms=60_000, **producer)
+        retriable = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR)
+        while (response := await client.ask(INIT_PRODUCER_ID, request)).error_code in retriable:
+            pass
+        return response
+
+    first = {"producer_id": (await init()).producer_id, "producer_epoch": 0}
+    assert [(await init(**first)).producer_epoch for _ in range(2)] == [1, 1]
+    # Losing and regaining the leadership makes the coordinator load its log, as a successor would.
+    since, state = len(cluster.events.heard), await cluster.state(TRANSACTIONS_TOPIC, 0)
+    offline = replace(state, leader=znodes.NO_LEADER, leader_epoch=state.leader_epoch + 1)
+    await cluster.zk.set(znodes.state_path(TRANSACTIONS_TOPIC, 0), offline.encode())
+    await cluster.topic("orders", (1,))  # makes the controller plan
+    await cluster.events.first(since, event="leader_started", topic=TRANSACTIONS_TOPIC)
+    assert (await init(**first)).error_code == error
+    assert (await init(**first | {"producer_epoch": 1})).producer_epoch == 2
+
+
+@pytest.mark.parametrize(
+    ("options", "is_listed"),
+    [({"like_kafka": True, "kafka_version": 4}, True), ({"like_kafka": True}, False), ({"kafka_version": 4}, False)],
+)
+async def test_only_kafka_4_has_eligible_leader_replicas(
+    options: dict[str, Any], is_listed: bool, cluster: Cluster, nursery: trio.Nursery
+) -> None:
+    await cluster.up(1, **options)
+    await cluster.topic("orders", (1,))
+    listed = (await Client(cluster, nursery).ask(API_VERSIONS, ApiVersionsRequest())).api_keys
+    assert (DESCRIBE_TOPIC_PARTITIONS.key in [api.api_key for api in listed]) == is_listed
+    assert (await cluster.state("orders", 0)).elr == (() if is_listed else None)
+
+
+async def test_partitions_are_described_in_pages(cluster: Cluster, client: Client) -> None:
+    for name in ("b", "a"):
+        await cluster.topic(name, (1,), (1,), (1,))
+
+    async def page(limit: int, cursor: tuple[str, int] | None, *names: str) -> tuple[list[Any], Any]:
+        request = DescribeTopicPartitionsRequest(
+            topics=[TopicRequest(name=name) for name in names],
+            response_partition_limit=limit,
+            cursor=cursor and Cursor(topic_name=cursor[0], partition_index=cursor[1]),
+        )
+        response = await client.ask(DESCRIBE_TOPIC_PARTITIONS, request)
+        topics = [(t.name, t.error_code or [p.partition_index for p in t.partitions]) for t in response.topics]
+        return topics, response.next_cursor and (response.next_cursor.topic_name, response.next_cursor.partition_index)
+
+    assert await page(4, None) == ([("a", [0, 1, 2]), ("b", [0])], ("b", 1))
+    assert await page(4, ("b", 1)) == ([("b", [1, 2])], None)
+    assert await page(2, ("a", 1), "b", "a") == ([("a", [1, 2])], ("b", 0))
+    assert await page(-5, None, "b") == ([("b", [0])], ("b", 1))
+    errors = [("?", ErrorCode.INVALID_TOPIC_EXCEPTION), ("c", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)]
+    assert await page(9, None, "c", "?") == (errors, None)
+    for cursor in (("b", 0), ("a", -1)):
+        assert await page(9, cursor, "a") == ([("a", ErrorCode.INVALID_REQUEST)], None)
