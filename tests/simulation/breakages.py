@@ -54,6 +54,9 @@ BREAKAGES = {
             "= change.state,": "= self._pending.change.state,",
         },
     ),
+    "trusts-an-unclean-stop": Breakage(
+        "brokerdemo.controller.eligible_leaders", {"return self.clean_since.get(broker, -1) >": "return -1 >"}
+    ),
     "loses-log-end-report": Breakage("brokerdemo.replication.partition", {"(new_registration or self": "(self"}),
     "acknowledges-while-fenced": Breakage(
         "brokerdemo.broker.replicas.replica_manager", {"error is ErrorCode.NONE and not self.may_serve()": "False"}

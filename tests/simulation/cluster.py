@@ -102,6 +102,7 @@ class BrokerProcess(TrioProcess):
             data_dir=str(self.disk.path),
             rack=f"rack-{broker_id % 2}" if cluster.parameters.has_racks else "",
             like_kafka=cluster.parameters.like_kafka,
+            kafka_version=4 if cluster.parameters.like_kafka else 3,
         )
         self.channel = _TracedChannel(self, cluster)
         self.broker = Broker(start, self.channel)

@@ -9,6 +9,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.config.config_znodes import change_config
+from brokerdemo.settings.definitions import KAFKA_DEFAULTS
 
 from . import coordination_server, operations
 from .burst import Burst
@@ -26,6 +27,7 @@ from .clients.ledger import Ledger
 from .clients.offsets import fetch_and_check_offset
 from .clients.workload import Workload
 from .cluster import Cluster
+from .deepening_outage import take_down_brokers_in_turn
 from .degradation import Degradation
 from .director import direct, expect
 from .faults import Faults
@@ -50,6 +52,7 @@ def simulate(seed: int) -> None:
     kernel.random.seed(seed)
     parameters = Parameters.draw(random.Random(f"parameters {seed}"))
     parameters.apply_limits()
+    KAFKA_DEFAULTS[4].clear()  # only Kafka 4's elections are wanted; its lower bound for segments rules out ours
     kernel.note("history", str(parameters))
 
     direct(lambda: History(Cluster(parameters, coordination_server.start(seed))).run())
@@ -80,6 +83,9 @@ class History:
             await self._expect("the cluster recovers", self._problems_of_cluster)
         if self._cluster.parameters.degradation is not None:
             await Degradation(self._cluster, self._ledger, self._workload).run()
+            await self._expect("the cluster recovers", self._problems_of_cluster)
+        if self._cluster.parameters.like_kafka:
+            await take_down_brokers_in_turn(self._cluster)
             await self._expect("the cluster recovers", self._problems_of_cluster)
         if self._cluster.parameters.has_unclean_election:
             await elect_outdated_broker(self._cluster)

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from brokerdemo.broker.replicas.log_cleaner import Cleaner
+from brokerdemo.controller.eligible_leaders import Election
 from brokerdemo.coordinator import transaction
 from brokerdemo.kafka.transaction_versions import V2
 from brokerdemo.replication.log_discard import Discard
@@ -58,6 +59,12 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
         transaction.Transaction, "time_out", lambda _, _now_ms, version, _loss: version == V2
     ),
     "a transactional id expires": (transaction.Transaction, "expire", lambda *_: True),
+    "an eligible replica outside the last ISR is elected": (
+        Election, "_led_by", lambda self, leader, **_: leader in set(self.state.elr or ()) - {*self.state.isr}
+    ),
+    "the last leader is elected after an unclean stop": (
+        Election, "_led_by_ineligible", lambda election, leader: leader == election.state.last_leader
+    ),
     "a disk is full": (Disk, "fail", lambda disk, *_: disk.is_full),
 }  # fmt: skip
 """The situations that a call reveals: its class or module, its name, and a condition on its arguments."""

@@ -63,9 +63,11 @@ class ReplicationInvariants(Observer):
     * Log start offset <= last stable offset <= high watermark <= log end offset.
     * A committed record never changes, and nothing is committed with fewer than `min.insync.replicas` in sync.
     * Every member of a stored ISR has every committed record, unless its disk has lost data since it joined.
+    * So has every eligible leader replica.
     * A kill loses nothing, and a power cut loses nothing that was synced or that `flush.messages=1` covers.
     * A committed record is given up only when the last replica that had it while in the ISR has lost it in a power cut
       or with its disk, or when an operator elects a replica that lacks it. That is the guarantee of docs/storage.md.
+      With `like_kafka`, it is also given up when the last leader has lost it, and is elected as the last resort.
 
     Attributes:
         logs: The committed records of each partition.
@@ -182,12 +184,34 @@ class ReplicationInvariants(Observer):
             if key not in self.logs:
                 self.logs[key] = CommittedLog(partition.topic, key[1])
             if partition != before.get(key):
-                if key in self._cluster.unclean_elections:
+                if key in self._cluster.unclean_elections or self._is_last_resort(before.get(key), partition):
                     self._note_unclean_election(partition)
                 self._check_isr(key)
                 for broker_id in self._in_sync_ends[key].keys() - partition.assignment.replicas:
                     del self._in_sync_ends[key][broker_id]
                 self._give_up_lost_records(key)
+
+    def _is_last_resort(self, before: StoredPartition | None, partition: StoredPartition) -> bool:
+        """Return True if the last leader was elected again although it has lost data, as Kafka 4 does.
+
+        No eligible replica may be left, so none of the processes that were eligible is still running.
+        """
+        old, new = before and before.state, partition.state
+        if not (self._cluster.parameters.like_kafka and old and new and new.leader_epoch > old.leader_epoch):
+            return False
+        if new.leader == znodes.NO_LEADER or new.leader not in (old.leader, old.last_leader):
+            return False
+        if new.broker_epochs[new.leader] == old.broker_epochs[new.leader]:
+            return False  # it has led all along
+        return self._has_lost_data(new.leader, old.broker_epochs[new.leader]) and not any(
+            self._process_of(old.last_in_sync_epoch(broker)).is_alive for broker in old.elr or ()
+        )
+
+    def _process_of(self, broker_epoch: int) -> BrokerProcess:
+        return self._cluster.session_owners[self._stored.sessions[broker_epoch]]
+
+    def _has_lost_data(self, broker_id: int, since_broker_epoch: int) -> bool:
+        return self._process_of(since_broker_epoch).data_losses < self._cluster.data_losses.get(broker_id, 0)
 
     def _note_unclean_election(self, partition: StoredPartition) -> None:
         """Give up the committed records that the elected leader lacks."""
@@ -207,10 +231,11 @@ class ReplicationInvariants(Observer):
         partition, committed = self._stored.partitions.get(key), self._committed[key]
         if partition is None or partition.state is None:
             return
-        for member, broker_epoch in partition.state.broker_epochs.items():
-            process = self._cluster.session_owners[self._stored.sessions[broker_epoch]]
-            if process.data_losses < self._cluster.data_losses.get(member, 0):
+        state = partition.state
+        for member in (*state.broker_epochs, *(broker for broker in state.elr or () if broker not in state.isr)):
+            if self._has_lost_data(member, state.last_in_sync_epoch(member)):
                 continue
+            process = self._process_of(state.last_in_sync_epoch(member))
             if self._cluster.disks[member].write_s and process.is_alive:
                 # A slow write suspends a turn, so the broker may have appended and fetched since it was last stepped.
                 for replica in process.replicas:
@@ -218,7 +243,8 @@ class ReplicationInvariants(Observer):
                         self._note_log(member, replica)
             log = self._on_disk[member].get(key, EMPTY)
             if not log.includes(committed) and partition.topic not in self._stored.children(znodes.DELETE_TOPICS):
-                kernel.fail(f"broker {member} is in the ISR of {partition} with {log}, but {committed} is committed")
+                role = "in the ISR" if member in state.isr else "an eligible leader"
+                kernel.fail(f"broker {member} is {role} of {partition} with {log}, but {committed} is committed")
             self._in_sync_ends[key][member] = committed.end
 
     def crashing(self, broker: BrokerProcess) -> None:
