@@ -132,6 +132,7 @@ class Client:
         self.send("ApiVersions", client_software_name="bench", client_software_version="1")
         self.send("Metadata", topics={"name": NAME})
         self.send("DescribeCluster")
+        self.send("DescribeTopicPartitions", topics={"name": NAME})
         for kind, name in (ConfigResource.TOPIC, NAME), (ConfigResource.BROKER, str(LEADER)):
             resource = {"resource_type": kind, "resource_name": name, "configuration_keys": None}
             self.send("DescribeConfigs", LEADER, f"({kind.name.lower()})", resources=resource)

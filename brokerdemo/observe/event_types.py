@@ -988,6 +988,8 @@ class PartitionOffline(FromController):
     topic: str
     partition: int
     isr: NotRequired[list[int]]
+    waiting_for: NotRequired[list[int]]
+    """With `--like-kafka`: the eligible leader replicas, or else the last leader. A change repeats the event."""
     leader_epoch: NotRequired[int]
     controller_epoch: NotRequired[int]
 

@@ -118,7 +118,10 @@ class KafkaApis:
         settings = self.live.present
         changed_zxid = self.live.answered.get(CONFIG_CLUSTER, 0)
         epoch = max(changed_zxid, self.metadata.epochs.get(self.live.broker_id, 0)) if changed_zxid else 0
-        return Features(settings.get(TRANSACTION_VERSION), settings.get(LEGACY_API_VERSIONS), epoch)
+        has_eligible_leaders = self.metadata.has_eligible_leaders
+        return Features(
+            settings.get(TRANSACTION_VERSION), settings.get(LEGACY_API_VERSIONS), epoch, has_eligible_leaders
+        )
 
     def knows_cluster(self) -> bool:
         """Return True if the metadata cache is current: fully loaded, and the broker is not fenced."""

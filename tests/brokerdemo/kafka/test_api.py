@@ -124,7 +124,8 @@ def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
         is_message = hasattr(element, "__fields__")
         kind = ("[]" if is_list else "") + ("struct" if is_message else KAFKA_TYPES[element])
         # None stands for a tagged struct that is absent; on the wire it cannot be null.
-        nullable = nullable and field.nullable_since <= version and not (is_message and not is_list)
+        is_tagged_struct = is_message and not is_list and field.tag is not None
+        nullable = nullable and field.nullable_since <= version and not is_tagged_struct
         yield prefix + name, kind, nullable, field.tag
         if is_message:
             yield from our_fields(element, version, prefix + name + ".")
