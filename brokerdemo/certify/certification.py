@@ -9,7 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from brokerdemo.certify.check import has_seen_outputs, save
-from brokerdemo.certify.control import Controls, new_cluster
+from brokerdemo.certify.control import Controls, opened
 from brokerdemo.certify.counting_judge import CountingJudge
 from brokerdemo.certify.decision import decide, leave_undecided
 from brokerdemo.certify.deployment import OUTPUT as OUTPUT
@@ -24,12 +24,9 @@ from brokerdemo.certify.request_judge import RequestJudge
 from brokerdemo.certify.run import Run
 from brokerdemo.certify.stages import Observed
 from brokerdemo.client.connection import ON_THROTTLE
-from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external import drill_report, notices
-from brokerdemo.external.commands import PATIENCE_MS
-from brokerdemo.external.supervisor import Needs, supervised
+from brokerdemo.external.requirements import START_OPTIONS
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.programs.program import Program as Program
@@ -59,13 +56,7 @@ def certify(
         if drill["stops"]:
             notices.say("\n".join(drill_report.lines([drill])))
 
-    name = f"certify-{os.getpid()}"
-    if options.external:
-        client = AsyncControlClient(state_dir.layout(name).socket_path)
-        cluster = Cluster(client, patience_ms=PATIENCE_MS, client_settings=options.external.client_settings)
-        with supervised(options.external, Needs(brokers=max(one.rf for one in options.topics)), name, 0, report):
-            return certify_on(cluster, options, directory, notify, RunVariables(), on_progress)
-    with new_cluster(options, name) as cluster:
+    with opened(options, f"certify-{os.getpid()}", report) as cluster:
         return certify_on(cluster, options, directory, notify, RunVariables(), on_progress)
 
 
@@ -79,7 +70,7 @@ def certify_on(
 ) -> list[Outcome]:
     """Do what `certify` does, on a running cluster. Unless that is external, it must have the topics already."""
     directory.mkdir(parents=True, exist_ok=True)
-    if options.external:
+    if options.cluster.lacks(START_OPTIONS):
         run_in_real_time(_create_topics, cluster, options)
     certification = _Certification(options, directory, notify, on_progress)
     try:
@@ -90,7 +81,8 @@ def certify_on(
                 certification.decide(deployment, judge, controls)
     except (BaseExceptionGroup, UnknownFieldError) as raised:
         if isinstance(error := first_leaf(raised), UnknownFieldError):
-            raise ClusterError(Code.USAGE, str(error), "", "correct --id-field, or leave it out") from None
+            do = f"correct {options.written('--id-field', 'id_field=')}, or leave it out"
+            raise ClusterError(Code.USAGE, str(error), "", do) from None
         raise cause(raised) or error from None
     finally:
         certification.report_rest()
@@ -122,7 +114,7 @@ class _Certification:
         return deployment, judge
 
     def _note_throttle(self, throttle_ms: int) -> None:
-        self._is_throttled = self._options.external is not None
+        self._is_throttled = self._options.cluster.external is not None
 
     def _add(self, outcome: Outcome) -> None:
         outcome.is_throttled = self._is_throttled

@@ -1,8 +1,8 @@
 """Runs a control: a new instance of the service gets the inputs of the run again, on a new cluster without faults."""
 
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,32 +12,32 @@ from brokerdemo.certify.deployment import QUIET_S, Deployment, deployed
 from brokerdemo.certify.initial_state import InitialState
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.stages import Control, Plan
-from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, cause
+from brokerdemo.external.drill_report import DrillReport
+from brokerdemo.external.requirements import START_OPTIONS
+from brokerdemo.external.supervisor import Needs
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.harness.observation.topic_reader import connected
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.programs.feed import open_writer
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.settings.like_kafka import patience_ms
 from coordination.exception_groups import first_leaf
 
 RETRY_S = 0.5
 
 
-@contextmanager
-def new_cluster(options: CertifyOptions, name: str) -> Iterator[Cluster]:
-    """Start a cluster with the topics of a certification, and delete it afterwards."""
-    up = replace(
-        options.listeners, name=name, brokers=options.brokers, topics=options.topics, base_port=0, logs_requests=True
-    )
-    with fresh_cluster(up):
-        client = AsyncControlClient(state_dir.layout(name).socket_path)
-        yield Cluster(client, patience_ms=patience_ms(up.session_timeout_ms))
+def opened(
+    options: CertifyOptions, name: str, on_report: Callable[[DrillReport], object] = lambda report: None
+) -> AbstractContextManager[Cluster]:
+    """Open the cluster of a certification. A new one gets its topics."""
+    spec = options.cluster.changed(name=name)
+    if not spec.lacks(START_OPTIONS):
+        spec = spec.changed(brokers=options.brokers, topics=options.topics, base_port=0, logs_requests=True)
+    needs = Needs(brokers=max((topic.rf for topic in options.topics), default=1))
+    return open_cluster(spec, Cluster, needs=needs, on_report=on_report, patience_ms=spec.failover_within_ms)
 
 
 class Controls:
@@ -64,7 +64,7 @@ class Controls:
                 return await _Replay(original, instance, plan).run()
 
         try:
-            with new_cluster(options, f"certify-{os.getpid()}-{self._started}") as cluster:
+            with opened(options, f"certify-{os.getpid()}-{self._started}") as cluster:
                 return run_in_real_time(replay, cluster)
         except (ClusterError, BaseExceptionGroup) as raised:
             if (error := cause(raised)) is None:
@@ -79,7 +79,8 @@ def _local_options(original: Deployment) -> CertifyOptions:
     for topic in options.topics:
         used = max((record.partition + 1 for record in inputs if record.topic == topic.name), default=0)
         topics.append(replace(topic, partitions=max(topic.partitions, used), rf=min(topic.rf, options.brokers)))
-    return replace(options, external=None, topics=tuple(topics), id_of=None, decode="", expect=())
+    cluster = ClusterSpec(options.cluster.options)
+    return replace(options, cluster=cluster, topics=tuple(topics), id_of=None, decode="", expect=())
 
 
 class _Replay:

@@ -265,7 +265,7 @@ class CountingJudge:
             one for topic in self._options.output_topics for one in reversed(ledger.outputs_ns) if one.topic == topic
         )
         partition, last_input = next(outputs).topic_partition, next(reversed(ledger.inputs_ns))
-        used = Used(partition, -1, None) if self._options.external else used_in(self._deployment.history)
+        used = used_in(self._deployment.history) if self._deployment.has_request_logs else Used(partition, -1, None)
         return replace(
             used, partition=partition, is_output=True, inputs=(), between_inputs=self._between_inputs,
             coordinator=await self._deployment.admin.find_coordinator(group, GROUP) if group else used.coordinator,
@@ -317,7 +317,7 @@ class CountingJudge:
         if self._program.runs() and not deployment.is_in_last_fault:
             self._feeder.resume()
         events = await save_events(deployment, since)
-        if not self._options.external:
+        if deployment.has_request_logs:
             may_retry = self._program.runs() and not count.missing
             await add_findings(deployment, outcome, cut_ns, may_retry=may_retry)
             outcome.findings.limit_losses_to(

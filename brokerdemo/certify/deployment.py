@@ -22,6 +22,7 @@ from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.client.connection import PLAIN_PORT
 from brokerdemo.client.security_settings import Login
 from brokerdemo.durations import NS_PER_S, format_ms
+from brokerdemo.external.requirements import FILES, REQUEST_LOGS
 from brokerdemo.harness.clients import request_log_reader
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.programs.feed import offer
@@ -59,6 +60,7 @@ class Deployment:
         self.variables = variables
         self.admin = admin
         self._workspace = workspace
+        self.has_request_logs = not options.cluster.lacks(REQUEST_LOGS)
         self.within_s = WITHIN_S if options.within_ms is None else options.within_ms / 1000
         self.late_output_s = LATE_OUTPUT_S if options.within_ms is None else self.within_s
         self.stop_within_s = options.stop_within_ms / 1000
@@ -99,7 +101,7 @@ class Deployment:
         environment: Mapping[str, str] | None = None,
     ) -> Program:
         """Return one of the user's commands, with the cluster's address and the port of an instance."""
-        if self.options.external:
+        if self.options.cluster.lacks(FILES):
             bootstrap, access = self.cluster.bootstrap, client_variables(self.cluster.secure_settings)
         else:
             bootstrap, access = client_access(self.cluster, is_under_test=is_under_test)
@@ -164,7 +166,7 @@ class Deployment:
 
     def only_warns(self, fault: str) -> bool:
         """Return whether nothing but a loss can fail the program in this fault."""
-        return fault in OUTAGES and not self.options.listeners.like_kafka and not self.options.is_short_form
+        return fault in OUTAGES and not self.options.cluster.has_kafka_timing and not self.options.is_short_form
 
     # --- the input
 
@@ -193,13 +195,13 @@ class Deployment:
     @property
     def takeover_s(self) -> float:
         """How long the brokers may make a new instance wait for the session of the previous one."""
-        return WITHIN_S if self.options.external else self.history.takeover_ns / NS_PER_S
+        return self.history.takeover_ns / NS_PER_S if self.has_request_logs else WITHIN_S
 
     @property
     def start_within_s(self) -> float:
         """How long the program may take to get to work. A short `--within` does not limit that."""
-        is_first_on_external_cluster = self.options.external and not self.traffic.outputs_ns
-        return max(self.within_s, WITHIN_S) + (0 if is_first_on_external_cluster else self.takeover_s)
+        may_take_over = self.has_request_logs or self.traffic.outputs_ns  # without logs, only outputs show an instance
+        return max(self.within_s, WITHIN_S) + (self.takeover_s if may_take_over else 0)
 
     async def until(self, holds: Callable[[], object], within_s: float) -> bool:
         """Read the request logs until a condition holds. Return False on a timeout or if the program exits first."""
@@ -246,7 +248,7 @@ async def deployed(
 ) -> AsyncIterator[tuple[Deployment, trio.Nursery]]:
     """Yield a deployment whose program has not started yet. Its program and the nursery's tasks end with the block."""
     await cluster.steady(within=WITHIN)
-    if options.is_short_form and options.listeners.like_kafka and not options.external:
+    if options.imitates_kafka:
         await _replicate_new_topics(cluster)
     async with connected(parse_bootstrap(cluster.bootstrap), _login(options)) as admin, trio.open_nursery() as nursery:
         deployment = Deployment(cluster, options, directory, variables, admin, workspace)
@@ -262,7 +264,7 @@ async def deployed(
 
 
 def _login(options: CertifyOptions) -> Login:
-    return options.external.login if options.external else PLAIN_PORT
+    return options.cluster.external.login if options.cluster.external else PLAIN_PORT
 
 
 async def _replicate_new_topics(cluster: Cluster) -> None:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import trio
 
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.external.requirements import MAJORITY_DOWN, REQUEST_LOGS
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.observer import DefaultTimeout
 from brokerdemo.harness.observation.view import Fault as InjectedFault
@@ -77,8 +78,8 @@ class Fault:
     inject: Callable[[Cluster, Used], AbstractAsyncContextManager[None]] | None = None
     """Injects it into the brokers. None for a fault of the program, whose process `Run` owns."""
     need: Need | None = None
-    external_commands: tuple[str, ...] | None = None
-    """The user's commands that it needs on an external cluster, or None if it needs our brokers."""
+    cluster_needs: tuple[str, ...] = ()
+    """What it needs from the cluster; see `external/requirements.py`."""
     healed_after_s: float = 0
     """The longest time from the failover until it is healed. It is healed sooner if the program resumes its work."""
     is_outage: bool = False
@@ -192,46 +193,52 @@ FAULTS: Mapping[str, Fault] = {
     "kill_leader": Fault(
         "Kill the leader of a partition (kill -9).",
         kill_leader,
-        external_commands=("kill", "restart"),
+        cluster_needs=("kill",),
         healed_after_s=10,
     ),
     "kill_leader_ahead": Fault(
         "Kill a leader that has records which its followers have not fetched yet.",
         kill_leader_ahead,
+        cluster_needs=("requests",),
         healed_after_s=10,
     ),
     "pause_leader": Fault(
         "Pause a leader (SIGSTOP), so that it hangs with its connections open.",
         pause_leader,
-        external_commands=("pause", "resume"),
+        cluster_needs=("pause",),
         healed_after_s=9,
         separates_output_leader=True,
     ),
     "cut_leader": Fault(
         "Cut all network links of a leader.",
         cut_leader,
+        cluster_needs=("network",),
         # Most clients wait 30 s or more for an unresponsive broker. `pause_leader` already shows what a program does
         # when its own timeouts expire, so this fault can be short.
         healed_after_s=1,
     ),
-    "kill_two_brokers": Fault("Kill all brokers but one, so that writes are rejected for 3 s.", kill_two_brokers),
+    "kill_two_brokers": Fault(
+        "Kill all brokers but one, so that writes are rejected for 3 s.",
+        kill_two_brokers,
+        cluster_needs=(MAJORITY_DOWN,),
+    ),
     "rolling_restart": Fault(
         "Restart the brokers one at a time, as in an upgrade.",
         rolling_restart,
-        external_commands=("restart",),
+        cluster_needs=("restart",),
     ),
     "kill_coordinator": Fault(
         "Kill the coordinator of the program's consumer group.",
         kill_coordinator,
         need=Need(lambda used: used.coordinator >= 0, "it has no consumer group"),
-        external_commands=("kill", "restart"),
+        cluster_needs=("kill",),
         healed_after_s=10,
     ),
     "output_outage": Fault(
         "Kill the leader of an output, and replace it only after 10 s, as Apache Kafka does.",
         output_outage,
         need=Need(lambda used: used.is_output, "it writes no record"),
-        external_commands=("kill", "restart"),
+        cluster_needs=("kill",),
         healed_after_s=10,
         is_outage=True,
         separates_output_leader=True,
@@ -240,7 +247,7 @@ FAULTS: Mapping[str, Fault] = {
         "Kill the leader of an input, and replace it only after 10 s.",
         input_outage,
         need=Need(lambda used: used.last_read is not None, "it reads no record"),
-        external_commands=("kill", "restart"),
+        cluster_needs=("kill",),
         healed_after_s=10,
         is_outage=True,
     ),
@@ -248,13 +255,15 @@ FAULTS: Mapping[str, Fault] = {
         "Kill the coordinator of the program's group, or else of its transactions, and replace it only after 10 s.",
         coordinator_outage,
         need=Need(lambda used: used.any_coordinator >= 0, "it has neither a consumer group nor transactions"),
-        external_commands=("kill", "restart"),
+        cluster_needs=("kill",),
         healed_after_s=10,
         is_outage=True,
     ),
-    KILL_PROGRAM: Fault("Kill the program (kill -9), and start it again.", external_commands=()),
-    SECOND_INSTANCE: Fault("Start a second instance in the same consumer group, then stop it (SIGTERM)."),
-    STOP_PROGRAM: Fault("Stop the program (SIGTERM).", external_commands=()),
+    KILL_PROGRAM: Fault("Kill the program (kill -9), and start it again."),
+    SECOND_INSTANCE: Fault(
+        "Start a second instance in the same consumer group, then stop it (SIGTERM).", cluster_needs=(REQUEST_LOGS,)
+    ),
+    STOP_PROGRAM: Fault("Stop the program (SIGTERM)."),
 }
 """Every fault by its name, in the order in which `certify` injects them."""
 TITLES = {name: fault.title for name, fault in FAULTS.items()}

@@ -12,10 +12,6 @@ from brokerdemo.judge.matching import TopicRecord
 _NUMBER_THEM = 'put {n} into the id of each record, as in {"id": {n}}'
 
 
-def _written(options: CertifyOptions, as_option: str, as_argument: str) -> str:
-    return as_argument if options.is_fixture else as_option
-
-
 def on_exact_matching(options: CertifyOptions, outputs: Sequence[TopicRecord]) -> str:
     """Return how to tie each output to one input, given a sample of the outputs."""
     if not options.feed.is_numbered:
@@ -23,7 +19,7 @@ def on_exact_matching(options: CertifyOptions, outputs: Sequence[TopicRecord]) -
     if options.id_of:
         return "to match outputs exactly, choose an id that no two inputs share"
     if any(is_binary(record.value) for record in outputs) and not options.decode:
-        how = _written(options, "--decode 'protoc --decode_raw'", "id_of=lambda record: parse(record.value).order_id")
+        how = options.written("--decode 'protoc --decode_raw'", "id_of=lambda record: parse(record.value).order_id")
         return f"to match outputs exactly, make their id readable, for example with {how}"
     return f"to match outputs exactly, let each repeat the id of its input, for example with {_example_ids(options)}"
 
@@ -32,12 +28,12 @@ def _example_ids(options: CertifyOptions) -> str:
     """Return the option that names the place of the id in the inputs and in the outputs."""
     in_inputs = "value" if options.feed.templates == Feed().templates else "field:id"
     places = [f"{options.reads or 'input'}={in_inputs}", f"{options.output_topics[0]}=header:order"]
-    return _written(options, " ".join(f"--id {place}" for place in places), f"id_of={places}")
+    return options.written(" ".join(f"--id {place}" for place in places), f"id_of={places}")
 
 
 def on_undecided_outputs(options: CertifyOptions) -> str:
     """Return how to get a verdict on outputs that no control could judge."""
-    check = _written(options, "a --check that reads $BROKERDEMO_OUTPUTS", "check=lambda inputs, outputs: ...")
+    check = options.written("a --check that reads $BROKERDEMO_OUTPUTS", "check=lambda inputs, outputs: ...")
     state = f"; if it keeps state outside its working directory, name that by ${RUN_VARIABLE}"
     return f"assert the results with {check}" + ("" if RUN_VARIABLE in options.command else state)
 
@@ -68,14 +64,14 @@ def on_partial_output(options: CertifyOptions, unused_topics: Sequence[str]) -> 
     """Return what to do about a service that writes some outputs, but has not got to work on all of its input."""
     if unused_topics:
         either = ",".join(options.output_topics)
-        either = _written(options, f"--writes {either}", f'writes="{either}"')
+        either = options.written(f"--writes {either}", f'writes="{either}"')
         return (
             f"it never wrote to {' or '.join(unused_topics)}; if an input needs an output in only one topic: {either}"
         )
     if options.id_field:
         return "check that an output has the same id as its input"
     if options.reads and options.topics[0].partitions == INPUT_PARTITIONS:
-        single = _written(options, f"--reads {options.reads}:1", f'reads="{options.reads}:1"')
+        single = options.written(f"--reads {options.reads}:1", f'reads="{options.reads}:1"')
         return f"if it reads only one partition: {single}"
     return "check that it handles the input of every partition"
 
@@ -87,10 +83,10 @@ def on_no_output(options: CertifyOptions, *, has_read: bool) -> str:
         steps.append(f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}")
     first = options.feed.line(0, options.key_delimiter, end=b"").decode(errors="backslashreplace")[:60]
     remedies = {
-        _written(options, "--feed-from", "records="): options.feed.templates == Feed().templates,
-        _written(options, "-K", "key_delimiter="): not options.key_delimiter and not options.deliver,
-        _written(options, "--header", "headers="): not options.feed.headers and not options.deliver,
-        _written(options, "--encode", "encode="): not options.encode and not options.deliver,
+        options.written("--feed-from", "records="): options.feed.templates == Feed().templates,
+        options.written("-K", "key_delimiter="): not options.key_delimiter and not options.deliver,
+        options.written("--header", "headers="): not options.feed.headers and not options.deliver,
+        options.written("--encode", "encode="): not options.encode and not options.deliver,
     }
     if untried := [remedy for remedy, is_untried in remedies.items() if is_untried]:
         steps.append(f"if it cannot use the input {first!r}, see {', '.join(untried)}")

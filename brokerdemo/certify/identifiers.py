@@ -42,12 +42,13 @@ Decode = Callable[[Message], object]
 class IdPlaces:
     """The places that `--id` names, as a function that returns a record's id. Raises ClusterError (usage)."""
 
-    def __init__(self, texts: Iterable[str]) -> None:
+    def __init__(self, texts: Iterable[str], option: str = "--id ") -> None:
         self.by_topic: dict[str | None, str] = {}
         """The place for each topic, and under None the place for all others."""
         for text in texts:
             if (parsed := _PLACE.fullmatch(text)) is None:
-                do = "--id key, value, header:NAME or field:PATH; for one topic, such as --id invoices=field:order.id"
+                example = f"{option}invoices=field:order.id"
+                do = f"{option}key, value, header:NAME or field:PATH; for one topic, such as {example}"
                 raise ClusterError(Code.USAGE, f"{text!r} is no place in a record", "", do)
             self.by_topic[parsed["topic"]] = parsed["place"]
 

@@ -102,7 +102,7 @@ def _explain_outage(deployment: Deployment, outcome: Outcome, events: Sequence[E
 
 def _outage(deployment: Deployment, fault: str, events: Sequence[Event]) -> ProgramInOutage | None:
     """Return the slow failover that the program has met in a fault, or None if it has met none."""
-    if fault not in OUTAGES and deployment.options.listeners.certificates:
+    if fault not in OUTAGES and not deployment.options.cluster.fails_over_slowly:
         return None  # a death certificate ends the failover at once
     kill = next((event for event in events if event["event"] == "fault_injected" and event["kind"] == "kill"), None)
     loss = next((event for event in events if event["event"] == "registration_ended"), None)

@@ -5,9 +5,10 @@ from dataclasses import dataclass, field, replace
 
 from brokerdemo.certify.faults import FAULTS
 from brokerdemo.certify.identifiers import Decode, IdOf, IdPlaces
-from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.external.requirements import REQUEST_LOGS, START_OPTIONS
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import STOP_WITHIN_S
 from brokerdemo.judge.expectations import Expectation
@@ -45,8 +46,8 @@ class CertifyOptions:
     """A command or a function that verifies the program's effects after the last fault."""
     is_script: bool = False
     """True if the program may exit with code 0 at any time."""
-    listeners: UpOptions = field(default_factory=UpOptions)
-    """The addresses, TLS, SASL and behaviour of the brokers, such as `like_kafka`."""
+    cluster: ClusterSpec = field(default_factory=ClusterSpec)
+    """The cluster, apart from `brokers` and `topics`. Controls get a new one with the same options."""
     reads: str = ""
     """The input topic whose records are counted."""
     other_feeds: Mapping[str, Feed] = field(default_factory=dict)
@@ -66,16 +67,25 @@ class CertifyOptions:
     group: str = ""
     is_fixture: bool = False
     """True if hints are to name the arguments of the fixture, and not the options of the command."""
-    external: ExternalOptions | None = None
 
     def __post_init__(self) -> None:
         for name in self.faults:
             if name not in FAULTS:
-                raise _usage(f"there is no fault {name!r}", f"--fault with {', '.join(FAULTS)}")
+                option = self.written("--fault with", "faults=")
+                raise _usage(f"there is no fault {name!r}", f"{option} {', '.join(FAULTS)}")
+
+    def written(self, as_option: str, as_argument: str) -> str:
+        """Return one of two forms of a piece of advice: that for the command, or that for the fixture."""
+        return as_argument if self.is_fixture else as_option
 
     @property
     def is_short_form(self) -> bool:
         return bool(self.reads or self.writes)
+
+    @property
+    def imitates_kafka(self) -> bool:
+        """True if our brokers are also to restart as slowly as Kafka's, and to replicate the program's own topics."""
+        return self.is_short_form and self.cluster.has_kafka_timing and not self.cluster.lacks(START_OPTIONS)
 
     @property
     def is_counted(self) -> bool:
@@ -148,14 +158,14 @@ def short_form(
 
 
 def _default_faults(given: CertifyOptions, *, has_outputs: bool) -> tuple[str, ...]:
-    if given.listeners.certificates and not given.external:
+    if not given.cluster.fails_over_slowly:
         return QUICK_FAULTS
     return SHORT_FAULTS if has_outputs else ("input_outage", *SHORT_FAULTS[1:])
 
 
 def _check_short_form(options: CertifyOptions) -> None:
-    both = "--reads orders --writes invoices"
-    if options.external and not options.is_counted:
+    both = options.written("--reads orders --writes invoices", 'reads="orders", writes="invoices"')
+    if options.cluster.lacks(REQUEST_LOGS) and not options.is_counted:
         raise _usage("on an external cluster, certify needs an input of its own and the topic of the outputs", both)
     if not options.is_short_form:
         raise _usage("certify needs the topic that the service reads or writes", both)
@@ -165,13 +175,14 @@ def _check_short_form(options: CertifyOptions) -> None:
         raise _usage("headers and an encoder are for our producer, which a feed replaces", "set them in the feed")
     if options.id_of and (options.id_field or not options.is_counted):
         what = "the id of a record is defined twice" if options.id_field else "ids need an input of ours and an output"
-        raise _usage(what, "leave out --id-field" if options.id_field else both)
+        raise _usage(what, f"leave out {options.written('--id-field', 'id_field=')}" if options.id_field else both)
     if isinstance(options.id_of, IdPlaces):
         known = [*(options.input_topics or ["input"]), *options.output_topics]
         if unknown := [topic for topic in options.id_of.by_topic if topic and topic not in known]:
             raise _usage(f"the id of {unknown[0]} is given, but there is no such topic", f"name {' or '.join(known)}")
     if not options.reads and not options.deliver and (options.feed_per_s or options.feed != Feed()):
-        raise _usage("the feed has neither a topic nor a command", "--reads orders, or --feed-command COMMAND")
+        do = options.written("--reads orders, or --feed-command COMMAND", 'reads="orders", or feed=COMMAND')
+        raise _usage("the feed has neither a topic nor a command", do)
     if options.is_counted and options.is_script:
         raise _usage("a script may end before its input does, so its outputs cannot be counted", "leave out --script")
 

@@ -13,6 +13,7 @@ from brokerdemo.certify.ledger import Count
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import CHECK, Outcome, on_failures, on_outages, verdict_on
 from brokerdemo.external.drill_report import THROTTLED, DrillReport
+from brokerdemo.external.requirements import REQUEST_LOGS
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.plurals import plural
@@ -124,9 +125,9 @@ class Report:
             yield f"note     it lagged without a fault, so it got {rates[0]:.1f} inputs a second"
         if self._is_throttled:
             yield f"{self.paint('warning', 'warn')}  {THROTTLED}"
-        if options.external:
+        if options.cluster.lacks(REQUEST_LOGS):
             yield "skipped  advice and the check for early commits, which need the request logs of our brokers"
-        elif options.listeners.certificates and not any(outcome.fault in OUTAGES for outcome in tried):
+        elif not options.cluster.fails_over_slowly and not any(outcome.fault in OUTAGES for outcome in tried):
             yield "note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka"
         if any(outcome.lost_records for outcome in tried):
             yield f"lost     {self.directory / LOST_FILE}"
@@ -177,7 +178,7 @@ class Report:
     def _unseen(self) -> Iterator[str]:
         """Yield what a pass does not cover."""
         options = self.options
-        if options.external and (skipped := [one.fault for one in self.outcomes if one.skipped]):
+        if options.cluster.external and (skipped := [one.fault for one in self.outcomes if one.skipped]):
             yield f"{' and '.join(skipped)} could not be tried"
         if any(outcome.is_left_to_check for outcome in self.outcomes):
             yield "only the check has judged its outputs"
@@ -193,7 +194,7 @@ class Report:
 
     def as_json(self) -> dict[str, Any]:
         """Return the output of `certify --json`."""
-        unknown = dict.fromkeys(_FROM_REQUESTS if self.options.external else ())
+        unknown = dict.fromkeys(_FROM_REQUESTS if self.options.cluster.lacks(REQUEST_LOGS) else ())
         return {
             "command": self.options.command,
             "survived": self.verdict is Verdict.PASSED,
@@ -204,7 +205,7 @@ class Report:
             "outage_warning": on_outages(self.outcomes) or None,
             "unseen": list(self._unseen()),
             "directory": str(self.directory),
-            **({"throttled": self._is_throttled} if self.options.external else {}),
+            **({"throttled": self._is_throttled} if self.options.cluster.external else {}),
             **({} if self.drill is None else {"drill": self.drill}),
         }
 

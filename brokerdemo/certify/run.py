@@ -120,7 +120,7 @@ class Run:
     async def _go_through(self, outcome: Outcome) -> None:
         """Inject one fault, wait for the program to recover from it, and fill in its outcome."""
         deployment, program = self._deployment, self._program
-        used = replace(await self._judge.used(), down_for=self._down_for)
+        used = replace(await self._judge.used(), down_for=KAFKA_START if self._options.imitates_kafka else None)
         if reason := reason_to_skip(outcome.fault, used, self._options, self._history, deployment.started_ns):
             outcome.skipped = reason
             return
@@ -146,12 +146,6 @@ class Run:
         self._needs_start = not program.runs()
         if self._needs_start and (outcome.fault in OUTAGES or self._options.is_counted):
             await deployment.empty_groups()
-
-    @property
-    def _down_for(self) -> str | None:
-        """How long a broker stays down in a rolling restart. One of an external cluster takes its own time."""
-        options = self._options
-        return KAFKA_START if options.is_short_form and options.listeners.like_kafka and not options.external else None
 
     async def _await_recovery(self, outcome: Outcome) -> None:
         """Wait until the program has resumed its work after a fault, and record it if it stalls or exits instead."""
@@ -231,5 +225,5 @@ class Run:
             outcome.not_judged = f"certify waited in vain for {lacking}; give each topic three replicas"
         else:
             return
-        with self._cluster._cleaning_up() if self._options.external else nullcontext():
+        with self._cluster._cleaning_up() if self._options.cluster.external else nullcontext():
             await self._cluster.heal()

@@ -2,6 +2,7 @@
 
 from brokerdemo.certify.faults import FAULTS, SECOND_INSTANCE, Used
 from brokerdemo.certify.options import CertifyOptions
+from brokerdemo.external.requirements import commands_for
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.api.produce import ACKS_ALL
 
@@ -26,10 +27,11 @@ def used_in(history: ProgramHistory) -> Used:
 
 def reason_to_skip(fault: str, used: Used, options: CertifyOptions, history: ProgramHistory, started_ns: int) -> str:
     """Return why a fault does not apply to the program, or an empty string if it does."""
-    if external := options.external:
-        if (commands := FAULTS[fault].external_commands) is None:
-            return "it needs the brokers of brokerdemo"
-        if lacking := [f"--{name}" for name in commands if not external.command(name)]:
+    needs = FAULTS[fault].cluster_needs
+    if any(map(options.cluster.lacks, needs)):
+        return "it needs the brokers of brokerdemo"
+    if external := options.cluster.external:
+        if lacking := [f"--{name}" for name in commands_for(needs) if not external.command(name)]:
             return f"it needs {' and '.join(lacking)}"
         if fault == "coordinator_outage" and used.coordinator < 0:
             return "no consumer group was found; a transaction coordinator needs the brokers of brokerdemo"
@@ -45,7 +47,7 @@ def reason_to_skip(fault: str, used: Used, options: CertifyOptions, history: Pro
 def topics_that_must_flow(fault: str, used: Used, options: CertifyOptions) -> list[str]:
     """Return the topics that a fault must not stall, or the program would have nothing to write or to commit."""
     fed = list(options.feeds) if options.feed_per_s and not options.deliver else options.input_topics
-    is_slow_pause = fault == "pause_leader" and (options.external or not options.listeners.certificates)
+    is_slow_pause = fault == "pause_leader" and options.cluster.fails_over_slowly
     if fed and fault == "coordinator_outage" and options.is_short_form:
         return [topic.name for topic in options.topics]
     if used.partition.topic not in fed and used.is_output and (fault == "output_outage" or is_slow_pause):

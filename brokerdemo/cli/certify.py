@@ -15,7 +15,7 @@ from typer.core import TyperCommand
 from brokerdemo.cli import external_options, help_sections, program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, cleaning_up_first
-from brokerdemo.cli.up_settings import Setting, chosen_behaviour
+from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
 
@@ -58,6 +58,7 @@ def add(app: typer.Typer) -> None:
     )(certify)
 
 
+@opt.with_option_groups
 def certify(
     command: program_options.Command,
     reads: Annotated[
@@ -111,24 +112,10 @@ def certify(
         str, typer.Option("--stop-within", metavar="DURATION", help="Time to exit after SIGTERM.")
     ] = "30s",
     script: Annotated[bool, typer.Option("--script", help="Allow the program to exit with code 0.")] = False,
-    like_kafka: program_options.LikeKafka = None,
-    session_timeout: program_options.SessionTimeout = "",
-    racks: program_options.Racks = "",
-    certificates: program_options.Certificates = None,
-    settings: program_options.Set = None,
-    host: program_options.Host = "",
-    advertise: program_options.Advertise = "",
-    tls: program_options.Tls = False,
-    sasl: program_options.Sasl = "",
-    kafka_version: program_options.KafkaVersion = "",
-    bootstrap: external_options.Bootstrap = "",
-    kill: external_options.Kill = "",
-    stop: external_options.Stop = "",
-    restart: external_options.Restart = "",
-    pause: external_options.Pause = "",
-    resume: external_options.Resume = "",
-    client_config: external_options.ClientConfig = "",
-    shared: external_options.Shared = False,
+    *,
+    behaviour: program_options.BehaviourFlags,
+    listeners: program_options.ListenerFlags,
+    external_flags: external_options.ExternalFlags,
     junit: program_options.Junit = "",
     as_json: opt.Json = False,
 ) -> None:
@@ -142,21 +129,14 @@ def certify(
     from brokerdemo.certify.options import short_form
     from brokerdemo.certify.report import Report
     from brokerdemo.harness.clients.watch import expectations, parse_expect
+    from brokerdemo.harness.control.cluster_spec import ClusterSpec
 
     program_options.check_commands(command, check, feed_command, encode, decode)
-    external = external_options.parse(
-        bootstrap, shared, kill=kill, stop=stop, restart=restart, pause=pause, resume=resume,
-        client_config=client_config,
-    )  # fmt: skip
-    flags: dict[str, str | bool | list[str] | None] = {
-        "like_kafka": like_kafka, "session_timeout": session_timeout, "certificates": certificates, "set": settings,
-        "kafka_version": kafka_version, "racks": racks,
-    }  # fmt: skip
-    if external:
-        _refuse_for_external_cluster(**flags, host=host, advertise=advertise, tls=tls or None, sasl=sasl)
-    behaviour = chosen_behaviour(**flags)
-    if is_short_form := bool(reads or writes or feed_command or external):
-        behaviour.setdefault("like-kafka", Setting("true", "--like-kafka"))
+    if external := external_flags.parse():
+        flags = behaviour._asdict() | listeners._asdict() | {"tls": listeners.tls or None}
+        external_options.refuse_for_running_cluster("--bootstrap", **flags)
+    chosen = chosen_behaviour(**behaviour._asdict())
+    is_short_form = bool(reads or writes or feed_command or external)
     paths = feed_from or [""]
     if len(",".join(reads or ()).split(",")) == 1:
         paths = paths[-1:]  # as with any option that takes one value, the last one counts
@@ -175,7 +155,7 @@ def certify(
         stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,
         check=check,
         is_script=script,
-        listeners=program_options.cluster_options(host, advertise, tls, sasl, behaviour),
+        cluster=ClusterSpec(program_options.cluster_options(*listeners, chosen, like_kafka=is_short_form), external),
         deliver=feed_command,
         key_delimiter=key_delimiter,
         once=once,
@@ -184,7 +164,6 @@ def certify(
         encode=encode,
         decode=decode,
         group=group,
-        external=external,
     )
     if is_short_form:
         if expect:
@@ -215,14 +194,6 @@ def _header(text: str) -> tuple[str, bytes]:
     return name, os.fsencode(value)
 
 
-def _refuse_for_external_cluster(**flags: object) -> None:
-    """Raise a usage error if one of these options, which describe a cluster of ours, is given."""
-    for name, value in flags.items():
-        if value or value is False:
-            what = f"--{name.replace('_', '-')} cannot change the running cluster of --bootstrap"
-            raise opt.usage(what, "leave out one of the two options")
-
-
 def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], None]) -> None:
     """Run the certification, and print each fault's row when it is known. Save JUnit XML also after an error."""
     from brokerdemo.certify import certification
@@ -243,7 +214,7 @@ def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], Non
         for line in report.rows(outcome):
             print_line(line)
 
-    left = "is gone" if report.options.external else "and its cluster are gone"
+    left = "is gone" if report.options.cluster.external else "and its cluster are gone"
     with program_options.saving_junit(junit, xml), cleaning_up_first(f"\nStopped; the program {left}."):
         try:
             certification.certify(report.options, report.directory, show, screen.say)

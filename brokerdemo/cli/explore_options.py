@@ -157,10 +157,9 @@ def _input_digest(exploration: Exploration) -> str:
 
 def _cluster(options: Options) -> UpOptions:
     cluster = program_options.cluster_options(
-        options.host, options.advertise, options.tls, options.sasl, options.behaviour
-    )
-    if not options.session_timeout and not cluster.like_kafka:
-        cluster = replace(cluster, session_timeout_ms=SESSION_TIMEOUT_MS)
+        options.host, options.advertise, options.tls, options.sasl, options.behaviour,
+        session_timeout_ms=SESSION_TIMEOUT_MS,
+    )  # fmt: skip
     return replace(cluster, brokers=BROKERS, topics=(), base_port=0, logs_requests=True)
 
 

@@ -1,6 +1,6 @@
 """The options with which `scenario run` and `certify` describe an external Kafka cluster."""
 
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
@@ -9,55 +9,47 @@ from brokerdemo.cli import shared_options as opt
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
 
-Bootstrap = Annotated[
-    str,
-    typer.Option(
-        "--bootstrap", metavar="HOST:PORT,...", help="Use this external Kafka cluster instead of starting one."
-    ),
-]
-Kill = Annotated[
-    str, typer.Option("--kill", metavar="CMD", help="With --bootstrap: shell command that kills broker {broker}.")
-]
-Stop = Annotated[
-    str,
-    typer.Option(
-        "--stop",
-        metavar="CMD",
-        help="With --bootstrap: shell command for a controlled shutdown of broker {broker}, before its restart.",
-    ),
-]
-Restart = Annotated[
-    str,
-    typer.Option(
-        "--restart", metavar="CMD", help="With --bootstrap: shell command that starts or restarts broker {broker}."
-    ),
-]
-Pause = Annotated[
-    str, typer.Option("--pause", metavar="CMD", help="With --bootstrap: shell command that pauses broker {broker}.")
-]
-Resume = Annotated[
-    str,
-    typer.Option("--resume", metavar="CMD", help="With --bootstrap: shell command that resumes broker {broker}."),
-]
-ClientConfig = Annotated[
-    str,
-    typer.Option(
-        "--client-config",
-        metavar="FILE",
-        help="With --bootstrap: client.properties file with TLS and SASL settings.",
-    ),
-]
-Shared = Annotated[
-    bool, typer.Option("--shared", help="With --bootstrap: refuse a stop that would block other people's topics.")
-]
+
+def _option(name: str, does: str, metavar: str | None = "CMD") -> Any:
+    return typer.Option(f"--{name}", metavar=metavar, help=f"With --bootstrap: {does}.")
 
 
-def parse(bootstrap: str, shared: bool, **given: str) -> "ExternalOptions | None":
-    """Return the external cluster, or None without `--bootstrap`. Raises ClusterError (usage)."""
-    from brokerdemo.external.commands import ExternalOptions
+class ExternalFlags(NamedTuple):
+    """A group of options for `with_option_groups`. Its fields are those of `ExternalOptions`."""
 
-    if not bootstrap:
-        if names := [name.replace("_", "-") for name, value in {"shared": shared, **given}.items() if value]:
-            raise opt.usage(f"--{names[0]} requires --bootstrap", "--bootstrap HOST:PORT")
+    bootstrap: Annotated[
+        str,
+        typer.Option(
+            "--bootstrap", metavar="HOST:PORT,...", help="Use this external Kafka cluster instead of starting one."
+        ),
+    ] = ""
+    kill: Annotated[str, _option("kill", "shell command that kills broker {broker}")] = ""
+    stop: Annotated[
+        str, _option("stop", "shell command for a controlled shutdown of broker {broker}, before its restart")
+    ] = ""
+    restart: Annotated[str, _option("restart", "shell command that starts or restarts broker {broker}")] = ""
+    pause: Annotated[str, _option("pause", "shell command that pauses broker {broker}")] = ""
+    resume: Annotated[str, _option("resume", "shell command that resumes broker {broker}")] = ""
+    client_config: Annotated[
+        str, _option("client-config", "client.properties file with TLS and SASL settings", "FILE")
+    ] = ""
+    shared: Annotated[bool, _option("shared", "refuse a stop that would block other people's topics", None)] = False
+
+    def parse(self) -> "ExternalOptions | None":
+        """Return the external cluster, or None without `--bootstrap`. Raises ClusterError (usage)."""
+        from brokerdemo.external.commands import ExternalOptions
+
+        if self.bootstrap:
+            return ExternalOptions(**self._asdict())
+        for name, value in {"shared": self.shared, **self._asdict()}.items():
+            if value:
+                raise opt.usage(f"--{name.replace('_', '-')} requires --bootstrap", "--bootstrap HOST:PORT")
         return None
-    return ExternalOptions(bootstrap=bootstrap, shared=shared, **given)
+
+
+def refuse_for_running_cluster(option: str, **flags: object) -> None:
+    """Raise a usage error if a flag that describes a new cluster is given, although `option` names a running one."""
+    for name, value in flags.items():
+        if value or value is False:
+            what = f"--{name.replace('_', '-')} cannot change the running cluster of {option}"
+            raise opt.usage(what, "leave out one of the two options")

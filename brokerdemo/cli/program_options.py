@@ -3,14 +3,14 @@
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields, warn_of_ignored_settings
-from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.cluster.up_options import UpOptions, by_precedence
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.judge.verdict import Verdict
 
@@ -54,6 +54,26 @@ IdField = Annotated[
 Junit = Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")]
 
 
+class BehaviourFlags(NamedTuple):
+    """The options for the brokers' behaviour, as a group for `with_option_groups`. See `chosen_behaviour`."""
+
+    like_kafka: LikeKafka = None
+    session_timeout: SessionTimeout = ""
+    racks: Racks = ""
+    certificates: Certificates = None
+    set: Set = None
+    kafka_version: KafkaVersion = ""
+
+
+class ListenerFlags(NamedTuple):
+    """The options for the brokers' addresses and security, as a group for `with_option_groups`."""
+
+    host: Host = ""
+    advertise: Advertise = ""
+    tls: Tls = False
+    sasl: Sasl = ""
+
+
 def check_commands(command: str, *others: str) -> None:
     """Raise ClusterError (usage) if a command cannot be parsed, and warn if `python` would be uvx's interpreter."""
     from brokerdemo.harness.programs.program import parse_command, uses_our_python
@@ -91,14 +111,15 @@ def saving_junit(path: str, xml: Callable[[str], str]) -> Iterator[None]:
         save(error)
 
 
-def cluster_options(host: str, advertise: str, tls: bool, sasl: str, behaviour: Mapping[str, Setting]) -> UpOptions:
-    """Return the default cluster options, changed by these command-line values. Raise ClusterError (usage).
+def cluster_options(
+    host: str, advertise: str, tls: bool, sasl: str, behaviour: Mapping[str, Setting], **defaults: Any
+) -> UpOptions:
+    """Return a command's `defaults` for its cluster, changed by these values. Raise ClusterError (usage).
 
     `behaviour` is a result of `chosen_behaviour`.
     """
-    options = UpOptions(
-        host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl, **parse_fields(behaviour)
-    )
+    chosen = by_precedence(command_line=parse_fields(behaviour), defaults=defaults)
+    options = UpOptions(host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl, **chosen)
     warn_of_ignored_settings(options)
     return options
 

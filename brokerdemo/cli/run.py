@@ -79,15 +79,16 @@ def run(
     if not yes:
         opt.confirm_many_brokers(len(options.ids))
     _check_exists(command)
-    from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+    from brokerdemo.harness.control.cluster import Cluster
+    from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
     from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 
-    with fresh_cluster(options) as name:
-        fixture = ShellFixture(state_dir.layout(name))
+    with open_cluster(ClusterSpec(options), Cluster, patience_ms=0):
+        fixture = ShellFixture(state_dir.layout(options.name))
         code = _execute(command, fixture.begin_run())
         if code not in (0, 128 + signal.SIGINT):
             # Omit the arguments, which may hold secrets. The cluster name gives each run its own directory.
-            title = f"{Path(command[0]).name} {name}"
+            title = f"{Path(command[0]).name} {options.name}"
             try:
                 text = fixture.explain(title, Path(report))
             except (ClusterError, OSError) as error:

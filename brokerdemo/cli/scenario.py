@@ -106,6 +106,7 @@ def _needs(one: "Scenario") -> str:
     return f"{plural(one.brokers, 'broker')}, {topics}, session {one.session_timeout_ms} ms{sure}{kafka}"
 
 
+@opt.with_option_groups
 def run(
     names: Annotated[
         list[str],
@@ -152,14 +153,8 @@ def run(
             "--on", metavar="CLUSTER", help="Use this running cluster, and restore its settings and load afterwards."
         ),
     ] = "",
-    bootstrap: external_options.Bootstrap = "",
-    kill: external_options.Kill = "",
-    stop: external_options.Stop = "",
-    restart: external_options.Restart = "",
-    pause: external_options.Pause = "",
-    resume: external_options.Resume = "",
-    client_config: external_options.ClientConfig = "",
-    shared: external_options.Shared = False,
+    *,
+    external_flags: external_options.ExternalFlags,
     dry_run: Annotated[
         bool,
         typer.Option(
@@ -176,6 +171,7 @@ def run(
     from brokerdemo.scenario import declare, runner
     from brokerdemo.scenario.thresholds import ThresholdError
 
+    bootstrap = external_flags.bootstrap
     if on and bootstrap:
         raise opt.usage("--on and --bootstrap name two different clusters", "leave out one of the two options")
     if dry_run and not bootstrap:
@@ -188,25 +184,15 @@ def run(
         out=Path(out) if out else None,
         junit=Path(junit) if junit else None,
         cluster=state_dir.select(on).name if on else None,
-        external=external_options.parse(
-            bootstrap,
-            shared,
-            kill=kill,
-            stop=stop,
-            restart=restart,
-            pause=pause,
-            resume=resume,
-            client_config=client_config,
-        ),
+        external=external_flags.parse(),
         self_test=self_test,
     )
     found = [one for name in names for one in declare.find(name)]
-    if not (on or bootstrap):
+    if on or bootstrap:
+        option = "--on" if on else "--bootstrap"
+        external_options.refuse_for_running_cluster(option, kafka_version=kafka_version, like_kafka=like_kafka)
+    else:
         found = _with_behaviour(found, kafka_version, like_kafka)
-    elif kafka_version or like_kafka is not None:
-        option = "--kafka-version" if kafka_version else "--like-kafka"
-        what = f"{option} cannot change the running cluster of {'--on' if on else '--bootstrap'}"
-        raise opt.usage(what, "leave out one of the two options")
     if dry_run and wanted.external is not None:
         runs = 1 if self_test or wanted.only_run else wanted.repeat
         raise typer.Exit(max([_dry_run(one, wanted.external, runs, as_json) for one in found], default=0))

@@ -4,10 +4,12 @@ Options are declared as strings and converted here, because typer's own conversi
 takes longer to load than most commands take to run.
 """
 
+import inspect
 import re
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import wraps
 from typing import Annotated, Any
 
 import typer
@@ -172,6 +174,26 @@ def examples(*lines: str) -> str:
     """Format the "Examples" section at the end of a command's help."""
     # A line with only a backspace tells the help formatter not to rewrap the paragraph.
     return screen.typeable("\n".join(["\b", "Examples:", *(f"  {line}" for line in lines)]))
+
+
+def with_option_groups(command: Callable[..., None]) -> Callable[..., None]:
+    """Let a command take several options in one keyword-only parameter, whose type is a `NamedTuple` of options."""
+    parameters = inspect.signature(command).parameters
+    groups = {name: given.annotation for name, given in parameters.items() if hasattr(given.annotation, "_fields")}
+
+    @wraps(command)
+    def with_groups(**given: Any) -> None:
+        for name, group in groups.items():
+            given[name] = group(*map(given.pop, group._fields))
+        command(**given)
+
+    # typer derives the options from the function's signature, so replace the signature.
+    options = []
+    for name, parameter in parameters.items():
+        members = inspect.signature(groups[name]).parameters.values() if name in groups else [parameter]
+        options += [member.replace(kind=member.KEYWORD_ONLY) for member in members]
+    vars(with_groups)["__signature__"] = inspect.Signature(options)
+    return with_groups
 
 
 def refuse_external(command: str) -> None:

@@ -34,6 +34,8 @@ SECURE_PORT_DISTANCE = 1000
 """The offset from a broker's port to its TLS or SASL port, unless the operating system chooses the ports."""
 LOAD_PER_S_MAX = 100_000
 KAFKA_VERSIONS = (3, 4)
+Given = Mapping[str, Any]
+_NONE: Given = {}
 EXTERNAL = "EXTERNAL"
 """The name of the listener on the brokers' usual ports, if clients reach these through a port mapping.
 
@@ -554,6 +556,20 @@ class UpOptions:
                 "settings": tuple((key, value) for key, value in payload.get("settings", ())),
             }
         )
+
+
+def by_precedence(
+    *, command_line: Given = _NONE, declared: Given = _NONE, environment: Given = _NONE, defaults: Given = _NONE
+) -> dict[str, Any]:
+    """Return each option from the first of these sources that has it.
+
+    `declared` is the marker of a test or the declaration of a scenario. `environment` includes config files, and the
+    choice of a pytest suite. The `defaults` are a front end's own, and yield to the session timeout of `like_kafka`.
+    """
+    chosen = {**environment, **declared, **command_line}
+    if chosen.get("like_kafka"):
+        defaults = {name: value for name, value in defaults.items() if name != "session_timeout_ms"}
+    return {**defaults, **chosen}
 
 
 def up_options() -> dict[str, UpOption]:

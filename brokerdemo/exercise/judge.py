@@ -10,7 +10,7 @@ import random
 import re
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import ModuleType
@@ -24,7 +24,7 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.exercise.program import load
 from brokerdemo.exercise.texts import Exercise, Failed, read
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.harness.observation.waiting import NotInTime
 from brokerdemo.harness.zookeeper.history import History
 from brokerdemo.observe.sequence_diagram import Message
@@ -129,11 +129,9 @@ def check(
     return Grade(PASSED, exercise.verdict(PASSED, **values), seed)
 
 
-@contextmanager
-def own_cluster(options: UpOptions, rng: random.Random) -> Iterator[Cluster]:
+def own_cluster(options: UpOptions, rng: random.Random) -> AbstractContextManager[Cluster]:
     """Start a cluster for a check, and remove it after the block."""
-    with fresh_cluster(options) as name:
-        yield _connected(name, rng)
+    return open_cluster(ClusterSpec(options), Cluster, rng=rng, patience_ms=0)
 
 
 def _connected(cluster: str, rng: random.Random) -> Cluster:
@@ -207,7 +205,8 @@ def _prepared(exercise: Exercise, seed: int, answer: Path, output: Path) -> Iter
     if options is None:
         yield ""
         return
-    with fresh_cluster(replace(options, name=f"proof-{os.getpid()}")) as name:
+    name = f"proof-{os.getpid()}"
+    with own_cluster(replace(options, name=name), random.Random(seed)):
         set_up(exercise, seed, name)
         environment = {**os.environ, "BROKERDEMO_CLUSTER": name}
         if answer.suffix == ".sh":

@@ -15,8 +15,6 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore.capacity import cpu_seconds_of
 from brokerdemo.explore.execution import Execution, Subject
@@ -25,7 +23,7 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.judge.reference import Reference
 
 CHECKS_PER_CORE = 2
@@ -169,8 +167,8 @@ class RunnerPool:
         """Start a cluster that is ready for runs. `shrink_to` or `stop_clusters` stops it."""
         options = replace(self._options, name=f"explore-{os.getpid()}-{len(self._stacks)}")
         self._stacks.append(stack := ExitStack())
-        name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options))
-        cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
+        opened = open_cluster(ClusterSpec(options), Cluster, patience_ms=0)
+        cluster = await trio.to_thread.run_sync(stack.enter_context, opened)
         await prepare_cluster(cluster, options)
         await cluster.refresh()
         self._stack_of[cluster] = stack

@@ -1,4 +1,4 @@
-"""Finds out, before the first fault, what a scenario or a test needs from an external cluster.
+"""Lists what an external cluster lacks, and finds out before the first fault whether a scenario or a test needs it.
 
 Some faults are impossible there, and others need shell commands from the user. Only facts count: the `needs` that a
 scenario declares, and the calls that its function is certain to make. Any other call is judged when it is made.
@@ -16,23 +16,34 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.syntax_trees import definition_of
 
-UNREPORTED_EVENTS: Final = (
+_UNREPORTED_EVENTS: Final = (
     "assignment_planned", "broker_fenced", "broker_stopping", "broker_unfenced", "config_applied", "config_rejected",
     "connection_closed", "login_rejected", "read_replica_chosen", "share_group_rejected",
     "controller_resigned", "log_truncated", "process_exited", "process_started", "registration_ended",
     "replica_moves_finished", "replica_moves_scheduled", "session_closed", "session_expired", "unclean_election",
 )  # fmt: skip
 """The events of a failover that Kafka's protocol does not reveal."""
-ONLY_HERE: Final = {
+REQUEST_LOGS, FILES, START_OPTIONS, MAJORITY_DOWN = "watch", "files", "options", "majority"
+_DECLARABLE: Final = {
     "network": "faults of the network",
     "disk": "faults of disks",
     "requests": "request faults",
-    "watch": "brokers that log what clients ask",
+    REQUEST_LOGS: "brokers that log what clients ask",
     "coordination": "a coordination service",
     "resize": "brokers that can be added or removed",
     "replica_moves": "the replicas of a dead broker to move",
 }
-"""The needs that no external cluster meets."""
+ONLY_HERE: Final = {
+    **_DECLARABLE,
+    FILES: "the files of the brokers",
+    START_OPTIONS: "the options with which a cluster is started",
+    MAJORITY_DOWN: "most brokers to be down at once",
+    **{f"event {name}": f"the event {name}" for name in _UNREPORTED_EVENTS},
+}
+"""The needs that no external cluster meets, each with its description."""
+APPLIED_OPTIONS: Final = ("n", "topics", "settings", "isolate", "seed", "load", "like_kafka")
+IGNORED_OPTIONS: Final = ("session_timeout", "certificates", "tls", "sasl", "host", "advertise", "kafka_version")
+"""The arguments of the `brokers` marker that only cause a warning. One that is in neither tuple skips its test."""
 _COMMANDS: Final = {
     "kill": ("kill", "restart"),
     "terminate": ("stop", "restart"),
@@ -42,16 +53,15 @@ _COMMANDS: Final = {
 """The needs that the user's shell commands meet."""
 CONTROLLER: Final = "controller"
 """The need for a controller that is also a broker, because a fault hits it."""
-NEEDS: Final = (*_COMMANDS, CONTROLLER, *ONLY_HERE)
+NEEDS: Final = (*_COMMANDS, CONTROLLER, *_DECLARABLE)
 """The values that `@scenario(needs=...)` accepts."""
 
 _OF_METHODS: Final = {
     "kill": "kill", "kill_together": "kill", "terminate": "terminate", "restart": "restart", "pause": "pause",
-    "paused": "pause", "cut": "network", "slow": "network", "disk": "disk", "on": "requests", "watch": "watch",
+    "paused": "pause", "cut": "network", "slow": "network", "disk": "disk", "on": "requests", "watch": REQUEST_LOGS,
     "add_broker": "resize", "remove_broker": "resize",
 }  # fmt: skip
 _DAMAGES: Final = ("clean", "lose_disk", "power_cut")
-_EVENT: Final = "event "
 _MAY_BE_SKIPPED: Final = (ast.IfExp, ast.BoolOp, ast.Lambda, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 
 Step = ast.Call | None
@@ -67,13 +77,18 @@ def why_impossible(
     """
     needs = [*certain_needs(function, cluster), *declared]
     for need in needs:
-        if need in ONLY_HERE or need.startswith(_EVENT):
-            return only_here(ONLY_HERE.get(need, f"the {need}"))
+        if need in ONLY_HERE:
+            return only_here(ONLY_HERE[need])
     try:
-        elsewhere.need(*dict.fromkeys(command for need in needs for command in _COMMANDS.get(need, ())))
+        elsewhere.need(*commands_for(needs))
     except ClusterError as error:
         return error
     return None
+
+
+def commands_for(needs: Iterable[str]) -> list[str]:
+    """Return the names of the user's commands that meet these needs."""
+    return list(dict.fromkeys(command for need in needs for command in _COMMANDS.get(need, ())))
 
 
 def certain_needs(function: object, cluster: str = "") -> Iterator[str]:
@@ -82,8 +97,8 @@ def certain_needs(function: object, cluster: str = "") -> Iterator[str]:
         method, target = _method(call), _literal(call.args[0]) if call.args else None
         keywords = {keyword.arg: _literal(keyword.value) for keyword in call.keywords}
         need = _need(call)
-        if method == "event" and target in UNREPORTED_EVENTS:
-            yield f"{_EVENT}{target}"
+        if method == "event" and target in _UNREPORTED_EVENTS:
+            yield f"event {target}"
         if need in _COMMANDS and any(keywords.get(damage) for damage in _DAMAGES):
             yield "disk"
         if need in _COMMANDS and target in ("controller", "master"):

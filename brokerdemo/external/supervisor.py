@@ -78,7 +78,7 @@ def supervised(
     options: ExternalOptions,
     needs: Needs,
     name: str,
-    seed: int,
+    seed: int | None,
     on_report: Callable[[DrillReport], object] = lambda report: None,
     journal_file: JournalFile | None = None,
 ) -> Iterator[StateDir]:

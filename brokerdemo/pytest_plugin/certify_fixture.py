@@ -18,10 +18,12 @@ from brokerdemo.certify.deployment import FIRST
 from brokerdemo.certify.identifiers import IdPlaces, Message
 from brokerdemo.certify.options import CertifyOptions, short_form
 from brokerdemo.certify.report import Certified, Report
-from brokerdemo.cluster.up_options import parse_load
+from brokerdemo.cluster.up_options import by_precedence, parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError
+from brokerdemo.external.requirements import START_OPTIONS
 from brokerdemo.harness.control.cluster_arguments import options_of
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.harness.fixtures.evidence_folder import folder_for
 from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.harness.programs.feed import Feed
@@ -31,6 +33,7 @@ from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import external_options
 
+_DEFAULTS = {"n": 3, "like_kafka": True, "topics": {}}
 Records = str | Sequence[str] | os.PathLike[str]
 
 
@@ -110,9 +113,8 @@ class Certify:
             group: The service's consumer group. Inferred by default.
             like_kafka: False chooses our quick failovers.
         """
-        shape = {"n": 3, "like_kafka": True, "topics": {}, **self._shape}
-        if like_kafka is not None:
-            shape["like_kafka"] = like_kafka
+        argument = {} if like_kafka is None else {"like_kafka": like_kafka}
+        shape = by_precedence(command_line=argument, declared=self._shape, defaults=_DEFAULTS)
         directory = self._directories.mktemp("certify")
         try:
             if trio.lowlevel.in_trio_run():
@@ -129,14 +131,14 @@ class Certify:
                 command=command if isinstance(command, str) else shlex.join(map(str, command)),
                 brokers=cluster.brokers, topics=cluster.topics or (), feed_per_s=parse_load(str(rate or 0)),
                 faults=_tuple(faults), within_ms=None if within is None else parse_ms(str(within)), expect=(),
-                feed=feeds[0], check=check, listeners=cluster, deliver=feed,
+                feed=feeds[0], check=check, deliver=feed, is_fixture=True,
                 key_delimiter=key_delimiter, once=once, id_field=id_field, group=group, encode=encode, decode=decode,
-                id_of=id_of if callable(id_of) else IdPlaces(_tuple(id_of)) if id_of else None, is_fixture=True,
-                external=external_options(self._item.config, "brokers"),
+                id_of=id_of if callable(id_of) else IdPlaces(_tuple(id_of), "id_of=") if id_of else None,
+                cluster=ClusterSpec(cluster, external_options(self._item.config, "brokers")),
             )  # fmt: skip
             options = short_form(given, _tuple(reads), _tuple(writes), feeds)
         except (ClusterError, ValueError) as error:
-            raise pytest.fail.Exception(f"certify: {_with_arguments(error)}", pytrace=False) from None
+            raise pytest.fail.Exception(f"certify: {error}", pytrace=False) from None
         return self._run(Report(options, directory), shape)
 
     def _feed(self, records: Records, key_delimiter: str, headers: Mapping[str, str | bytes]) -> Feed:
@@ -153,13 +155,14 @@ class Certify:
 
     def _run(self, report: Report, shape: Mapping[str, Any]) -> Certified:
         options, trouble = report.options, ""
-        topics = {} if options.external else {one.name: (one.partitions, one.rf) for one in options.topics}
+        initial_topics = () if options.cluster.lacks(START_OPTIONS) else options.topics
+        topics = {topic.name: (topic.partitions, topic.rf) for topic in initial_topics}
         with self._new_cluster({**shape, "topics": topics}) as brokers:
             self.bootstrap = brokers.bootstrap
             try:
                 certify_on(brokers.aio, options, report.directory, report.outcomes.append, self._variables)
             except ClusterError as error:
-                trouble = _with_arguments(error)
+                trouble = str(error)
         if trouble or report.verdict is not Verdict.PASSED:
             report = replace(report, directory=self._keep(report.directory))
             lines = [f"not judged: {trouble}", *_table(report)] if trouble else _headed_by_verdict(report)
@@ -187,23 +190,6 @@ def _records_by_topic(records: Records | Mapping[str, Records], reads: Sequence[
     if records.keys() != {*topics}:
         raise ValueError(f"a dict of records needs the topics of reads as its keys: {', '.join(topics)}")
     return [records[topic] for topic in topics]
-
-
-_ARGUMENTS = {
-    "--reads orders --writes invoices": 'reads="orders", writes="invoices"',
-    "--feed-command": "feed=", "--feed-from": "records=", "--fault with": "faults=", "--id-field": "id_field=",
-    "--id ": "id_of=", "--reads": "reads=", "--writes": "writes=",
-}  # fmt: skip
-
-
-def _with_arguments(error: Exception) -> str:
-    """Return the message of an error, with the fixture's arguments for the command's options in its advice."""
-    if not isinstance(error, ClusterError):
-        return str(error)
-    advice = error.do
-    for option, argument in _ARGUMENTS.items():
-        advice = advice.replace(option, argument)
-    return str(ClusterError(error.code, error.what, error.why, advice))
 
 
 def _table(report: Report) -> list[str]:

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import random
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -12,28 +13,26 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.up_options import UpOptions, by_precedence
 from brokerdemo.errors import ClusterError
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.environment import stable_home
-from brokerdemo.settings.like_kafka import patience_ms
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.harness.control.asyncio_bridge import AnyLoopCluster
+    from brokerdemo.harness.control.cluster_spec import ClusterSpec
     from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers
     from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
-
-_APPLIED_EXTERNALLY = ("n", "topics", "settings", "isolate", "seed", "load", "like_kafka")
-_TOLERATED_EXTERNALLY = ("session_timeout", "certificates", "tls", "sasl", "host", "advertise", "kafka_version")
-"""The marker arguments with which a test still runs on an external cluster, although they cannot be applied there."""
 
 
 class Clusters:
     """The clusters of one pytest session, keyed by the arguments of the `brokers` marker."""
 
-    def __init__(self, *, keep: bool = False, isolate: bool = True, like_kafka: bool | None = None) -> None:
+    def __init__(self, *, keep: bool = False, isolate: bool = True, **choices: Any) -> None:
         self._keep = keep
         self._isolate = isolate
-        self._defaults = {"isolate": isolate} | ({} if like_kafka is None else {"like_kafka": like_kafka})
+        self._choices = {"isolate": isolate, **choices}
         self._by_shape: dict[str, tuple[Brokers, ExitStack]] = {}
         self._numbers = itertools.count(1)
         self._has_failed = False
@@ -72,11 +71,11 @@ class Clusters:
         return self._key(shape) == self._key(self.session_shape)
 
     def _key(self, shape: Mapping[str, Any]) -> str:
-        return repr(sorted({**self._defaults, **shape}.items()))
+        return repr(sorted(by_precedence(declared=shape, environment=self._choices).items()))
 
     def _get(self, key: str, shape: Mapping[str, Any]) -> "Brokers":
         if key not in self._by_shape:
-            self._by_shape[key] = self.start(**{**self._defaults, **shape})
+            self._by_shape[key] = self.start(**by_precedence(declared=shape, environment=self._choices))
         return self._by_shape[key][0]
 
     def start(
@@ -123,7 +122,7 @@ class Clusters:
         """
         from brokerdemo.cluster.processes import launcher
         from brokerdemo.harness.control.cluster_arguments import check_names, options_of
-        from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+        from brokerdemo.harness.control.cluster_spec import ClusterSpec
         from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
         from brokerdemo.harness.observation.waiting import run_in_real_time
 
@@ -145,9 +144,7 @@ class Clusters:
                 for _ in launcher.start(options):
                     pass
                 self.running.append(name)
-            else:
-                stack.enter_context(fresh_cluster(options))
-            brokers = Brokers(name, seed, patience_ms(options.session_timeout_ms) if options.like_kafka else 0)
+            brokers = Brokers(name, _open(stack, ClusterSpec(options, is_running=self._keep)))
             if like_kafka is None and (session_timeout is None or options.certificates):
                 self._with_our_timing.add(name)
             brokers.isolate, brokers._load_per_s = isolate, described.load_per_s
@@ -194,6 +191,13 @@ class Clusters:
             stack.close()
 
 
+def _open(stack: ExitStack, spec: "ClusterSpec", **arguments: Any) -> "AnyLoopCluster":
+    from brokerdemo.harness.control.asyncio_bridge import AnyLoopCluster
+    from brokerdemo.harness.control.cluster_spec import open_cluster
+
+    return stack.enter_context(open_cluster(spec, AnyLoopCluster, rng=random.Random(spec.options.seed), **arguments))
+
+
 def _has_killed_or_paused(brokers: "Brokers") -> bool:
     """Return True if the current test has killed or paused a broker, which takes Kafka 9 s to notice."""
     try:
@@ -220,10 +224,11 @@ class ExternalClusters(Clusters):
         self._brokers: ExternalBrokers | None = None
 
     def get(self, **shape: Any) -> "Brokers":
+        from brokerdemo.external.requirements import APPLIED_OPTIONS, IGNORED_OPTIONS
         from brokerdemo.harness.control.cluster_arguments import describe
 
-        unapplied = {name: value for name, value in shape.items() if name not in _APPLIED_EXTERNALLY}
-        if needed := {name: value for name, value in unapplied.items() if name not in _TOLERATED_EXTERNALLY}:
+        unapplied = {name: value for name, value in shape.items() if name not in APPLIED_OPTIONS}
+        if needed := {name: value for name, value in unapplied.items() if name not in IGNORED_OPTIONS}:
             pytest.skip(f"this test needs {describe(needed)}, which cannot be applied to an external cluster")
         if unapplied:
             self._warn(f"{describe(unapplied)} cannot be applied to an external cluster; tests use it as it is")
@@ -257,7 +262,8 @@ class ExternalClusters(Clusters):
 
     def _supervise(self, seed: int, *, is_dedicated: bool) -> "ExternalBrokers":
         from brokerdemo.external import drill_report
-        from brokerdemo.external.supervisor import Needs, supervised
+        from brokerdemo.external.supervisor import Needs
+        from brokerdemo.harness.control.cluster_spec import ClusterSpec
         from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers
         from brokerdemo.observe.events import some
 
@@ -270,8 +276,8 @@ class ExternalClusters(Clusters):
         # The supervisor inherits the terminal, so that its warnings and steps appear while they matter.
         with summary.uncaptured(self._config):
             needs = Needs(owns_new_topics=is_dedicated, locks_per_test=True)
-            self._stack.enter_context(supervised(self._options, needs, name, seed, report))
-        brokers = ExternalBrokers(name, seed, self._options)
+            spec = ClusterSpec(UpOptions(name=name, seed=seed), self._options)
+            brokers = ExternalBrokers(name, _open(self._stack, spec, needs=needs, on_report=report), self._options)
         if topics := cast("list[str]", brokers.view().status.get("unreplicated_topics")):
             self._warn(f"these topics have one replica, and are offline while its broker is down: {some(topics)}")
         return brokers

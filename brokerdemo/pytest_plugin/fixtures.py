@@ -28,7 +28,7 @@ from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
-from brokerdemo.pytest_plugin.plugin import IN_USE, ZOOKEEPER_IN_USE, chosen_like_kafka, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, ZOOKEEPER_IN_USE, external_options, suite_choices
 from brokerdemo.pytest_plugin.requested_by_name import depends_on, is_of_plugin, may_request
 
 if TYPE_CHECKING:
@@ -150,7 +150,7 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
     keep = request.config.getoption("--brokers-keep")
     isolate = request.config.getini("brokers_isolate")
     if external is None:
-        clusters = Clusters(keep=keep, isolate=isolate, like_kafka=chosen_like_kafka(request.config))
+        clusters = Clusters(keep=keep, isolate=isolate, **suite_choices(request.config))
     else:
         clusters = ExternalClusters(external, request.config, isolate=isolate)
         if keep:

@@ -9,7 +9,7 @@ import pytest
 
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
-from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, ZOOKEEPER_IN_USE, chosen_like_kafka, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, ZOOKEEPER_IN_USE, external_options, suite_choices
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 
 if TYPE_CHECKING:
@@ -62,9 +62,9 @@ class ScenarioItem(pytest.Item):
         options = runner.RunOptions(
             repeat=option("--scenario-repeat"), seed=option("--scenario-seed"), external=external
         )
-        scenario, like_kafka = self.scenario, chosen_like_kafka(self.config)
-        if like_kafka and external is None:
-            scenario = scenario.with_behaviour(defaults={"like_kafka": True}, overrides={})
+        scenario, choices = self.scenario, suite_choices(self.config)
+        if any(choices.values()) and external is None:
+            scenario = scenario.with_behaviour(defaults=choices, overrides={})
         # The log must have the command that undoes each stop, even if pytest is killed before it shows captured output.
         with nullcontext() if external is None else summary.uncaptured(self.config):
             result = runner.run(scenario, options)

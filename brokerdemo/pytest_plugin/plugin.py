@@ -109,10 +109,10 @@ def pytest_configure(config: "pytest.Config") -> None:
     config.addinivalue_line("markers", _MARKER)
 
 
-def chosen_like_kafka(config: "pytest.Config") -> bool | None:
-    """Return whether the suite runs with the defaults of Apache Kafka, or None if it has not chosen."""
+def suite_choices(config: "pytest.Config") -> "dict[str, bool]":
+    """Return the arguments that the suite has chosen for all `brokers` markers and scenarios."""
     chosen = config.getoption("--brokers-like-kafka") or config.getini("brokers_like_kafka")
-    return chosen if isinstance(chosen, bool) else None  # pytest 7 returns [] for a missing value
+    return {"like_kafka": chosen} if isinstance(chosen, bool) else {}  # pytest 7 returns [] for a missing value
 
 
 def external_options(config: "pytest.Config", prefix: str) -> "ExternalOptions | None":

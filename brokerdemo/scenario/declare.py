@@ -14,7 +14,7 @@ from pathlib import Path
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, cast
 
-from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, parse_load
+from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, by_precedence, parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.requirements import NEEDS
@@ -90,7 +90,7 @@ class Scenario:
             defaults: The values that apply unless the scenario declares its own.
             overrides: The values that replace those of the declaration.
         """
-        chosen = {**defaults, **self.declared_behaviour, **overrides}
+        chosen = by_precedence(command_line=overrides, declared=self.declared_behaviour, environment=defaults)
         if not (chosen.get("like_kafka") or self.like_kafka):
             version = overrides.get("kafka_version") or self.kafka_version or defaults.get("kafka_version")
             return replace(self, kafka_version=version)
@@ -102,6 +102,11 @@ class Scenario:
             certificates=options.certificates,
             kafka_version=options.kafka_version,
         )
+
+    @property
+    def _usual_options(self) -> UpOptions:
+        """The options of the scenario's cluster, without those that it declares one by one."""
+        return UpOptions(like_kafka=self.like_kafka)
 
     @property
     def doc(self) -> str:

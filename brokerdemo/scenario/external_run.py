@@ -18,9 +18,11 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import dry_run, journal, requirements
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.external.drill_report import DrillReport
-from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, new_journal, supervised
+from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, new_journal
+from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.report import Result, Run
+from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import Threshold
 from brokerdemo.settings.assignments import as_texts
 
@@ -78,8 +80,10 @@ def foresee(scenario: Scenario, options: ExternalOptions, runs: int | None = Non
 
 
 @contextmanager
-def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Path]:
-    """Supervise an external cluster for one run, create the scenario's topics, and yield the control socket."""
+def prepared(
+    result: Result, run: Run, options: ExternalOptions, arguments: Mapping[str, Any]
+) -> Iterator[ScenarioCluster]:
+    """Supervise an external cluster for one run, create the scenario's topics, and yield the cluster."""
     scenario = result.scenario
 
     def keep(report: DrillReport) -> None:
@@ -90,20 +94,21 @@ def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Pat
     if error := _why_impossible(scenario, options):
         raise error
     name = f"external-{os.getpid()}-{run.number}"
+    spec, needs = ClusterSpec(UpOptions(name=name, seed=run.seed), options), _needs_of(scenario)
     file = new_journal(name, result.directory.absolute() / "result.json")
     # While result.json names the journal, the supervisor copies the journal's record into it.
     result.environment["journal"] = str(file.path)
     result.write()
     try:
-        with supervised(options, _needs_of(scenario), name, run.seed, keep, file) as place:
-            client = ControlClient(place.socket_path)
+        with open_cluster(spec, ScenarioCluster, needs, keep, file, **arguments) as cluster:
+            client = ControlClient(state_dir.layout(name).socket_path)
             _create_topics(scenario, client)
             status = _status(client)
             result.environment["brokers"] = len(status["brokers"])
             result.environment["certificates"] = False
             result.environment["not_applied"] = list(_not_applied(scenario, status))
             try:
-                yield place.socket_path
+                yield cluster
             finally:
                 with suppress(ClusterError):
                     status = _status(client)
@@ -135,7 +140,7 @@ def _not_applied(scenario: Scenario, status: ExternalStatus) -> Iterator[str]:
     """Yield the arguments of `@scenario` that describe another cluster than this one."""
     if scenario.brokers != len(status["brokers"]):
         yield f"brokers={scenario.brokers} (it has {len(status['brokers'])})"
-    usual = UpOptions(like_kafka=scenario.like_kafka)
+    usual = scenario._usual_options
     if scenario.session_timeout_ms not in (usual.session_timeout_ms, status["session_timeout_ms"]):
         yield f"session_timeout={scenario.session_timeout_ms}ms"
     if scenario.coordination != usual.coordination:

@@ -42,9 +42,9 @@ class Measurement:
         self._leaders = cluster.view.assignment()
         self._has_load_at_start = bool(scenario.load_per_s or cluster.view.status.get("prober"))
 
-    async def finish(self, patience_ms: float) -> None:
+    async def finish(self) -> None:
         """Heal the cluster and record the metrics. This is shielded from cancellation."""
-        within_s = MEASURE_WITHIN_S + 3 * patience_ms / 1000
+        within_s = MEASURE_WITHIN_S + 3 * self._cluster._patience_ms / 1000
         with trio.CancelScope(shield=True, deadline=trio.current_time() + within_s) as scope:
             try:
                 await self._measure()

@@ -29,14 +29,11 @@ import trio
 
 from brokerdemo.client.undo import Journal
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
-from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code, is_interruption
 from brokerdemo.external import drill_report, notices
-from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
+from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.observe.visible_text import displayed
@@ -46,7 +43,6 @@ from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, environment_of, html, junit
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
-from brokerdemo.settings import like_kafka
 from brokerdemo.settings.assignments import as_texts
 from brokerdemo.syntax_trees import is_method_call, nodes_of
 
@@ -79,9 +75,8 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     `progress` is called after each run. If a threshold in `options` is invalid, ThresholdError is raised before any
     cluster is started.
     """
-    external = options.external
-    patience_ms = _patience_ms(scenario, options)
-    declared, skipped = external_run.split_thresholds(scenario) if patience_ms else (scenario.thresholds, ())
+    spec = _spec_of(scenario, options)
+    declared, skipped = external_run.split_thresholds(scenario) if spec.has_kafka_timing else (scenario.thresholds, ())
     extra = parse_all({}, options.thresholds, metrics=scenario.metrics)
     scenario = replace(scenario, thresholds=(*declared, *extra))
     if options.self_test and not scenario.thresholds:
@@ -94,9 +89,9 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     )
     environment = environment_of(scenario)
     last: Mapping[str, Any] = {}
-    if external is not None:
-        environment["bootstrap"] = external.bootstrap
-        last = external_run.last_result(external, scenario.name, directory)
+    if spec.external:
+        environment["bootstrap"] = spec.external.bootstrap
+        last = external_run.last_result(spec.external, scenario.name, directory)
     result = Result(
         scenario, seed, repeat, directory, environment, self_test=options.self_test, last=last, skipped=skipped
     )
@@ -113,7 +108,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
             one = Run(number, seed)
             result.runs.append(one)
             unfinished = one
-            _run_once(result, one, options, patience_ms)
+            _run_once(result, one, spec)
             unfinished = None
             progress(one)
             result.write()
@@ -136,33 +131,24 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     return result
 
 
-def _patience_ms(scenario: Scenario, options: RunOptions) -> float:
-    """Return the lower bound for timeouts on a cluster that fails over as slowly as Apache Kafka, and otherwise 0."""
-    if options.external is not None:
-        return PATIENCE_MS
-    is_like_kafka, session_timeout_ms = scenario.like_kafka, scenario.session_timeout_ms
-    if options.cluster is not None:
-        with suppress(ClusterError):  # the first run reports a cluster that does not respond
-            status = ControlClient(state_dir.select(options.cluster).socket_path).call(verbs.status())
-            is_like_kafka, session_timeout_ms = status.get("like_kafka", False), status["session_timeout_ms"]
-    return like_kafka.patience_ms(session_timeout_ms) if is_like_kafka else 0
+def _spec_of(scenario: Scenario, options: RunOptions) -> ClusterSpec:
+    """Return the cluster for the runs. Each run adds what the scenario declares to a new one, and reports mistakes."""
+    spec = ClusterSpec(scenario._usual_options, options.external)
+    if options.cluster is None:
+        return spec
+    with suppress(ClusterError):  # the first run reports a cluster that does not respond
+        return ClusterSpec.of_running(options.cluster)
+    return replace(spec, is_running=True).changed(name=options.cluster)
 
 
-def _run_once(result: Result, one: Run, options: RunOptions, patience_ms: float) -> None:
+def _run_once(result: Result, one: Run, spec: ClusterSpec) -> None:
     began = time.monotonic()
+    # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
+    arguments = {"rng": random.Random(f"{one.seed}/{one.number}"), "record": partial(_record, result.scenario, one)}
     try:
-        with _cluster(result, one, options) as socket_path:
+        with _opened(result, one, spec, arguments) as cluster:
             one.up_ms = round((time.monotonic() - began) * 1000, 1)
-            # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
-            rng = random.Random(f"{one.seed}/{one.number}")
-            cluster = ScenarioCluster(
-                AsyncControlClient(socket_path),
-                rng=rng,
-                record=partial(_record, result.scenario, one),
-                patience_ms=patience_ms,
-                client_settings=None if options.external is None else options.external.client_settings,
-            )
-            trio.run(_run_story if options.cluster is None else _run_and_restore, result, one, cluster, patience_ms)
+            trio.run(_run_and_restore if spec.is_running else _run_story, result, one, cluster)
     except ClusterError as error:
         phase = "heal" if one.story_ms else "setup"
         one.trouble = one.trouble or Trouble("could_not_run", phase, str(error))
@@ -174,7 +160,7 @@ def _record(scenario: Scenario, one: Run, metric: str, value: float | None, faul
     one.note(metric, f"the scenario recorded {value}" if value is None or math.isnan(value) else value, fault)
 
 
-async def _run_story(result: Result, one: Run, cluster: ScenarioCluster, patience_ms: float) -> None:
+async def _run_story(result: Result, one: Run, cluster: ScenarioCluster) -> None:
     scenario = result.scenario
     try:
         await cluster.steady(within=STEADY_WITHIN)
@@ -189,7 +175,7 @@ async def _run_story(result: Result, one: Run, cluster: ScenarioCluster, patienc
     fields = {"scenario": scenario.name, "run": one.number}
     await cluster.emit({"event": "scenario_started", "seed": one.seed, **fields})
     began = trio.current_time()
-    timeout_ms = scenario.timeout_ms + patience_ms * len(cluster.brokers)  # allow for a rolling restart
+    timeout_ms = scenario.timeout_ms + cluster._patience_ms * len(cluster.brokers)  # allow for a rolling restart
     try:
         with mistakes.noting_idle_calls(one.idle_calls):
             one.trouble = await _call(scenario, cluster, timeout_ms)
@@ -199,7 +185,7 @@ async def _run_story(result: Result, one: Run, cluster: ScenarioCluster, patienc
             # Its supervisor restores the cluster, and a measurement could take minutes.
             one.trouble = Trouble("could_not_run", "story", "interrupted")
         else:
-            await measurement.finish(patience_ms)
+            await measurement.finish()
         with _shielded(), suppress(ClusterError, AssertionError):
             status = "failed" if one.trouble else "passed"
             await cluster.emit({"event": "scenario_ended", "status": status, **fields})
@@ -226,12 +212,12 @@ async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> str:
     return change.warning
 
 
-async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster, patience_ms: float) -> None:
+async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster) -> None:
     """Run the scenario on a user's cluster, and give that cluster its earlier settings and load afterwards."""
     before = await _load_of(cluster)
     journal = cluster._journal = Journal()
     try:
-        await _run_story(result, one, cluster, patience_ms)
+        await _run_story(result, one, cluster)
     finally:
         problem = f"that took longer than {CLEAN_UP_WITHIN_S:g} s"
         with _shielded():
@@ -281,23 +267,23 @@ async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trou
 
 
 @contextmanager
-def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
-    """Yield the control socket for one run: of a running cluster, an external one, or a new temporary one."""
-    if wanted.cluster is not None:
-        yield state_dir.select(wanted.cluster).socket_path
+def _opened(result: Result, one: Run, spec: ClusterSpec, arguments: Mapping[str, Any]) -> Iterator[ScenarioCluster]:
+    """Yield the cluster for one run, with the scenario's topics unless it was running already."""
+    if spec.is_running:
+        with open_cluster(spec, ScenarioCluster, **arguments) as cluster:
+            yield cluster
         return
-    if wanted.external is not None:
-        with external_run.prepared(result, one, wanted.external) as socket_path:
-            yield socket_path
+    if spec.external:
+        with external_run.prepared(result, one, spec.external, arguments) as cluster:
+            yield cluster
         return
     scenario = result.scenario
-    options = UpOptions(
+    spec = spec.changed(
         name=f"{scenario.cluster_prefix}-{os.getpid()}-{one.number}",
         brokers=scenario.brokers,
-        like_kafka=scenario.like_kafka,
         session_timeout_ms=scenario.session_timeout_ms,
         coordination=scenario.coordination,
-        kafka_version=scenario.kafka_version or UpOptions().kafka_version,
+        kafka_version=scenario.kafka_version,
         topics=scenario.topics,
         base_port=0,
         seed=one.seed,
@@ -308,10 +294,10 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         **scenario.up_fields,
     )
     # Choose the controller from the seed, so that roles do not depend on which broker starts first.
-    controller = random.Random(f"{one.seed}/{one.number}/controller").choice(options.ids)
-    with fresh_cluster(replace(options, controller=controller)) as name:
+    controller = random.Random(f"{one.seed}/{one.number}/controller").choice(spec.options.ids)
+    with open_cluster(spec.changed(controller=controller), ScenarioCluster, **arguments) as cluster:
         try:
-            yield state_dir.layout(name).socket_path
+            yield cluster
         finally:
             if one.trouble is not None:
-                keep_logs(state_dir.layout(name), result.directory / f"logs-run{one.number}")
+                keep_logs(state_dir.layout(spec.options.name), result.directory / f"logs-run{one.number}")

@@ -86,7 +86,7 @@ class ScenarioCluster(Cluster):
 
     async def replicated(self, fault: Fault, *, within: str = "20s") -> Recovery:
         self._replicated_calls_ns.setdefault(fault.id, time.monotonic_ns())
-        if self.external and fault.target not in (await self.refresh()).live:
+        if self._lacks("replica_moves") and fault.target not in (await self.refresh()).live:
             notices.say(f"waiting for broker {fault.target} to return: Apache Kafka does not move replicas by itself")
         return await super().replicated(fault, within=within)
 

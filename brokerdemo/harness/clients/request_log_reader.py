@@ -9,6 +9,7 @@ import trio
 
 from brokerdemo.client import real_time as time
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external.requirements import REQUEST_LOGS
 from brokerdemo.harness.clients.request_log_tail import RequestLogTail
 from brokerdemo.harness.observation.observer import ClusterObserver
 from brokerdemo.judge.expectations import Expectation, WrongExpectationError
@@ -48,7 +49,7 @@ class RequestLogs:
         self._cluster = cluster
         self._deletions = sorted(deletions)
         self._logs: dict[TopicPartition, Log] = {}
-        self._tail = None if cluster.external else RequestLogTail(cluster.place, positions, copy)
+        self._tail = None if cluster._lacks(REQUEST_LOGS) else RequestLogTail(cluster.place, positions, copy)
 
     def read(self) -> None:
         """Add the new request log entries to the history."""

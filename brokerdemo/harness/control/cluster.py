@@ -26,7 +26,6 @@ from brokerdemo.cluster.replies import FaultsReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.commands import only_here
 from brokerdemo.harness.clients.watch import Watch
 from brokerdemo.harness.control.selected_request import RequestFault, SelectedRequest
 from brokerdemo.harness.observation.checker import problems_of, shown
@@ -331,7 +330,8 @@ class Cluster(ClusterObserver):
         Returns:
             The id of the new broker.
         """
-        await self._require_own_cluster("a broker that can be added")
+        await self.refresh()
+        self._require("resize", "a broker that can be added")
         (added,) = (await self._do(verbs.add(within_ms=self._timeout_ms(within))))["added"]
         return added["broker"]
 
@@ -343,15 +343,11 @@ class Cluster(ClusterObserver):
             drain: First move its replicas to other brokers. If False, the records that only this broker has are lost.
             within: The timeout.
         """
-        await self._require_own_cluster("a broker that can be removed")
+        await self.refresh()
+        self._require("resize", "a broker that can be removed")
         await self._do(
             verbs.remove(targets=[await self._choose(target)], drain=drain, within_ms=self._timeout_ms(within))
         )
-
-    async def _require_own_cluster(self, feature: str) -> None:
-        await self.refresh()
-        if self.external:
-            raise only_here(feature)
 
     async def heal(self, *, within: str = "20s") -> None:
         """Undo all faults, resume paused processes, restart dead brokers, and wait for the steady state.
@@ -398,7 +394,7 @@ class Cluster(ClusterObserver):
         """End all network, disk and request faults, and resume the paused processes. Dead brokers stay dead."""
         await self._ask(verbs.heal())
         await self.refresh()
-        if not self.external:
+        if not self._lacks("coordination"):
             # This includes the coordination servers, which brokers need in order to register again.
             await self._ask(verbs.resume(targets=["all"], wait=wait, within_ms=within_ms))
 

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions, up_options
 from brokerdemo.errors import ClusterError
-from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS
 from brokerdemo.settings.names import is_secret
 
 CHOSEN_BY_HARNESS: Final = ("name", "connect", "base_port", "data", "wait", "log_requests")
@@ -78,9 +77,9 @@ def _parse(name: str, value: Any) -> Any:
     option = _OPTIONS[field]
     if option.is_flag and not (value and isinstance(value, str)):
         return bool(value)
-    if value is None and option.name in LIKE_KAFKA_OPTIONS:
-        return None  # the default depends on `like_kafka`
-    if value is None or value is False:
+    if value is None:
+        return UpOptions.__dataclass_fields__[field].default  # None if it depends on other options
+    if value is False:
         return getattr(UpOptions(), field)
     if field == "seed" and isinstance(value, int | float | str):
         return value  # `random.Random` takes more than the command line does

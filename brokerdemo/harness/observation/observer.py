@@ -18,7 +18,7 @@ from brokerdemo.cluster.replies import Status
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import only_here
-from brokerdemo.external.requirements import UNREPORTED_EVENTS
+from brokerdemo.external.requirements import FILES, ONLY_HERE
 from brokerdemo.harness.observation.view import View
 from brokerdemo.harness.observation.waiting import Condition, Event, NotInTime, Waiter, evaluate
 from brokerdemo.observe.events import matches
@@ -39,8 +39,7 @@ class ClusterObserver:
     """A read-only handle to a running cluster.
 
     Properties such as `controller` use the cached `view`, which `refresh()` and the waits for a state update.
-    `patience_ms` (a lower bound for all timeouts) and `client_settings` are used for external clusters, and the
-    first also with `--like-kafka`.
+    `patience_ms` is a lower bound for all timeouts, and `client_settings` have the login of an external cluster.
     """
 
     def __init__(
@@ -72,6 +71,15 @@ class ClusterObserver:
         """True if this cluster was started with `like_kafka`, the defaults of Apache Kafka 4."""
         return self.view.status.get("like_kafka", False)
 
+    def _lacks(self, need: str) -> bool:
+        """Return True if this cluster does not meet a need, such as `"network"`. See `external/requirements.py`."""
+        return self.external and need in ONLY_HERE
+
+    def _require(self, need: str, what: str = "") -> None:
+        """Raise ClusterError if this cluster does not meet a need. `what` replaces its usual description."""
+        if self._lacks(need):
+            raise only_here(what or ONLY_HERE[need])
+
     @cached_property
     def place(self) -> state_dir.StateDir:
         """The cluster's state directory, which holds the brokers' logs. Available after the first `refresh()`.
@@ -79,8 +87,7 @@ class ClusterObserver:
         Raises:
             ClusterError: If the cluster is external.
         """
-        if self.external:
-            raise only_here("the files of the brokers")
+        self._require(FILES)
         return state_dir.layout(self.view.status["cluster"])
 
     @property
@@ -123,7 +130,7 @@ class ClusterObserver:
     @property
     def secure_settings(self) -> dict[str, str]:
         """The librdkafka client settings: `bootstrap.servers`, plus TLS and SASL settings if they are enabled."""
-        if self.external:
+        if self._lacks(FILES):
             return {**self._client_settings, "bootstrap.servers": self.bootstrap}
         return read_client_settings(self.place.security_dir) or {"bootstrap.servers": self.bootstrap}
 
@@ -134,8 +141,7 @@ class ClusterObserver:
         Raises:
             ClusterError: If the cluster is external.
         """
-        if self.external:
-            raise only_here("the coordination service")
+        self._require("coordination", "the coordination service")
         return str(self.view.status["coordination"]["connect"])
 
     def leader(self, topic: str, partition: int) -> int | None:
@@ -206,8 +212,7 @@ class ClusterObserver:
             NotInTime: If the timeout expires.
             ClusterError: If the cluster is external, and Kafka's protocol does not reveal this event.
         """
-        if self.external and name in UNREPORTED_EVENTS:
-            raise only_here(f"the event {name}")
+        self._require(f"event {name}")
         pattern = {"event": name, **fields}
         wanted = " ".join([name, *(f"{key}={value}" for key, value in fields.items())])
         return await self._waiter.event(

@@ -183,4 +183,4 @@ def _partition(index: int, key: bytes | None, partitions: int) -> int:
 def _raise_if_rejected(report: Report) -> None:
     if report.event["event"] == "write_failed":
         what = f"the brokers rejected a record of the feed with {report.event['error']}"
-        raise ClusterError(Code.USAGE, what, "", "check the lines of --feed-from")
+        raise ClusterError(Code.USAGE, what, "", "check the lines of --feed-from, or a test's records=")

@@ -139,7 +139,7 @@ class Simulation(SimulatedLogs):
         self.controls = []
 
         def certify(options, directory, notify, on_progress):
-            self.options, self.external = options, bool(options.external)
+            self.options, self.external = options, bool(options.cluster.external)
             self.outcomes = certification.certify_on(self, options, directory, notify, variables, on_progress)
 
         def new_cluster(options, _name):
@@ -149,7 +149,7 @@ class Simulation(SimulatedLogs):
 
         if not is_control:
             monkeypatch.setattr(certification, "certify", certify)
-            monkeypatch.setattr(control, "new_cluster", new_cluster)
+            monkeypatch.setattr(control, "opened", new_cluster)
         for module, name, stand_in in [
             (certification, "run_in_real_time", self.run),
             (check, "run_check", self._check),

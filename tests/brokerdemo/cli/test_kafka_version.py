@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cli.up_settings import chosen_behaviour
+from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.scenario import runner
+from brokerdemo.harness.control import fresh_cluster
 from tests.brokerdemo.cli.conftest import Cli, Fake
 from tests.brokerdemo.cli.passed_arguments import Passed, _project, passed  # noqa: F401
 
@@ -16,7 +17,7 @@ COMMANDS = {
     "up -d {}": "kafka_version",
     "run {} -- true": "kafka_version",
     "explore true --topic orders {}": "cluster.kafka_version",
-    "certify true {}": "listeners.kafka_version",
+    "certify true {}": "cluster.options.kafka_version",
     "scenario run kill_master {}": "kafka_version",
 }
 SCENARIO = '''
@@ -72,11 +73,11 @@ def test_a_scenario_starts_its_cluster_with_the_version(
 ) -> None:
     versions = []
 
-    def stop(options: runner.UpOptions) -> None:
+    def stop(options: UpOptions) -> None:
         versions.append(options.kafka_version)
         raise ClusterError(Code.CONFLICT, "stopped by the test")
 
-    monkeypatch.setattr(runner, "fresh_cluster", stop)
+    monkeypatch.setattr(fresh_cluster, "fresh_cluster", stop)
     rerun = cli(f"scenario run kill_master {option}").out.partition("rerun")[2]
     assert (versions, "--kafka-version 4" in rerun) == ([version], version == 4)
 

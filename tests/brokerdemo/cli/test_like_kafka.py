@@ -7,8 +7,9 @@ import pytest
 
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.control import fresh_cluster
 from brokerdemo.harness.control.cluster_arguments import options_of
-from brokerdemo.scenario import runner, scenario
+from brokerdemo.scenario import scenario
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from brokerdemo.settings.model import CLUSTER, as_text
@@ -118,7 +119,7 @@ def test_a_scenario_is_judged_by_its_external_thresholds(cli: Cli, monkeypatch: 
         started.append(options)
         raise ClusterError(Code.CONFLICT, "stopped by the test")
 
-    monkeypatch.setattr(runner, "fresh_cluster", stop)
+    monkeypatch.setattr(fresh_cluster, "fresh_cluster", stop)
     ran = cli("scenario run kill_master --like-kafka --json")
     assert started[0].like_kafka
     assert "--like-kafka" in ran.err.partition("rerun")[2]

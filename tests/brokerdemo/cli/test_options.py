@@ -114,7 +114,7 @@ def test_explore_feeds_a_file_and_resumes_with_the_same_options(passed: Passed) 
         assert one.directory == first.directory
 
 
-CERTIFY = below("listeners", LISTENERS) | {
+CERTIFY = below("cluster.options", LISTENERS) | {
     "--topic orders:2:1 --feed 7/s": {"topics": ORDERS, "feed_per_s": 7},
     "--topic orders --feed-from orders.txt --key-delimiter :": {"feed.templates": ((b"k", b"v"),), "feed_per_s": 100},
     "--fault kill_leader": {"faults": ("kill_leader",)},

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.control import fresh_cluster
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.view import Fault, Recovery
 from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
@@ -91,7 +92,7 @@ def test_the_rerun_line_keeps_what_was_typed(typed, rerun, cli, tmp_path, monkey
     def stop(options):
         raise ClusterError(Code.CONFLICT, "stopped by the test")
 
-    monkeypatch.setattr(runner, "fresh_cluster", stop)
+    monkeypatch.setattr(fresh_cluster, "fresh_cluster", stop)
     monkeypatch.chdir(tmp_path)
     Path("other/scenarios").mkdir(parents=True)
     for file in ("mine.py", "other/scenarios/mine.py"):

@@ -68,7 +68,7 @@ async def measured(supervisor, stopped_loads=(), awaited=()):
     await cluster.refresh()
     cluster._stopped_loads += stopped_loads
     cluster.awaited |= dict.fromkeys(awaited)
-    await Measurement(run, scenario()(story), cluster, 0).finish(0)
+    await Measurement(run, scenario()(story), cluster, 0).finish()
     return run
 
 
@@ -133,7 +133,7 @@ async def test_a_stopped_load_is_read_back_before_its_topic_is_deleted(stored, l
     cluster._stopped_loads.append(StoppedLoad(CHECK | {"topic": "t"}, {StoredRecord("t", 0, 0, 0)}))
     await cluster.delete_topic("t")
     stored = set()
-    await Measurement(run, scenario()(story), cluster, 0).finish(0)
+    await Measurement(run, scenario()(story), cluster, 0).finish()
     assert [sample.value for sample in run.samples["acked_lost"]] == [lost]
 
 

@@ -10,6 +10,7 @@ from trio.testing import MockClock
 from brokerdemo.client import real_time
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.harness.clients import request_log_reader
+from brokerdemo.harness.observation.observer import ClusterObserver
 from tests.brokerdemo.judge.clients import Clients
 
 
@@ -18,6 +19,7 @@ class SimulatedLogs(Clients):
 
     external = False
     place = None
+    _lacks, _require = ClusterObserver._lacks, ClusterObserver._require
 
     def __init__(self, monkeypatch):
         self._clock = MockClock(autojump_threshold=0)
