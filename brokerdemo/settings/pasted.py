@@ -27,12 +27,17 @@ CHARACTERS_MAX = 200_000
 
 _SHELL_PREFIX = r"(?:(?:export|-e)\s+)?"
 _LEADING_NAME = re.compile(rf"""(?:-\s+)?{_SHELL_PREFIX}["']?({NAME})["']?(?=\s*[=:]|\s*$)""")
+"""Finds the name at the start of a line in any format."""
 _YAML_ENTRY = re.compile(rf"""-\s|<<:|["'\[{{]|{NAME}\s*:(\s|$)""")
+"""Matches the start of a list item, a merge, a quoted text, a collection in brackets, or `name: value`."""
 _KEY_WITHOUT_VALUE = re.compile(rf"""["']?({NAME})["']?:(\s+&\S+)?(\s+[|>][-+]?)?""")
+"""Matches `name:`, also with an anchor or with the indicator of a block."""
 _HEADING = re.compile(r"env|config|properties|^data$|^x-", re.IGNORECASE)
+"""Finds the keys under which files keep their settings, such as `environment` and `configurationOverrides`."""
 _YAML_BLOCK = re.compile(r"\[|\{(?![{%])|-\s+(name|value):\s|\S+\s+[|>][-+\d]*$")
 """Matches the start of a collection in brackets, of a variable in Kubernetes, or of a block of text."""
 _QUOTED_OR_COMMENT = re.compile(r"""(?:^|(?<=[=\s]))("[^"]*"|'[^']*')|\s#.*""")
+"""Finds a comment, or a quoted value, in which `#` begins no comment."""
 
 
 @dataclass
@@ -115,6 +120,7 @@ class _Entry:
         self.is_secret = name is not None and is_secret(name[1], self.first)
 
     def is_continued_by(self, line: str, indent: int) -> bool:
+        """Return True if the next line belongs to this entry. Only a block can contain a line with a known name."""
         if self.first[0] in "[{" and line[0] in "]}":
             return True
         if self.is_block and indent > self.indent:
