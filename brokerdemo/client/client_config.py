@@ -7,7 +7,7 @@ from typing import Self
 from brokerdemo.client.security_settings import Login
 from brokerdemo.errors import ClusterError, Code
 from coordination import properties
-from coordination.text_files import JAVA, TextFileError, read_text
+from coordination.text_files import TextFileError, read_settings
 
 SERVER_KEYS = ("bootstrap.servers", "metadata.broker.list")
 _SECURITY_KEYS = ("security.protocol", "ssl.", "sasl.", "enable.ssl.")
@@ -30,7 +30,7 @@ class ClientConfig:
         if not path:
             return cls()
         try:
-            text = read_text(path, legacy=JAVA)
+            text = read_settings(path)
         except TextFileError as error:
             raise _error(error) from None
         literal, rest = {}, []
