@@ -144,6 +144,10 @@ class Parameters:
         )
         if parameters.has_racks and rng.random() < 0.8:
             settings[REPLICA_SELECTOR] = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+        if rng.random() < 0.3:
+            settings["fetch.max.bytes"] = rng.choice((1024, 8192))
+            settings["group.consumer.assignors"] = "range,uniform"
+            settings["group.consumer.migration.policy"] = rng.choice(("bidirectional", "upgrade"))
         return parameters
 
     def syncs_every_record(self, topic: str) -> bool:
