@@ -28,7 +28,7 @@ from brokerdemo.external import guards
 from brokerdemo.external.brokers import for_all
 from brokerdemo.external.commands import only_here
 from brokerdemo.external.external_cluster import ExternalCluster, not_a_broker, unfit
-from brokerdemo.external.requirements import ONLY_HERE
+from brokerdemo.external.requirements import NEED_OF_METHOD, ONLY_HERE
 from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.broker_stops import StopAction
@@ -260,7 +260,7 @@ async def config_set(cluster: ExternalCluster, request: Request) -> JSON:
 
 async def _handle(cluster: ExternalCluster, request: Request) -> Any:
     if request.verb not in _SUPPORTED:
-        raise only_here(ONLY_HERE.get(_NEED_OF_VERB.get(request.verb, ""), f"the request {request.verb}"))
+        raise only_here(ONLY_HERE.get(NEED_OF_METHOD.get(request.verb, ""), f"the request {request.verb}"))
     try:
         return await _SUPPORTED[request.verb](cluster, request)
     except KafkaError as error:
@@ -271,7 +271,6 @@ async def _handle(cluster: ExternalCluster, request: Request) -> Any:
 
 
 _COMMAND_OF_SIGNAL: dict[str, StopAction] = {"KILL": "kill", "TERM": "stop"}
-_NEED_OF_VERB = {"cut": "network", "slow": "network", "disk": "disk", "on": "requests"}
 _SUPPORTED: dict[str, Handler[Any]] = {
     "ping": ping,
     "drill_lock": drill_lock,

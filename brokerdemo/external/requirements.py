@@ -56,11 +56,12 @@ CONTROLLER: Final = "controller"
 NEEDS: Final = (*_COMMANDS, CONTROLLER, *_DECLARABLE)
 """The values that `@scenario(needs=...)` accepts."""
 
-_OF_METHODS: Final = {
+NEED_OF_METHOD: Final = {
     "kill": "kill", "kill_together": "kill", "terminate": "terminate", "restart": "restart", "pause": "pause",
     "paused": "pause", "cut": "network", "slow": "network", "disk": "disk", "on": "requests", "watch": REQUEST_LOGS,
     "add_broker": "resize", "remove_broker": "resize",
 }  # fmt: skip
+"""What each method of `Cluster` needs, and so does a request of the control socket that has its name."""
 _DAMAGES: Final = ("clean", "lose_disk", "power_cut")
 _MAY_BE_SKIPPED: Final = (ast.IfExp, ast.BoolOp, ast.Lambda, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 
@@ -118,7 +119,7 @@ def awaits_replica_moves(function: object) -> bool:
     for call in _steps(function, ""):
         if call is None or _method(call) in ("restart", "heal"):
             return False  # other code may restart the broker, now or from another task
-        is_dead |= _OF_METHODS.get(_method(call)) in ("kill", "terminate")
+        is_dead |= NEED_OF_METHOD.get(_method(call)) in ("kill", "terminate")
         if is_dead and _method(call) in ("replicated", "in_sync", "steady"):
             return True
     return False
@@ -171,9 +172,9 @@ def _most_down(steps: Iterable[Step], *, counts_pauses: bool = False) -> int:
             continue
         count = _brokers_hit(call)
         most = max(most, killed + paused + count)
-        if _OF_METHODS[_method(call)] in ("kill", "terminate"):
+        if NEED_OF_METHOD[_method(call)] in ("kill", "terminate"):
             killed += count
-        elif counts_pauses and _OF_METHODS[_method(call)] == "pause" and not call.keywords:  # `for_` ends by itself
+        elif counts_pauses and NEED_OF_METHOD[_method(call)] == "pause" and not call.keywords:  # `for_` ends by itself
             paused += count
     return most
 
@@ -187,7 +188,7 @@ def _brokers_hit(call: ast.Call) -> int:
 
 
 def _is_stop(call: ast.Call) -> bool:
-    return _OF_METHODS.get(_method(call)) in _COMMANDS
+    return NEED_OF_METHOD.get(_method(call)) in _COMMANDS
 
 
 def _restores(call: ast.Call) -> bool:
@@ -219,7 +220,7 @@ def _all_calls(function: object) -> list[ast.Call] | None:
     is_passed_on = len(attributes) < sum(isinstance(node, ast.Name) and node.id == cluster for node in nodes)
     # Example: `nursery.start_soon(cluster.kill, 2)`.
     uncalled = {node.attr for node in attributes if all(node is not call.func for call in calls)}
-    return None if is_passed_on or uncalled & {*_OF_METHODS, "heal"} else calls
+    return None if is_passed_on or uncalled & {*NEED_OF_METHOD, "heal"} else calls
 
 
 def _possible_calls(node: ast.AST, cluster: str) -> Iterator[ast.Call]:
@@ -235,7 +236,7 @@ def _possible_calls(node: ast.AST, cluster: str) -> Iterator[ast.Call]:
 
 def _need(call: ast.Call) -> str | None:
     """Return what a call needs, or None if it needs nothing or that is unknown."""
-    need = _OF_METHODS.get(_method(call))
+    need = NEED_OF_METHOD.get(_method(call))
     for keyword in call.keywords:
         if need == "kill" and keyword.arg == "signal":
             return {"KILL": "kill", "TERM": "terminate"}.get(str(_literal(keyword.value)))

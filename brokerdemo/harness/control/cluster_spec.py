@@ -57,7 +57,7 @@ class ClusterSpec:
 
     @property
     def fails_over_slowly(self) -> bool:
-        """True if even a crash is noticed only when the broker's session expires."""
+        """True if even a crash is noticed only when the broker's session expires, for lack of a death certificate."""
         return self.lacks("coordination") or not self.options.certificates
 
     @property

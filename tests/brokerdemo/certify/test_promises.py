@@ -572,6 +572,12 @@ def test_an_external_cluster_is_counted_and_lists_what_it_cannot_try(cluster):
     assert "passed; pause_leader and cut_leader could not be tried" in cluster.err
 
 
+@pytest.mark.parametrize("fault", ["kill_leader_ahead", "kill_two_brokers", "second_instance"])
+def test_a_fault_that_needs_our_brokers_is_skipped_on_an_external_cluster(cluster, fault):
+    cluster.certify(f"{COUNTED} {EXTERNAL} --fault {fault} --json", CommitsFirst)
+    assert json.loads(cluster.out)["skipped_faults"] == [{"fault": fault, "why": "it needs the brokers of brokerdemo"}]
+
+
 def test_a_loss_on_an_external_cluster_is_found_without_requests(cluster):
     assert cluster.certify(f"{COUNTED} {EXTERNAL} {KILL} --json", Drops) == FAILED
     fault = first_fault(cluster)
