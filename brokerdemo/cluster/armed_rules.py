@@ -144,7 +144,7 @@ class RequestFaults:
         killing = (armed for armed in self._known.values() if armed.rule.point.kills_broker)
         return any(armed.name in self._armed or len(armed.faults) < armed.times_triggered for armed in killing)
 
-    def on_strike(self, event: RequestFaultStruck) -> None:
+    def on_triggered(self, event: RequestFaultStruck) -> None:
         """Start the supervisor's part of a request fault when a broker reports it.
 
         This is a listener of the event log.

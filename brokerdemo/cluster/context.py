@@ -96,7 +96,7 @@ class ClusterContext:
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [self.partition_checks.listen, self.sampler.listen, self.faults.listen]
         log.on(InjectorEvent, self.faults.on_event)
-        log.on(RequestFaultStruck, self.request_faults.on_strike)
+        log.on(RequestFaultStruck, self.request_faults.on_triggered)
         log.on(SettingsEvent, self.rejected_settings.listen)
         log.on(UncleanElection, partial(lost_records.follow_elections, self.brokers, nursery))
         log.on(BrokerFenced | ControllerResigned, partial(deletions.record, self.brokers, self.faults))

@@ -48,7 +48,7 @@ class Activity:
     @property
     def fault_end_ns(self) -> int:
         """When the fault stops holding the program up, such as 3 s after `delay=3s` was triggered; or 0 before that."""
-        triggered_ns, point = self._context.history.struck_ns, self._context.point
+        triggered_ns, point = self._context.history.triggered_ns, self._context.point
         if triggered_ns and point and point.action in _TAKE_TIME:
             return triggered_ns + point.duration_ms * NS_PER_MS
         return triggered_ns
@@ -59,7 +59,7 @@ class Activity:
         has_fetched = bool(history.progress.positions)  # they are cleared at each start
         has_written = history.writes.last_sent_ns > self.started_ns
         # A fault at an early request, such as JoinGroup, shows that the process is up before it has fetched or written.
-        has_triggered_fault = history.struck_ns > self.started_ns
+        has_triggered_fault = history.triggered_ns > self.started_ns
         if has_fetched or has_written or has_triggered_fault:
             return False
         # A restarted process may find nothing to do, hence the limit. It is 0 until a clean run has measured the time.

@@ -26,4 +26,4 @@ class BrokerOutage:
 
     @property
     def is_in_progress(self) -> bool:
-        return self.is_planned and self._context.history.strike is not None and not self.ended_ns
+        return self.is_planned and self._context.history.first_trigger is not None and not self.ended_ns

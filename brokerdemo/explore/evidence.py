@@ -60,7 +60,7 @@ def refusals_in_outage(run: Run) -> list[Refusal]:
     is lost, but on Apache Kafka its callers get errors at each failover, which the quick failovers of our brokers hide.
     A feed command that succeeds without the program does not call it, so its refusals do not count.
     """
-    trigger = run.kafka.history.strike
+    trigger = run.kafka.history.first_trigger
     # The warning states the length of the outage, so a plain `kill_broker` does not count, even with `--like-kafka`.
     is_outage_point = run.point is not None and run.point.outage_ms > 0
     if trigger is None or not is_outage_point or not run.baseline.feed_needs_program:

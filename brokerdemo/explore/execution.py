@@ -445,7 +445,7 @@ class Execution:
         self._kafka.read_requests()
         await self._remove_members()
         # A fault that has not been triggered yet stays armed, because its request may come after the restart.
-        if self._run.kafka.history.strike:
+        if self._run.kafka.history.first_trigger:
             # Disarm the fault, so that a persistent error does not also make the restarted process exit.
             self._kafka.disarm()
 

@@ -164,7 +164,7 @@ def _on_timed_commit(outcome: Outcome[Run]) -> Lines:
 
 def _on_rejected_input(run: Run) -> Lines:
     """Yield the lines about a service that has refused input from the feed command during an outage."""
-    refusals, trigger = refusals_in_outage(run), run.kafka.history.strike
+    refusals, trigger = refusals_in_outage(run), run.kafka.history.first_trigger
     assert trigger is not None
     first_s = (refusals[0].t_ns - trigger.t_ns) / NS_PER_S
     yield "feed", f"it failed {plural(len(refusals), 'time')}, first {first_s:.1f} s after the death of a broker"
@@ -243,7 +243,7 @@ def _crash(run: Run) -> str:
         when = "although the fault did not end its session"
     elif run.point and run.point.request == INPUT:
         when = "at odd input"
-    elif run.kafka.outage.is_planned and (trigger := run.kafka.history.strike):
+    elif run.kafka.outage.is_planned and (trigger := run.kafka.history.first_trigger):
         when = f"{(crash.t_ns - trigger.t_ns) / NS_PER_S:.1f} s after the death of broker {trigger.broker}"
     else:
         when = "at a transient fault"
@@ -276,7 +276,7 @@ def _on_cause(outcome: Outcome[Run]) -> Lines:
     has_v2 = any(client.would_use_transactions_v2 for client in history.clients.values())
     # `expire` lets a transaction time out, unless its point is at ZooKeeper, where no Kafka request triggers it. The
     # client may react differently to that timeout in the other version of the protocol.
-    if history.strike and outcome.point.action is Action.EXPIRE and has_v2:
+    if history.first_trigger and outcome.point.action is Action.EXPIRE and has_v2:
         yield "note", "this is version 1 of the transaction protocol; on Kafka 4 the client uses version 2"
 
 
@@ -297,7 +297,7 @@ def _on_reproduction(outcome: Outcome[Run]) -> Lines:
 
 def advice(outcome: Outcome[Run]) -> list[Advice]:
     """Return the advice on a run's symptoms or, if there is none and it has failed in an outage, on its timeouts."""
-    run, kafka, trigger = outcome.run, outcome.run.kafka, outcome.run.kafka.history.strike
+    run, kafka, trigger = outcome.run, outcome.run.kafka, outcome.run.kafka.history.first_trigger
     findings, failures = kafka.output.findings, outcome.evidence.failures
     if not failures or not kafka.outage.is_planned or trigger is None:
         return advise_on_symptoms(findings, kafka.history, failures)

@@ -105,7 +105,7 @@ def _idle_since_error_ns(kafka: KafkaObservations, now_ns: int) -> int:
 
     Example: at `NOT_ENOUGH_REPLICAS=4s` the input must come after those 4 s. A restart ends the error sooner.
     """
-    point, trigger = kafka.point, kafka.history.strike
+    point, trigger = kafka.point, kafka.history.first_trigger
     assert point is not None
     idle_ns = kafka.activity.idle_ns(now_ns)
     # There is no trigger if the fault is not at a Kafka request, but for example at ZooKeeper or the destination.

@@ -106,11 +106,11 @@ def _must_commit(kafka: KafkaObservations) -> bool:
         return False
     # 2. The next commit is far off, as with the 30 s of Kafka Streams, and the fault has left its consumer group alone.
     #    That is known only if it was injected at a Kafka request that names no group, such as a Produce.
-    if _works_rarely(kafka) and history.strike is not None and not history.strike.group:
+    if _works_rarely(kafka) and history.first_trigger is not None and not history.first_trigger.group:
         return False
     # 3. Since the last input was fed, it has committed a part of it, or the fault has hit a request. For example, the
     #    fault rejected the last commit, and the service ignores that because its next commit would cover those offsets.
-    has_gone_on = max(history.reads.committed_ns, history.struck_ns) > kafka.input.last_feed_ns
+    has_gone_on = max(history.reads.committed_ns, history.triggered_ns) > kafka.input.last_feed_ns
     return not has_gone_on
 
 

@@ -269,7 +269,7 @@ class Run:
         """Wait until the instances may have settled, and then inspect them from time to time; see `inspected`."""
         # A Kafka fault, such as a delay of 3 s, restarts the waiting times, and so does a rebalance.
         is_held_up_by_kafka = self.kafka.activity.idle_ns(now_ns) < 0
-        self.zookeeper.disturbed(now_ns if is_held_up_by_kafka else self.kafka.history.struck_ns)
+        self.zookeeper.disturbed(now_ns if is_held_up_by_kafka else self.kafka.history.triggered_ns)
         is_inspection_due = now_ns >= self._inspected_ns + INSPECT_EVERY_NS
         return Step.INSPECT if is_inspection_due and self.zookeeper.may_have_settled(now_ns) else Step.WAIT
 
@@ -454,7 +454,7 @@ class Run:
     @property
     def _fault_triggered_ns(self) -> int:
         """When a request to Kafka or to the destination triggered the fault, or 0."""
-        trigger = self.kafka.history.strike
+        trigger = self.kafka.history.first_trigger
         return trigger.t_ns if trigger else self.destination.triggered_ns
 
     @property

@@ -73,7 +73,7 @@ def predicted_ns(run: RunContext) -> int | None:
     assert run.point.nth > 1
     commits = run.history.sent("OffsetCommit")
     # The commit is next if the fault has not been triggered, and exactly the commits before it have been sent.
-    if run.history.strike or len(commits) != run.point.nth - 1:
+    if run.history.first_trigger or len(commits) != run.point.nth - 1:
         return None
     return commits[-1].arrived_ns + run.baseline.commit_interval_ns
 
@@ -87,9 +87,9 @@ def is_commit_imminent(run: RunContext, now_ns: int) -> bool:
 
 def records_fetched_before_commit(history: ProgramHistory) -> int:
     """Count the records that the program fetched within the longest lead before the commit at which it was killed."""
-    if history.strike is None:
+    if history.first_trigger is None:
         return 0
-    commit_ns = history.strike.t_ns
+    commit_ns = history.first_trigger.t_ns
     fetches = (entry for entry in history.requests if commit_ns - LEADS_NS[0] < entry.t_ns < commit_ns)
     # `next_offset` is 0 for a partition from which the fetch got no records.
     results = (result for entry in fetches for result in entry.fetched if result.next_offset)

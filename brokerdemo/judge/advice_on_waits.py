@@ -228,7 +228,7 @@ def _waited_for_silent_broker(failover: _Failover, events: Sequence[Event]) -> A
     A broker that is healed after half a second responds by itself, so it does not explain a delay of 5 s.
     """
     fault = failover.fault
-    healed_ns = [one["t_ns"] for one in events if one["event"] == "fault_healed" and one["fault"] == fault["fault"]]
+    healed_ns = [end["t_ns"] for end in events if end["event"] == "fault_healed" and end["fault"] == fault["fault"]]
     silent_until_ns = min(healed_ns[0], failover.end_ns) if healed_ns else failover.end_ns
     if silent_until_ns - failover.begin_ns <= SILENCE_NS:
         return None
@@ -241,11 +241,11 @@ def _kept_stale_metadata(failover: _Failover, requests: Sequence[LogEntry]) -> A
     Example: a write gets NOT_LEADER_OR_FOLLOWER. The client sends Metadata after 3.95 s, and succeeds 50 ms later.
     """
     during = failover.requests_during(requests)
-    rejected = [entry for entry in during if any(one.error for one in entry.produced)]
+    rejected = [entry for entry in during if any(result.error for result in entry.produced)]
     # Example: a client takes 3 s to reconnect to the old leader. It is rejected there, and asks for metadata at once.
     if not rejected or failover.end_ns - rejected[0].t_ns <= SILENCE_NS:
         return None
-    if any(one.api == "Metadata" and one.t_ns <= failover.end_ns - AT_ONCE_NS for one in during):
+    if any(entry.api == "Metadata" and entry.t_ns <= failover.end_ns - AT_ONCE_NS for entry in during):
         return None
     writes = plural(len(rejected), "write was", "writes were")
     return Advice("metadata.max.age.ms", f"{writes} rejected, and it did not ask for metadata")
@@ -257,7 +257,7 @@ def _reconnected_late(failover: _Failover, requests: Sequence[LogEntry], events:
     Example: broker 2 is killed and restarted, and then takes over from broker 1. It hears from the client 5 s later.
     """
     leader = failover.leader
-    if not any(one["broker"] == leader and one["kind"] not in _SILENT_FAULTS for one in _broker_faults(events)):
+    if not any(fault["broker"] == leader and fault["kind"] not in _SILENT_FAULTS for fault in _broker_faults(events)):
         return None
     contacts_ns = [entry.arrived_ns for entry in failover.requests_during(requests) if entry.broker == leader]
     # Any request proves a connection. Without one, the client was disconnected for the whole failover.

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge.exclusive_ids import ExclusiveIds
 from brokerdemo.judge.libraries import Client, Library
-from brokerdemo.judge.progress import FedInput, Progress
+from brokerdemo.judge.progress import FedInput, ProgramProgress
 from brokerdemo.judge.reads import Cursor, Reads
 from brokerdemo.judge.records import SentBatch, Writes
 from brokerdemo.judge.routine import Routine
@@ -32,16 +32,16 @@ class ProgramHistory:
         self.writes = Writes()
         self.reads = Reads()
         self.fed = FedInput()
-        self.progress = Progress(self.reads)
+        self.progress = ProgramProgress(self.reads)
         self.routine = Routine(self.writes, self.reads, start_ns)
         self.waits = Waits(self.writes, self.reads, self.routine, wall_clock_ns=wall_clock_ns, start_ns=start_ns)
         self.exclusive_ids = ExclusiveIds()
 
         self.requests: deque[LogEntry] = deque(maxlen=100_000)
         self.clients: defaultdict[str, Client] = defaultdict(Client)
-        self.strike: LogEntry | None = None
+        self.first_trigger: LogEntry | None = None
         """The first request that triggered a request fault."""
-        self.struck_ns = 0
+        self.triggered_ns = 0
         """When a request last triggered a request fault."""
         self.transaction_timeout_ns = 0
         """The `transaction.timeout.ms` of the most recent transactional producer."""
@@ -74,9 +74,9 @@ class ProgramHistory:
         self.requests.append(entry)
         self.clients[entry.client_id].add(entry)
         if entry.struck:
-            self.struck_ns = entry.t_ns
-            if self.strike is None:
-                self.strike = entry
+            self.triggered_ns = entry.t_ns
+            if self.first_trigger is None:
+                self.first_trigger = entry
         self.progress.follow_rebalance(entry)
         for fields in entry.batches:
             self._sent(self.writes.sent(entry, fields))
@@ -185,8 +185,8 @@ class ProgramHistory:
         The entry that only marks a triggered fault is skipped, because it has neither the records nor the response.
         """
         # Going backwards, an earlier entry of a request replaces its later one, and keeps that one's place.
-        first_entries = {one.request: one for one in reversed(self.requests) if one.api == api and not one.struck}
-        return [one for one in reversed(first_entries.values()) if one.arrived_ns > since_ns]
+        first_entries = {sent.request: sent for sent in reversed(self.requests) if sent.api == api and not sent.struck}
+        return [sent for sent in reversed(first_entries.values()) if sent.arrived_ns > since_ns]
 
     def library(self, client_id: str) -> Library:
         return self.clients[client_id].library

@@ -174,7 +174,7 @@ def hangs_by_chance(history: ProgramHistory) -> bool:
         return False
     if previous.member != last.member:
         return False  # these are two consumers, not a rejoin
-    if history.strike and history.strike.api == "SyncGroup":
+    if history.first_trigger and history.first_trigger.api == "SyncGroup":
         return False  # then our fault has caused the hang
     # A consumer that has completed a join fetches its offsets and sends heartbeats. In the known case, the rejoin
     # follows the previous join at once, before either request. A hang after the consumer has worked is not excused.
@@ -251,7 +251,7 @@ def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> 
 
     `output` is the program's last output. A failed check may follow from the bug's own symptom.
     """
-    if (trigger := history.strike) is None:
+    if (trigger := history.first_trigger) is None:
         return ""
     for bug in KNOWN_BUGS:
         client_id = bug.shown_by(Point.parse(trigger.struck), trigger, history)

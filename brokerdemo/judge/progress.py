@@ -6,7 +6,7 @@ from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, Reques
 from brokerdemo.topic_partition import TopicPartition
 
 
-class Progress:
+class ProgramProgress:
     """When a program has last worked, where it reads, and whether a rebalance keeps it waiting."""
 
     def __init__(self, reads: Reads) -> None:

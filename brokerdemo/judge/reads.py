@@ -33,8 +33,8 @@ class OffsetRanges:
         """Add the offsets in the half-open range [begin, end)."""
         if begin < end:
             # The ranges from `first` until before `last` overlap or touch the new one, and are merged with it.
-            first = bisect_left(self._ranges, begin, key=lambda one: one[1])
-            last = bisect_right(self._ranges, end, key=lambda one: one[0])
+            first = bisect_left(self._ranges, begin, key=lambda span: span[1])
+            last = bisect_right(self._ranges, end, key=lambda span: span[0])
             bounds = [begin, end, *chain(*self._ranges[first:last])]
             self._ranges[first:last] = [(min(bounds), max(bounds))]
 
@@ -312,7 +312,7 @@ class Reads:
         cursor.sent_to = fetched.read_replica
         cursor.confirm_responses(offset)
         # A transaction marker occupies an offset but is no record, so it is left out of both counts.
-        repeated_markers = sum(cursor.passed.common(at, at + 1) for at in fetched.markers)
+        repeated_markers = sum(cursor.passed.common(marker, marker + 1) for marker in fetched.markers)
         delivery = Delivery(
             records=end - offset - len(fetched.markers),
             repeated=cursor.passed.common(offset, end) - repeated_markers,
@@ -395,9 +395,11 @@ class Reads:
         # A consumer continues at a new leader. Of several at this offset, the longest silent one has lost its leader.
         # It asks for `end` if its last response arrived, and for `asked` again if not. A cursor that has never fetched
         # has 0 for both, and must not claim a fetch from offset 0.
-        continuing = [one for one in readers if one and one.fetched_ns and one.asked <= offset <= one.end]
+        continuing = [
+            reader for reader in readers if reader and reader.fetched_ns and reader.asked <= offset <= reader.end
+        ]
         if continuing:
-            return min(continuing, key=lambda one: one.fetched_ns)
+            return min(continuing, key=lambda reader: reader.fetched_ns)
         return self._ungrouped[_ClientPartition(client_id, partition)]
 
     def commit_request(self, entry: LogEntry) -> None:
@@ -449,8 +451,8 @@ class Reads:
         """
         # A transactional commit comes from the producer, whose client id may differ from the consumer's.
         client_ids = group.client_ids if entry.producer else [entry.client_id]
-        earlier = [self._ungrouped.get(_ClientPartition(one, committed.topic_partition)) for one in client_ids]
-        return min([committed.offset, *(one.start for one in earlier if one and one.start is not None)])
+        earlier = [self._ungrouped.get(_ClientPartition(name, committed.topic_partition)) for name in client_ids]
+        return min([committed.offset, *(old.start for old in earlier if old and old.start is not None)])
 
     # --- conclusions
 

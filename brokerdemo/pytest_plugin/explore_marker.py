@@ -312,7 +312,7 @@ def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Res
     from brokerdemo.judge.verdict import Evidence
 
     run = _run(item, point, options)
-    is_triggered = run.history.strike is not None or bool(run.destination and run.destination.struck)
+    is_triggered = run.history.first_trigger is not None or bool(run.destination and run.destination.struck)
     evidence = Evidence(
         is_triggered=is_triggered, is_finished=True, check_failed=run.failure is not None,
         is_compared=not any(report.skipped for report in run.reports),

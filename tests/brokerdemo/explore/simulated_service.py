@@ -114,7 +114,7 @@ def faulty(point, clean=None, **plan):
     """Return a service that has joined its group and triggered the fault."""
     service = Service(clean or healthy(**plan), point)
     service.join()
-    service.strike(point)
+    service.trigger_fault(point)
     return service
 
 
@@ -123,7 +123,7 @@ def with_baseline(point, *, triggers=True, **baseline):
     service = Service(replace(healthy(), baseline=replace(Baseline(), **baseline)), point, None if point else 0)
     service.join()
     if point and triggers:
-        service.strike(point)
+        service.trigger_fault(point)
     return service
 
 

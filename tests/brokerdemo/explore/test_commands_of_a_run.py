@@ -156,7 +156,7 @@ async def test_a_restart_shows_whether_an_idle_source_has_lost_its_missing_recor
     kafka, subject = Kafka(run), Subject(command="sleep 600", plan=clean.plan)
     run.note("begins", 0)
     kafka.write("lines", *NUMBERS[:6])
-    kafka.strike(REJECTED)
+    kafka.trigger_fault(REJECTED)
     async with trio.open_nursery() as nursery:
         await Execution(run, clean.references, subject, kafka, Server(), trio.CapacityLimiter(1), nursery).execute()
         nursery.cancel_scope.cancel()

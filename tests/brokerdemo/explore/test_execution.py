@@ -140,7 +140,7 @@ async def test_a_program_is_stopped_and_out_of_its_group_while_the_second_instan
         while not pids.exists() or not pids.read_text():
             yield
         kafka.join()
-        kafka.strike("Produce:before:pause_client")
+        kafka.trigger_fault("Produce:before:pause_client")
         while not kafka.run.fault.second_started_ns:
             yield
         deadline_s = time.monotonic() + 10  # a signal takes effect when the process is next scheduled
@@ -161,7 +161,7 @@ async def test_an_open_transaction_is_aborted_only_if_the_restarted_program_leav
     def program(kafka):
         kafka.join()
         kafka.write("other", "prepared", header=TRANSACTION, transactional_id="old")
-        kafka.strike("EndTxn:before:kill_client=1ms", transactional_id="old")
+        kafka.trigger_fault("EndTxn:before:kill_client=1ms", transactional_id="old")
         while len(kafka.run.instances[FIRST].starts_ns) < 2:
             yield
         kafka.actions.append("restarted")
@@ -184,7 +184,7 @@ async def test_an_open_transaction_is_aborted_only_if_the_restarted_program_leav
 async def test_what_a_program_does_at_the_signal_that_ends_its_run_is_no_failure(execute):
     def program(kafka):
         kafka.join()
-        kafka.strike("Produce:after:drop")
+        kafka.trigger_fault("Produce:after:drop")
         yield from bill(kafka)
 
     async def read_records_after_flush(kafka):

@@ -62,7 +62,7 @@ async def explored(tmp_path, program, delays_s, *, are_chosen=False):
 
     async def execute(runner, run, references, alone):
         service, run.directory, run.seconds = simulation(clean, run=run), tmp_path / "run", 60
-        service.strike(str(POINT))
+        service.trigger_fault(str(POINT))
         program(service, next(delays_s))
         service.compare()
         waits_s.append(round(run.kafka.grace.final_idle_ns / 1e9))

@@ -77,5 +77,5 @@ def test_only_a_silent_rejoin_of_kafka_python_is_a_hang_by_chance(software, requ
     clients = Clients()
     clients.software = software
     for api, _, member in (request.partition("=") for request in requests.split()):
-        clients.strike(api) if ":" in api else clients.ask(api, member=member)
+        clients.trigger_fault(api) if ":" in api else clients.ask(api, member=member)
     assert hangs_by_chance(clients.history) is is_chance

@@ -78,15 +78,15 @@ def test_input_that_the_program_refuses_after_the_death_is_noticed(feed_needs_pr
     service = faulty(OUTAGE)
     kafka = service.run.kafka
     kafka.baseline = replace(kafka.baseline, feed_needs_program=feed_needs_program)
-    kafka.input.offers.refuse("it is still starting", kafka.history.strike.t_ns - 1)
-    kafka.input.offers.refuse("503", kafka.history.strike.t_ns + 1)
+    kafka.input.offers.refuse("it is still starting", kafka.history.first_trigger.t_ns - 1)
+    kafka.input.offers.refuse("503", kafka.history.first_trigger.t_ns + 1)
     assert [refusal.output for refusal in refusals_in_outage(service.run)] == refusals
 
 
 def test_the_warning_about_refused_input_has_its_time_and_output():
     run = faulty(OUTAGE).run
     run.kafka.baseline = replace(run.baseline, feed_needs_program=True)
-    run.kafka.input.offers.refuse("503 Unavailable", run.kafka.history.strike.t_ns + 3 * 10**9)
+    run.kafka.input.offers.refuse("503 Unavailable", run.kafka.history.first_trigger.t_ns + 3 * 10**9)
     survived = Results().outcome(run.point, Evidence(is_triggered=True, is_finished=True, is_compared=True), run, "")
     outcome = replace(survived, status=Status.WARNING)
     assert outage_warning(outcome).reaction == "rejects input"
@@ -108,7 +108,7 @@ def test_outputs_that_are_not_sent_in_an_outage_have_expired_unless_the_program_
     service.join()
     service.bill(0)
     service.now_ms += 1000
-    service.strike(FETCH_OUTAGE)
+    service.trigger_fault(FETCH_OUTAGE)
     assert service.wait() is Step.FEED
     service.feed_next()
     service.bill(6, skip=range(12))

@@ -274,13 +274,13 @@ def with_two_instances(point):
 
 def test_an_instance_that_finishes_before_it_is_killed_is_restarted():
     service = with_two_instances(KILLED)
-    service.strike(KILLED)
+    service.trigger_fault(KILLED)
     assert service.exit(0) is Step.START
 
 
 def test_the_request_of_another_instance_is_released_if_there_is_nothing_left_to_kill():
     service = with_two_instances(KILLED)
     service.exit(0)
-    service.strike(KILLED)
+    service.trigger_fault(KILLED)
     assert steps(service, 2) == "KILL 0.3, RELEASE"
     assert service.run.fault.skipped

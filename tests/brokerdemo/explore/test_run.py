@@ -59,7 +59,7 @@ def test_the_last_record_is_held_back_until_the_fault_was_triggered():
     service.bill(0)
     assert service.wait() is Step.FEED
     assert service.run.next_batch == range(6, 11)
-    service.strike(DROPPED)
+    service.trigger_fault(DROPPED)
     assert service.run.next_batch == range(6, 12)
 
 
@@ -328,7 +328,7 @@ def test_a_program_that_exits_before_its_fault_is_killed_after_the_restart():
     service = with_baseline(KILLED, triggers=False, kind=Kind.BATCH_JOB)
     assert service.exit(0) is Step.START
     restart(service, 0)
-    service.strike(KILLED)
+    service.trigger_fault(KILLED)
     assert service.wait() is Step.KILL
 
 

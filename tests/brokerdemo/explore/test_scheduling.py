@@ -65,7 +65,7 @@ class SimulatedPool(runner_pool.RunnerPool):
             service = Service(self.clean, run=run)
             service.join()
             if run.point:
-                service.strike(str(run.point))
+                service.trigger_fault(str(run.point))
             if self.connections == self.connections_max:
                 while service.exit(1) is Step.START:
                     service.start()

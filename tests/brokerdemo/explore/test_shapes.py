@@ -29,7 +29,7 @@ from tests.brokerdemo.explore.simulated_shapes import (
 
 
 def crash(service):
-    service.strike(KILLED)
+    service.trigger_fault(KILLED)
     assert service.wait() is Step.KILL
     assert service.exit(-9) is Step.START
     service.start()
@@ -97,7 +97,7 @@ def test_an_accepted_record_must_not_be_lost():
 @pytest.mark.parametrize(("is_refused", "result"), [(True, "passed"), (False, ["twice"])])
 def test_only_a_record_that_was_offered_again_may_appear_twice(is_refused, result):
     service = api(DROPPED, once=True)
-    service.strike(DROPPED)
+    service.trigger_fault(DROPPED)
     service.store(0)
     if is_refused:
         service.run.kafka.input.offers.refuse("503")
@@ -115,7 +115,7 @@ class ApiWithAnonymousOutputs(Api):
 @pytest.mark.parametrize(("surplus", "result"), [(2, "passed"), (3, ["twice"])])
 def test_a_repeated_offer_excuses_only_as_many_anonymous_outputs_as_one_input_has(surplus, result):
     service = api(DROPPED, ApiWithAnonymousOutputs, once=True)
-    service.strike(DROPPED)
+    service.trigger_fault(DROPPED)
     service.write("events", *["accepted"] * surplus)
     service.run.kafka.input.offers.refuse("503")
     service.work()
@@ -171,7 +171,7 @@ def test_a_consumer_that_starts_at_the_end_is_fed_once_it_has_fetched_for_a_seco
 
 def test_a_running_number_may_skip_one_for_an_offer_that_failed():
     service = api(DROPPED)
-    service.strike(DROPPED)
+    service.trigger_fault(DROPPED)
     service.sequence += 1
     service.work()
     assert service.failures() == "passed"
@@ -179,7 +179,7 @@ def test_a_running_number_may_skip_one_for_an_offer_that_failed():
 
 def test_a_service_that_accepts_nothing_more_is_stuck_and_has_lost_nothing():
     service = api(DROPPED)
-    service.strike(DROPPED)
+    service.trigger_fault(DROPPED)
     service.run.kafka.input.offers.refuse("503")
     assert service.wait() is Step.END
     assert service.run.state is RunState.STUCK
@@ -209,7 +209,7 @@ class ApiWithWorker(Api):
 @pytest.mark.parametrize(("is_consuming", "result"), [(True, "passed"), (False, ["stuck"])])
 def test_a_service_has_not_finished_before_it_has_read_its_own_queue(is_consuming, result):
     service = api(DROPPED, ApiWithWorker, has_check=True)
-    service.strike(DROPPED)
+    service.trigger_fault(DROPPED)
     service.is_consuming = is_consuming
     service.work()
     assert service.failures() == result
@@ -230,7 +230,7 @@ class FedThroughKafka(Api):
 
 def test_a_topic_is_the_input_if_the_feed_command_writes_it_and_the_program_reads_it():
     service = api(DROPPED, FedThroughKafka, topics=["invoices", "orders"])
-    service.strike(DROPPED)
+    service.trigger_fault(DROPPED)
     service.work(skip=[7])
     service.compare()
     service.clean.compare(service.run)

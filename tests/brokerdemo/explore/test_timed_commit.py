@@ -73,7 +73,7 @@ def test_a_run_in_which_no_input_was_fetched_just_before_the_commit_is_void(on_t
     service.join()
     service.bill(0)
     service.now_ms += fetched_ms_before
-    service.strike(KILL)
+    service.trigger_fault(KILL)
     assert is_void(service.run) is has_missed
 
 

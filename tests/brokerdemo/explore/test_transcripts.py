@@ -70,7 +70,7 @@ class Transcript:
             case "commits":
                 program.commit(indexes.stop)
             case "fault":
-                program.strike(str(program.run.point))
+                program.trigger_fault(str(program.run.point))
             case "sleeps":
                 assert idle_for(program, int(first))
             case "exits":

@@ -23,7 +23,7 @@ EVENTS = {
     "alter": lambda service: service.write("invoices", *(f"void {100_001 + n}" for n in range(12)), key=None),
     "commit": lambda service: service.commit(service.fed),
     "commit-some": lambda service: service.commit(3),
-    "strike": lambda service: service.strike(str(service.run.point), group=service.group),
+    "strike": lambda service: service.trigger_fault(str(service.run.point), group=service.group),
     "restart": lambda service: (service.exit(1), service.start()),
     "1s": lambda service: setattr(service, "now_ms", service.now_ms + 1000),
     "compare": lambda service: service.compare(),

@@ -62,7 +62,7 @@ class Clients:
         if error is not None and acks:
             self.ask("Produce", produced=[{**where, "error": error, "offset": offset}], **how)
 
-    def strike(self, point, **fields):
+    def trigger_fault(self, point, **fields):
         """Trigger a request fault."""
         self.ask(point.partition(":")[0].partition("#")[0], struck=point, asked_ns=0, **fields)
 

@@ -213,7 +213,7 @@ def test_a_program_without_requests_has_not_worked():
     assert history.progress.has_worked_since(0) is False
     assert history.progress.last_read is None
     assert history.progress.advanced_ns == 0
-    assert history.struck_ns == 0
+    assert history.triggered_ns == 0
     assert history.stopped_ns == 0
     assert history.writes.last_sent_ns == 0
     assert history.reads.assigned_ns == 0

@@ -37,14 +37,14 @@ def as_aiokafka(clients):
 )
 def test_a_known_bug_needs_its_library_in_a_version_that_has_it(clients, software, is_known):
     clients.software = software
-    clients.strike("OffsetFetch:before:NOT_COORDINATOR")
+    clients.trigger_fault("OffsetFetch:before:NOT_COORDINATOR")
     assert ("5586" in known_bug(clients.history, ["stuck"], "")) is is_known
 
 
 @pytest.mark.parametrize("api", ["OffsetFetch", "Fetch"])
 def test_a_known_bug_needs_its_symptom_and_its_requests(clients, api):
     clients.software = "librdkafka 2.16.0"
-    clients.strike("OffsetFetch:before:NOT_COORDINATOR")
+    clients.trigger_fault("OffsetFetch:before:NOT_COORDINATOR")
     assert not known_bug(clients.history, ["lost", "stuck"], "")
     clients.now_ms += 1
     clients.ask(api)
@@ -56,7 +56,7 @@ def test_the_fetches_of_another_consumer_do_not_hide_a_known_bug(clients, topic,
     clients.software = "librdkafka 2.16.0"
     clients.ask("Fetch", connection="table", fetched=[{"topic": "customers", "partition": 0, "offset": 0}])
     clients.step("join")
-    clients.strike("OffsetFetch:before:NOT_COORDINATOR")
+    clients.trigger_fault("OffsetFetch:before:NOT_COORDINATOR")
     clients.now_ms += 1
     clients.ask("Fetch", connection="table", fetched=[{"topic": topic, "partition": 0, "offset": 0}])
     assert bool(known_bug(clients.history, ["stuck"], "")) is is_known
@@ -64,7 +64,7 @@ def test_the_fetches_of_another_consumer_do_not_hide_a_known_bug(clients, topic,
 
 def test_a_hang_of_confluent_kafka_python_is_no_bug_of_kafka_python(clients):
     clients.software = "confluent-kafka-python 3.0.0-rdkafka-3.0.0"
-    clients.strike("EndTxn:after:kill_broker", transactional_id="billing")
+    clients.trigger_fault("EndTxn:after:kill_broker", transactional_id="billing")
     assert not known_bug(clients.history, ["stuck"], "")
 
 
@@ -72,7 +72,7 @@ def test_a_hang_of_confluent_kafka_python_is_no_bug_of_kafka_python(clients):
 def test_aiokafka_is_recognised_by_its_requests(clients, is_aiokafka, commits):
     if is_aiokafka:
         as_aiokafka(clients)
-    clients.strike("Produce:before:MESSAGE_TOO_LARGE", transactional_id="billing")
+    clients.trigger_fault("Produce:before:MESSAGE_TOO_LARGE", transactional_id="billing")
     clients.write("invoices", "a", header=TRANSACTION, error=MESSAGE_TOO_LARGE)
     clients.end_transaction(commits=commits, transactional_id="billing")
     assert bool(known_bug(clients.history, ["lost"], "")) is (is_aiokafka and commits)
@@ -83,7 +83,7 @@ def test_aiokafka_is_blamed_only_while_the_program_keeps_meeting_a_gap_in_the_se
     clients, later_ms, error, is_known
 ):
     as_aiokafka(clients)
-    clients.strike("Produce:before:MESSAGE_TOO_LARGE")
+    clients.trigger_fault("Produce:before:MESSAGE_TOO_LARGE")
     clients.write("invoices", "a", error=MESSAGE_TOO_LARGE)
     clients.now_ms += later_ms
     clients.write("invoices", "a", error=error)
@@ -112,13 +112,13 @@ def test_advice_names_a_setting_that_the_library_has(clients, software, setting,
 def moved_coordinator(clients, point="OffsetFetch:before:COORDINATOR_NOT_AVAILABLE"):
     clients.ask("OffsetFetch")
     clients.ask("Fetch")
-    clients.strike(point)
+    clients.trigger_fault(point)
 
 
 def reused_sequence(clients, commits=False, sequence=0):
     clients.end_transaction(commits=False)
     clients.write("invoices", "a", header=TRANSACTION)
-    clients.strike("Produce:after:drop")
+    clients.trigger_fault("Produce:after:drop")
     clients.now_ms += 1
     clients.end_transaction(commits=commits)
     clients.write("invoices", "b", header=TRANSACTION | {"base_sequence": sequence}, stored=False)
@@ -126,14 +126,14 @@ def reused_sequence(clients, commits=False, sequence=0):
 
 def committed_rejection(clients, point="Produce:before:MESSAGE_TOO_LARGE"):
     clients.end_transaction(commits=False, transactional_id="billing")
-    clients.strike(point, transactional_id="billing")
+    clients.trigger_fault(point, transactional_id="billing")
     clients.now_ms += 1
     clients.end_transaction(commits=True, transactional_id="billing")
 
 
 def dead_coordinator(clients, point="EndTxn:after:kill_broker", transactional_id="billing", then="Metadata"):
     clients.ask("InitProducerId")
-    clients.strike(point, transactional_id=transactional_id)
+    clients.trigger_fault(point, transactional_id=transactional_id)
     clients.now_ms += 1
     clients.ask(then)
 
@@ -141,7 +141,7 @@ def dead_coordinator(clients, point="EndTxn:after:kill_broker", transactional_id
 def unsent_offsets(clients, point="Produce:after:kill_broker", error=0, then=("FindCoordinator",)):
     clients.ask("TxnOffsetCommit")
     clients.ask("FindCoordinator")
-    clients.strike(point)
+    clients.trigger_fault(point)
     clients.ask("AddOffsetsToTxn", error=error)
     for api in then:
         clients.ask(api)
@@ -149,7 +149,7 @@ def unsent_offsets(clients, point="Produce:after:kill_broker", error=0, then=("F
 
 def split_batch(clients, batches=("abc", "a"), transactional_id="billing", then="Metadata"):
     clients.ask("EndTxn")
-    clients.strike("Produce:before:MESSAGE_TOO_LARGE=4s", transactional_id=transactional_id)
+    clients.trigger_fault("Produce:before:MESSAGE_TOO_LARGE=4s", transactional_id=transactional_id)
     for values in batches:
         clients.write("invoices", *values, error=MESSAGE_TOO_LARGE)
     clients.ask(then)
@@ -157,7 +157,7 @@ def split_batch(clients, batches=("abc", "a"), transactional_id="billing", then=
 
 def lost_rejoin(clients, point="SyncGroup#2:after:drop", then="Metadata"):
     clients.ask("SyncGroup")
-    clients.strike(point)
+    clients.trigger_fault(point)
     clients.now_ms += 1
     clients.ask(then)
 
