@@ -97,8 +97,8 @@ _MOVED_MODULES: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "brokerdemo.kafka.api": {
         "brokerdemo.kafka.api": "api_versions",
-        "brokerdemo.kafka.api.configs": "alter_configs config_types describe_configs incremental_alter_configs "
-        "create_acls delete_acls describe_acls",
+        "brokerdemo.kafka.api.configs": "alter_configs config_types describe_configs incremental_alter_configs",
+        "brokerdemo.kafka.api.access_control": "create_acls delete_acls describe_acls",
         "brokerdemo.kafka.api.group_membership": "consumer_group_heartbeat find_coordinator heartbeat join_group "
         "leave_group sync_group",
         "brokerdemo.kafka.api.group_offsets": "offset_commit offset_delete offset_fetch txn_offset_commit",

@@ -14,6 +14,7 @@ from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.serving.connection import HANDLERS, Connection
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers import (  # noqa: F401 - each module adds its functions to HANDLERS
+    access_control,
     configs,
     fetch,
     group_membership,

@@ -15,7 +15,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.config.config_znodes import read_config
 from brokerdemo.broker.metadata.controller_context import translate
-from brokerdemo.broker.serving.request_handlers.topics import check_new_name, request_deletion
+from brokerdemo.broker.metadata.topic_changes import check_new_name, request_deletion
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext

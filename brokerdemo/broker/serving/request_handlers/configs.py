@@ -1,4 +1,4 @@
-"""Handlers for the config APIs, and for the ACL APIs, which report that there is no authorizer.
+"""Handlers for the config APIs, and for UpdateFeatures.
 
 A change writes the /config znodes, as `brokerdemo config set` does. Kafka counterparts: ConfigHelper, ZkAdminManager.
 """
@@ -20,24 +20,16 @@ from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.serving.request_handlers import rejections
 from brokerdemo.kafka.api.configs import (
     ALTER_CONFIGS,
-    CREATE_ACLS,
-    DELETE_ACLS,
-    DESCRIBE_ACLS,
     DESCRIBE_CONFIGS,
     INCREMENTAL_ALTER_CONFIGS,
     UPDATE_FEATURES,
     UPGRADE,
-    AclCreationResult,
     AlterConfigsResourceResponse,
     ConfigChange,
     ConfigOperation,
     ConfigResource,
     ConfigSource,
     ConfigType,
-    CreateAclsResponse,
-    DeleteAclsFilterResult,
-    DeleteAclsResponse,
-    DescribeAclsResponse,
     DescribeConfigsResource,
     DescribeConfigsResourceResult,
     DescribeConfigsResponse,
@@ -357,28 +349,3 @@ async def update_features(apis: KafkaApis, request: Request, pending: PendingRes
         await _write(apis, CLUSTER, znodes.CONFIG_CLUSTER, lambda present: {**present, **changes}, write=write)
         response.results = [UpdatableFeatureResult(feature=update.feature) for update in body.feature_updates]
     pending.answer(response)
-
-
-# ACL requests get the responses of a Kafka broker without an authorizer.
-DISABLED = ErrorCode.SECURITY_DISABLED
-REASON = "there are no ACLs: every client may do everything"
-
-
-@handles(DESCRIBE_ACLS)
-def describe_acls(_apis: KafkaApis, _request: Request, pending: PendingResponse) -> None:
-    pending.answer(DescribeAclsResponse(error_code=DISABLED, error_message=REASON, resources=[]))
-
-
-@handles(CREATE_ACLS)
-def create_acls(_apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    results = [AclCreationResult(error_code=DISABLED, error_message=REASON) for _ in request.body.creations]
-    pending.answer(CreateAclsResponse(results=results))
-
-
-@handles(DELETE_ACLS)
-def delete_acls(_apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    results = [
-        DeleteAclsFilterResult(error_code=DISABLED, error_message=REASON, matching_acls=[])
-        for _ in request.body.filters
-    ]
-    pending.answer(DeleteAclsResponse(filter_results=results))

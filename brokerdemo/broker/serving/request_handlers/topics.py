@@ -3,10 +3,9 @@
 Any broker can create or delete a topic: it writes the znodes, and the controller reacts to them.
 """
 
-import os
 import uuid
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -17,6 +16,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import read_draining, translate
+from brokerdemo.broker.metadata.topic_changes import check_new_name, request_deletion
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
@@ -29,7 +29,6 @@ from brokerdemo.broker.serving.request_handlers.configs import (
 )
 from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.model import (
-    ANY_VERSION,
     MULTI_BYTES_MAX,
     MULTI_OPERATIONS_MAX,
     OPERATION_OVERHEAD_BYTES,
@@ -86,19 +85,6 @@ INTERNAL_NUM_PARTITIONS = {
 CREATE_TIMEOUT_S = 3.0
 TOPICS_PER_TURN = 100  # validating or describing thousands of topics at once would stall the broker
 ALL_COMMITTED = -1  # in DeleteRecords, stands for the high watermark
-
-
-def check_new_name(name: str, others: Iterable[str], data_dir: str | os.PathLike[str]) -> None:
-    """Raise ValueError if the topic name is invalid or collides with one of `others`.
-
-    Log directories are named after their topic, so on a case-insensitive file system, as on macOS, `orders` and
-    `Orders` would share them. `data_dir` must belong to a running broker.
-    """
-    znodes.check_topic_name(name, others)
-    if os.path.exists(os.path.join(data_dir, ".LOCK")):  # the broker's file is `.lock`, so case is ignored
-        for other in others:
-            if other != name and other.lower() == name.lower():
-                raise ValueError(f"topic {name} cannot be stored beside {other}: this file system ignores case")
 
 
 def check_topic(
@@ -411,16 +397,6 @@ async def delete_topics(apis: KafkaApis, request: Request, pending: PendingRespo
             else:
                 nursery.start_soon(partial(_delete, apis, name, body.timeout_ms / 1000, result))
     pending.answer(DeleteTopicsResponse(responses=results))
-
-
-async def request_deletion(zk: "coordination.Client", name: str) -> None:
-    """Mark a topic for deletion, unless it is marked or gone. A marker without a topic would delete the next one."""
-    is_present = coordination.Check(znodes.topic_path(name), ANY_VERSION)
-    try:
-        await zk.multi([is_present, coordination.Create(znodes.delete_topic_path(name))])
-    except coordination.MultiError as rejected:
-        if not isinstance(rejected.error, coordination.NoNodeError | coordination.NodeExistsError):
-            raise rejected.error from None
 
 
 async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: DeletableTopicResult) -> None:
