@@ -16,7 +16,7 @@ from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.serving.producer_activity import Batch, Exchange
 from brokerdemo.broker.timers import Timer, wall_ms
-from brokerdemo.internal_topics import INTERNAL_TOPICS
+from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
 from brokerdemo.kafka.api.metadata import NodeEndpoint
 from brokerdemo.kafka.api.produce import (
     ACKS_ALL,
@@ -184,7 +184,8 @@ class _Produce:
         acknowledge = None
         if self._body.acks == ACKS_ALL:
             self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
-            if self._apis.metadata.takes_shortcuts:
+            # The prober must hear at once that the ISR is too small, because the report of a fault waits for that.
+            if self._apis.metadata.takes_shortcuts or topic == PROBER_TOPIC:
                 acknowledge = partial(self._acknowledge, number)
             else:
                 # If the ISR falls below its minimum, Kafka holds the request until the ISR grows or the time is up.

@@ -18,7 +18,7 @@ from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.serving.request_handlers import group_membership, metadata, produce
 from brokerdemo.client.connection import Connection
 from brokerdemo.coordinator import transaction
-from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.internal_topics import OFFSETS_TOPIC, PROBER_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, HEARTBEAT, FindCoordinatorRequest, HeartbeatRequest
@@ -82,10 +82,10 @@ class Client:
         finally:
             await connection.close()
 
-    async def write(self, acks: int = 1, transactional_id: str | None = None) -> ErrorCode:
+    async def write(self, acks: int = 1, transactional_id: str | None = None, topic: str = "orders") -> ErrorCode:
         producer = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0, "is_transactional": True}
         batch = build([Record(b"order")], **(producer if transactional_id else {}))
-        data = TopicProduceData(name="orders", partition_data=[PartitionProduceData(index=0, records=batch)])
+        data = TopicProduceData(name=topic, partition_data=[PartitionProduceData(index=0, records=batch)])
         request = ProduceRequest(acks=acks, timeout_ms=60_000, topic_data=[data], transactional_id=transactional_id)
         return (await self.ask(PRODUCE, request)).responses[0].partition_responses[0].error_code
 
@@ -256,20 +256,21 @@ async def test_a_pending_write_waits_until_the_isr_is_back_at_its_minimum(
 ) -> None:
     await change_config(cluster.zk, znodes.CONFIG_CLUSTER, lambda _: {"min.insync.replicas": 2})
     await cluster.events.first(event="config_applied", znode=znodes.CONFIG_CLUSTER)
-    await kill_second_broker(cluster, {"orders": (1, 2)})
-    partition, errors = client.broker.replicas.replicas["orders", 0].partition, []
+    await kill_second_broker(cluster, {"orders": (1, 2), PROBER_TOPIC: (1, 2)})
+    replicas, errors = client.broker.replicas.replicas, {}
 
-    async def write() -> None:
-        errors.append(await client.write(-1))
+    async def write(topic: str) -> None:
+        errors[topic] = await client.write(-1, topic=topic)
 
-    nursery.start_soon(write)
-    await until(lambda: partition.has_unacknowledged)
+    for topic in ("orders", PROBER_TOPIC):
+        nursery.start_soon(write, topic)
+    await until(lambda: all(replica.partition.has_unacknowledged for replica in replicas.values()))
     await cluster.zk.delete(znodes.worker_path(2))
-    await until(lambda: partition.isr == (1,))
-    assert partition.has_unacknowledged
+    await until(lambda: errors and replicas["orders", 0].partition.isr == (1,))
+    assert errors == {PROBER_TOPIC: ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND}, "only the prober is told at once"
     await cluster.up(2, **LIKE_KAFKA)
-    await until(lambda: errors)
-    assert errors == [ErrorCode.NONE]
+    await until(lambda: "orders" in errors)
+    assert errors["orders"] == ErrorCode.NONE
 
 
 @pytest.mark.parametrize(("like_kafka", "error"), [(True, ErrorCode.PRODUCER_FENCED), (False, ErrorCode.NONE)])
