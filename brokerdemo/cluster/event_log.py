@@ -16,6 +16,7 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, Self, cast
 
@@ -166,7 +167,8 @@ class EventLog:
 
     def kept(self, since: int) -> list[Event]:
         """Return the events in memory whose `seq` is greater than `since`."""
-        return [record.event for record in self._ring if record.event["seq"] > since]
+        newest_first = takewhile(lambda record: record.event["seq"] > since, reversed(self._ring))
+        return [record.event for record in newest_first][::-1]
 
     def follow(self, since: int) -> "Follower":
         """Return an endless iterator over the records after `since`, skipping any that are no longer in memory."""

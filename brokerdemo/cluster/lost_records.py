@@ -15,7 +15,7 @@ from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.kafka.record_batch import CorruptBatchError
-from brokerdemo.observe.event_types import GivenUp, UncleanElection
+from brokerdemo.observe.event_types import GivenUp, LogTruncated, UncleanElection, is_a
 from brokerdemo.storage.segment import Segment
 from brokerdemo.topic_partition import TopicPartition
 
@@ -54,15 +54,27 @@ def follow_elections(brokers: LocalBrokers, nursery: Background, event: UncleanE
 
 async def _report_election(brokers: LocalBrokers, election: UncleanElection) -> None:
     key = TopicPartition(election["topic"], election["partition"])
-    (leader,), others = _directories(brokers, key, [election["leader"]]), _directories(brokers, key, election["isr"])
+    state, compared = brokers.log.model.state, election["isr"]
+    # By Kafka's rule, the last ISR may be just a leader that has lost its disk, while other replicas have the records.
+    if is_like_kafka := state.is_like_kafka and key in state.partitions:
+        compared = [broker for broker in state.partitions[key].replicas if broker != election["leader"]]
+    (leader,), others = _directories(brokers, key, [election["leader"]]), _directories(brokers, key, compared)
     first = await trio.to_thread.run_sync(partial(_end_before_epoch, leader, election["leader_epoch"]))
-    stored = (await trio.to_thread.run_sync(_stored_offsets, {key: others}))[key]
-    last = stored.stop - 1 if len(others) == len(election["isr"]) else None  # a log on another host cannot be read
+    end = (await trio.to_thread.run_sync(_stored_offsets, {key: others}))[key].stop
+    if is_like_kafka:
+        end = max([end, *_ends_before_truncations(brokers, key, since=election["seq"])])
+    last = end - 1 if len(others) == len(compared) else None  # a log on another host cannot be read
     given_up: list[GivenUp] = []
     if last is None or last >= first:
         cause = f"the unclean election of broker {election['leader']}"
         given_up.append({"partition": str(key), "first": first, "last": last, "cause": cause})
     brokers.log.emit({"event": "records_given_up", "records": given_up, "elected": str(key)})
+
+
+def _ends_before_truncations(brokers: LocalBrokers, key: TopicPartition, *, since: int) -> list[int]:
+    """Return where the logs of live followers ended, if they have already truncated them to match the new leader."""
+    truncations = (event for event in brokers.log.kept(since) if is_a(event, LogTruncated))
+    return [event["to_offset"] for event in truncations if (event["topic"], event["partition"]) == key]
 
 
 def _directories(brokers: LocalBrokers, key: TopicPartition, replicas: Iterable[int]) -> list[Path]:

@@ -126,7 +126,9 @@ class _Elector:
         if election.has_surviving_member:
             return election.with_survivors(elect()), False
         new = election.without_survivors(unclean=unclean or forced)
-        return new, new is not None and new.loss_epoch > state.loss_epoch and len(assignment.replicas) > 1
+        # The last leader's election is unclean too, if it may have lost records that other replicas have.
+        may_lose = new is not None and new.loss_epoch > state.loss_epoch and len(assignment.replicas) > 1
+        return new, may_lose or ((unclean or forced) and new != election.without_survivors(unclean=False))
 
 
 class Controller:

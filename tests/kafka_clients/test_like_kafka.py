@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from confluent_kafka import Consumer, KafkaError, KafkaException
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
 from brokerdemo.client.connection import Connections
@@ -83,3 +83,20 @@ def test_a_partition_waits_for_an_eligible_replica_and_not_for_its_killed_leader
 
     brokers.restart(follower)
     assert brokers.event("leader_started", since=fault.seq, topic="orders")["broker"] == follower
+
+
+@pytest.mark.long
+def test_the_records_that_a_last_leader_without_its_disk_takes_with_it_are_reported(brokers):
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "acks": "all", "log_level": 0})
+    for number in range(5):
+        producer.produce("orders", str(number), partition=0)
+    assert producer.flush(PATIENCE_S) == 0
+    leader = brokers.leader("orders", 0)
+    (follower,) = set(brokers.isr("orders", 0)) - {leader}
+    brokers.event("isr_changed", since=brokers.terminate(follower).seq, topic="orders", isr=[leader])
+    fault = brokers.kill(leader, lose_disk=True)
+    brokers.restart(f"{leader},{follower}")
+
+    (given_up,) = brokers.event("records_given_up", since=fault.seq, elected="orders/0")["records"]
+    (lost,) = brokers.event("records_lost", since=fault.seq)["records"]
+    assert (given_up["first"], given_up["last"]) == (lost["first"], lost["last"]) == (0, 4)

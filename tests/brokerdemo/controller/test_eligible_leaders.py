@@ -198,6 +198,14 @@ def test_an_operator_can_elect_a_replica_that_is_not_eligible() -> None:
     assert "unclean_election" in cluster.events
 
 
+def test_an_unclean_election_of_a_leader_that_was_only_killed_is_reported_and_loses_nothing() -> None:
+    cluster = Cluster(TopicSettings(2))
+    assert cluster.apply("kill 3", "kill 2", "kill 1", "start 1") == "//2/1"
+    cluster.settle(ElectionRequest(frozenset({("t", 0)}), unclean=True))
+    assert (cluster.roles, cluster.state.loss_epoch) == ("1/1//", 0)
+    assert "unclean_election" in cluster.events
+
+
 def test_a_lower_minimum_ends_the_eligibility() -> None:
     cluster = Cluster(TopicSettings(2))
     assert cluster.apply("kill 3", "stop 2") == "1/1/2/"
