@@ -53,6 +53,7 @@ def add(app: typer.Typer) -> None:
     )(explore)
 
 
+@opt.with_option_groups
 def explore(
     command: Annotated[str | None, program_options.COMMAND] = None,
     topic: Annotated[
@@ -99,16 +100,9 @@ def explore(
     jobs: Annotated[
         str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (by CPU use; 1 with only --check).")
     ] = "",
-    like_kafka: program_options.LikeKafka = None,
-    session_timeout: program_options.SessionTimeout = "",
-    racks: program_options.Racks = "",
-    certificates: program_options.Certificates = None,
-    settings: program_options.Set = None,
-    host: program_options.Host = "",
-    advertise: program_options.Advertise = "",
-    tls: program_options.Tls = False,
-    sasl: program_options.Sasl = "",
-    kafka_version: program_options.KafkaVersion = "",
+    *,
+    behaviour_flags: program_options.BehaviourFlags,
+    listeners: program_options.ListenerFlags,
     junit: program_options.Junit = "",
     as_json: opt.Json = False,
 ) -> None:
@@ -235,15 +229,12 @@ def explore(
     """
     from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
 
-    behaviour = chosen_behaviour(
-        like_kafka=like_kafka, session_timeout=session_timeout, certificates=certificates, set=settings,
-        kafka_version=kafka_version, racks=racks,
-    )  # fmt: skip
+    behaviour = chosen_behaviour(**behaviour_flags._asdict())
     options = Options(
         command=command or "", topic=topic or [], feed=feed, feed_from=feed_from, key_delimiter=key_delimiter,
         feed_command=feed_command, id_field=id_field, once=once, ordered=ordered, odd_input=odd_input, setup=setup,
         check=check, destination=destination, instances=instances, at=at or [], accept=accept or [], strict=strict,
-        within=within, jobs=jobs, host=host, advertise=advertise, tls=tls, sasl=sasl,
+        within=within, jobs=jobs, **listeners._asdict(),
     )  # fmt: skip
     if resume:
         typed = {name: setting for name, setting in behaviour.items() if f"--{name}" in setting.origin}

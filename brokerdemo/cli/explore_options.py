@@ -26,6 +26,7 @@ from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.offers import offered_records
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.saved_progress import SavedProgress
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.kafka.request_faults import INPUT, Point
 
 BROKERS = 3
@@ -88,7 +89,7 @@ class Options:
 def new_exploration(options: Options, origin: Path | None = None) -> Exploration:
     """Return an exploration that has not begun. Relative paths refer to `origin`. Raises ClusterError (usage)."""
     cluster = _cluster(options)
-    subject = _subject(options, origin, has_slow_failovers=not cluster.certificates)
+    subject = _subject(options, origin, has_slow_failovers=cluster.fails_over_slowly)
     points = list(dict.fromkeys(map(_point, options.at)))
     _check_points(points, options, subject.plan)
     jobs_max = min(JOBS_MAX, JOBS_PER_CORE * _cores())
@@ -98,7 +99,7 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
         points=points, are_chosen=bool(points), needs_crash=not points,
         needs_destination=bool(options.destination) and not points,
-        accept=tuple(map(_pattern, options.accept)), strict=options.strict, like_kafka=cluster.like_kafka,
+        accept=tuple(map(_pattern, options.accept)), strict=options.strict, like_kafka=cluster.has_kafka_timing,
         jobs=opt.whole_if_given(options.jobs, "--jobs", 1) or (1 if takes_turns else jobs_max),
         zookeeper_jobs=1 if options.jobs or re.search(r"\bcd ", options.command) else jobs_max,
         are_jobs_chosen=bool(options.jobs), cores=_cores(), odd_input=options.odd_input,
@@ -155,12 +156,12 @@ def _input_digest(exploration: Exploration) -> str:
     return digest.hexdigest()
 
 
-def _cluster(options: Options) -> UpOptions:
+def _cluster(options: Options) -> ClusterSpec:
     cluster = program_options.cluster_options(
         options.host, options.advertise, options.tls, options.sasl, options.behaviour,
         session_timeout_ms=SESSION_TIMEOUT_MS,
     )  # fmt: skip
-    return replace(cluster, brokers=BROKERS, topics=(), base_port=0, logs_requests=True)
+    return ClusterSpec(cluster).changed(brokers=BROKERS, topics=(), base_port=0, logs_requests=True)
 
 
 def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool) -> Subject:

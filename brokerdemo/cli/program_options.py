@@ -24,19 +24,6 @@ COMMAND = typer.Argument(
     show_default=False,
 )
 Command = Annotated[str, COMMAND]
-Host = Annotated[str, command_line_option("host")]
-Advertise = Annotated[str, command_line_option("advertise")]
-Tls = Annotated[bool, command_line_option("tls")]
-Sasl = Annotated[str, command_line_option("sasl")]
-KafkaVersion = Annotated[str, command_line_option("kafka-version")]
-LikeKafka = Annotated[bool | None, command_line_option("like-kafka")]
-Racks = Annotated[str, command_line_option("racks")]
-SessionTimeout = Annotated[
-    str,
-    typer.Option("--session-timeout", metavar="DURATION", help="Time until a silent broker is declared dead."),
-]
-Certificates = Annotated[bool | None, command_line_option("certificates")]
-Set = Annotated[list[str] | None, command_line_option("set")]
 FEED_FROM = typer.Option(
     "--feed-from", metavar="PATH", help="Feed a file's lines, in which {n} is a counter, or a folder's files."
 )
@@ -57,21 +44,23 @@ Junit = Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write 
 class BehaviourFlags(NamedTuple):
     """The options for the brokers' behaviour, as a group for `with_option_groups`. See `chosen_behaviour`."""
 
-    like_kafka: LikeKafka = None
-    session_timeout: SessionTimeout = ""
-    racks: Racks = ""
-    certificates: Certificates = None
-    set: Set = None
-    kafka_version: KafkaVersion = ""
+    like_kafka: Annotated[bool | None, command_line_option("like-kafka")] = None
+    session_timeout: Annotated[
+        str, typer.Option("--session-timeout", metavar="DURATION", help="Time until a silent broker is declared dead.")
+    ] = ""
+    racks: Annotated[str, command_line_option("racks")] = ""
+    certificates: Annotated[bool | None, command_line_option("certificates")] = None
+    set: Annotated[list[str] | None, command_line_option("set")] = None
+    kafka_version: Annotated[str, command_line_option("kafka-version")] = ""
 
 
 class ListenerFlags(NamedTuple):
     """The options for the brokers' addresses and security, as a group for `with_option_groups`."""
 
-    host: Host = ""
-    advertise: Advertise = ""
-    tls: Tls = False
-    sasl: Sasl = ""
+    host: Annotated[str, command_line_option("host")] = ""
+    advertise: Annotated[str, command_line_option("advertise")] = ""
+    tls: Annotated[bool, command_line_option("tls")] = False
+    sasl: Annotated[str, command_line_option("sasl")] = ""
 
 
 def check_commands(command: str, *others: str) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.client.connection import Address
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.durations import NS_PER_S
@@ -34,7 +35,6 @@ from brokerdemo.explore.timed_commit import is_commit_imminent
 from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, INSTANCE_VARIABLE, Instances
 from brokerdemo.explore.zookeeper.server import Server
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.clients.request_log_reader import POLL_S
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, Program, run_check

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, cause
 from brokerdemo.explore import capacity
 from brokerdemo.explore.clean_runs import CleanRuns
@@ -45,6 +44,7 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.runner_pool import HeadStart, Runner, RunnerPool
 from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
 from brokerdemo.explore.zookeeper.points import zookeeper_points
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.judge.known_bugs import known_bug
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import INPUT, ODD_INPUTS, Point
@@ -67,7 +67,7 @@ class Exploration(Results[Description]):
 
     subject: Subject
     clean: CleanRuns
-    cluster: UpOptions
+    cluster: ClusterSpec
     directory: Path
     first: bool = False
     only_lists: bool = False

@@ -10,16 +10,17 @@ import trio
 
 from brokerdemo.broker.serving.request_tally import Tally
 from brokerdemo.client.admin import AdminClient, connected
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.durations import parse_ms
 from brokerdemo.explore.feed_proxy import start_feed_proxy
 from brokerdemo.explore.odd_input import write_odd_input
 from brokerdemo.explore.process_faults import is_held
 from brokerdemo.explore.run import Run
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.clients.request_log_reader import RequestLogs
 from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.harness.control.selected_request import RequestFault
 from brokerdemo.harness.observation.waiting import NotRecovered
 from brokerdemo.harness.programs.feed import Feed
@@ -37,13 +38,13 @@ kafka-python needs 100 ms to learn of the subscribed topics. In a group that for
 """
 
 
-async def prepare_cluster(cluster: Cluster, options: UpOptions) -> None:
+async def prepare_cluster(cluster: Cluster, spec: ClusterSpec) -> None:
     """Apply `SETTINGS`, unless the user has chosen others or `--like-kafka`, and create the internal topics.
 
     The first run then sends the same requests as the later ones.
     """
-    settings = {name: value for name, value in SETTINGS.items() if name not in options.selected_settings.config}
-    if settings and not options.like_kafka:
+    settings = {name: value for name, value in SETTINGS.items() if name not in spec.options.selected_settings.config}
+    if settings and not spec.has_kafka_timing:
         await cluster.configure("cluster", settings)
     await cluster.refresh()
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin:

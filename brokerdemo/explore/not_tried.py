@@ -108,9 +108,9 @@ def _other_deployments(exploration: Exploration) -> Iterator[str]:
     # With `--instances 2`, every run has had a second instance. With `--at`, the user has chosen the faults.
     if clean.baseline.runs_alone and clean.plan.instances == 1 and not exploration.are_chosen:
         yield f"a second instance ({clean.baseline.runs_alone})"
-    if clean.would_use_transactions_v2 and exploration.cluster.kafka_version < 4:
+    if clean.would_use_transactions_v2 and exploration.cluster.options.kafka_version < 4:
         yield "Kafka 4's transaction protocol (--kafka-version 4)"
-    if clean.uses_kafka and not exploration.like_kafka:
+    if clean.uses_kafka and not exploration.cluster.has_kafka_timing:
         yield "the other defaults of Apache Kafka (--like-kafka)"
 
 
@@ -119,7 +119,7 @@ def _faults_without_points(exploration: Exploration) -> Iterator[str]:
     clean, errors = exploration.clean, {point.error for point in exploration.points}
     if clean.uses_transactions and EXPIRED_ID not in errors:
         yield "an expired transactional id (transactional.id.expiration.ms)"
-    if clean.uses_kafka and exploration.cluster.sasl and "SASL_AUTHENTICATION_FAILED" not in errors:
+    if clean.uses_kafka and exploration.cluster.options.sasl and "SASL_AUTHENTICATION_FAILED" not in errors:
         yield "a failed authentication (SASL_AUTHENTICATION_FAILED)"
     if clean.uses_controller and "NOT_CONTROLLER" not in errors:
         yield "a change of the controller at an admin request (NOT_CONTROLLER)"

@@ -9,13 +9,12 @@ import time
 from collections.abc import AsyncIterator, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 
 import trio
 
-from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore.capacity import cpu_seconds_of
 from brokerdemo.explore.execution import Execution, Subject
 from brokerdemo.explore.kafka_driver import kafka_driver, prepare_cluster, reset_cluster
@@ -95,7 +94,7 @@ class RunnerPool:
     program. It mostly waits after that, so more runs than cores can be active.
     """
 
-    def __init__(self, subject: Subject, cluster: UpOptions, directory: Path, cores: int) -> None:
+    def __init__(self, subject: Subject, cluster: ClusterSpec, directory: Path, cores: int) -> None:
         self.subject = subject
         self.runners: list[Runner] = []
         self.cores = trio.CapacityLimiter(max(2, cores))
@@ -105,7 +104,7 @@ class RunnerPool:
         self.head_start: HeadStart | None = None
         self.spare_clusters: list[Cluster] = []
         """The clusters that were started ahead of time, and have no runner yet."""
-        self._options = cluster
+        self._spec = cluster
         self._stacks: list[ExitStack] = []
         self._stack_of: dict[Cluster, ExitStack] = {}
         self._checks = trio.CapacityLimiter(CHECKS_PER_CORE * max(2, cores))
@@ -165,11 +164,10 @@ class RunnerPool:
 
     async def _start_cluster(self) -> Cluster:
         """Start a cluster that is ready for runs. `shrink_to` or `stop_clusters` stops it."""
-        options = replace(self._options, name=f"explore-{os.getpid()}-{len(self._stacks)}")
+        spec = self._spec.changed(name=f"explore-{os.getpid()}-{len(self._stacks)}")
         self._stacks.append(stack := ExitStack())
-        opened = open_cluster(ClusterSpec(options), Cluster, patience_ms=0)
-        cluster = await trio.to_thread.run_sync(stack.enter_context, opened)
-        await prepare_cluster(cluster, options)
+        cluster = await trio.to_thread.run_sync(stack.enter_context, open_cluster(spec, Cluster, patience_ms=0))
+        await prepare_cluster(cluster, spec)
         await cluster.refresh()
         self._stack_of[cluster] = stack
         return cluster

@@ -14,8 +14,7 @@ from subprocess import DEVNULL
 
 import trio
 
-from brokerdemo.client.client_config import ClientConfig
-from brokerdemo.client.client_config import parse_bootstrap as parse_bootstrap
+from brokerdemo.client.client_config import ClientConfig, parse_bootstrap
 from brokerdemo.client.security_settings import Login
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices, redaction

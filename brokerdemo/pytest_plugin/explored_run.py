@@ -8,12 +8,12 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
 from brokerdemo.client import real_time as time
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.cluster import state_dir
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.destination import DESTINATION
 from brokerdemo.explore.open_transactions import is_time_to_abort, left_open
 from brokerdemo.explore.points import destination_points, points_of
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.clients.request_log_tail import RequestLogTail
 from brokerdemo.harness.control.selected_request import RequestFault
 from brokerdemo.harness.fixtures.synchronous_cluster import Brokers

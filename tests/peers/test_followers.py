@@ -14,7 +14,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench import kafka_peer
-from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api import reassignments
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic

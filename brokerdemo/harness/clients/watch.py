@@ -16,7 +16,7 @@ import trio
 from brokerdemo.client import real_time as time
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.commands import only_here
+from brokerdemo.external.requirements import REQUEST_LOGS
 from brokerdemo.harness.clients.request_log_reader import RequestLogs, TopicDeletion
 from brokerdemo.harness.clients.request_log_tail import request_log_sizes
 from brokerdemo.harness.observation.observer import ClusterObserver, DefaultTimeout
@@ -47,7 +47,7 @@ class WatchStart:
     @classmethod
     async def now(cls, cluster: ClusterObserver) -> "WatchStart":
         await cluster.refresh()
-        positions = {} if cluster.external else request_log_sizes(cluster.place)
+        positions = {} if cluster._lacks(REQUEST_LOGS) else request_log_sizes(cluster.place)
         return cls(time.monotonic_ns(), await cluster.now(), positions)
 
     def as_json(self) -> dict[str, Any]:
@@ -364,8 +364,7 @@ class Watch(AbstractAsyncContextManager[Seen]):
 
     async def __aenter__(self) -> Seen:
         self._start = await WatchStart.now(self._cluster)
-        if self._cluster.external:
-            raise only_here("the request logs of the brokers")
+        self._cluster._require(REQUEST_LOGS, "the request logs of the brokers")
         return self.seen
 
     async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:

@@ -16,7 +16,7 @@ from tests.brokerdemo.cli.passed_arguments import Passed, _project, passed  # no
 COMMANDS = {
     "up -d {}": "kafka_version",
     "run {} -- true": "kafka_version",
-    "explore true --topic orders {}": "cluster.kafka_version",
+    "explore true --topic orders {}": "cluster.options.kafka_version",
     "certify true {}": "cluster.options.kafka_version",
     "scenario run kill_master {}": "kafka_version",
 }

@@ -80,7 +80,7 @@ def below(prefix: str, table: dict[str, dict[str, Any]]) -> dict[str, dict[str, 
     return {option: {f"{prefix}.{path}": value for path, value in row.items()} for option, row in table.items()}
 
 
-EXPLORE = below("cluster", LISTENERS) | {
+EXPLORE = below("cluster.options", LISTENERS) | {
     "--once": {"subject.plan.once": True},
     "--ordered": {"subject.plan.ordered": True},
     "--strict": {"strict": True, "subject.plan.strict": True},

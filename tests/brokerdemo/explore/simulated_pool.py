@@ -1,12 +1,12 @@
 """A pool of runners that simulates its runs."""
 
-from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.controls import Controls
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.plan import Plan
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from tests.brokerdemo.explore.simulated_service import ORDERS, Service
 
 
@@ -31,7 +31,7 @@ class SimulatedPool:
 async def calibrated(work, *, command="app", control_fails=True, **options):
     plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, **options)
     subject, clean = Subject(command=command, plan=plan, check="check" if plan.has_check else ""), CleanRuns(plan)
-    exploration = Exploration(subject=subject, clean=clean, cluster=UpOptions(), directory=None)
+    exploration = Exploration(subject=subject, clean=clean, cluster=ClusterSpec(), directory=None)
     pool = SimulatedPool(subject, clean, work, control_fails)
     await Controls(pool, clean, exploration.notes).establish_baseline()
     return exploration, pool

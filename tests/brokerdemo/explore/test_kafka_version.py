@@ -4,6 +4,7 @@ import pytest
 
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore import report
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from tests.brokerdemo.explore.simulated_pool import calibrated
 
 
@@ -27,6 +28,6 @@ async def test_version_2_of_the_transaction_protocol_is_listed(software, end_txn
         service.work()
 
     exploration, _ = await calibrated(work)
-    exploration.cluster = UpOptions(kafka_version=kafka_version)
+    exploration.cluster = ClusterSpec(UpOptions(kafka_version=kafka_version))
     not_tried = report.as_json(exploration)["not_tried"]
     assert ("Kafka 4's transaction protocol (--kafka-version 4)" in not_tried) is is_listed

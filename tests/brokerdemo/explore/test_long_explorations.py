@@ -113,7 +113,7 @@ def test_the_password_of_sasl_is_not_saved(interrupted):
     with pytest.raises(ClusterError, match="--sasl is missing"):
         resumed_exploration(Options(), str(interrupted.directory))
     resumed, _ = resumed_exploration(Options(sasl="ada:sesame"), str(interrupted.directory))
-    assert resumed.cluster.sasl == "ada:sesame"
+    assert resumed.cluster.options.sasl == "ada:sesame"
 
 
 @pytest.mark.parametrize("folder", [".", "missing", "orders.txt"])

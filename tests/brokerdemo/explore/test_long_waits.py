@@ -4,10 +4,10 @@ from itertools import chain, repeat
 
 import pytest
 
-from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore import failure_details
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.exploration import Exploration, _Explorer
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.kafka.request_faults import Point
 from tests.brokerdemo.explore.simulated_service import Service, clean_runs, idle_for
 from tests.brokerdemo.explore.simulated_shapes import Api, api
@@ -55,7 +55,7 @@ async def explored(tmp_path, program, delays_s, *, are_chosen=False):
         clean, simulation = clean_runs(lambda service: service.work(skip=skip), has_check=program is sink), Service
     subject, delays_s, waits_s = Subject(command="app", plan=clean.plan), chain(delays_s, repeat(delays_s[-1])), []
     exploration = Exploration(
-        subject=subject, clean=clean, cluster=UpOptions(), directory=tmp_path, are_chosen=are_chosen
+        subject=subject, clean=clean, cluster=ClusterSpec(), directory=tmp_path, are_chosen=are_chosen
     )
     exploration.spare_s = 0
     explorer = _Explorer(exploration, lambda _: None)

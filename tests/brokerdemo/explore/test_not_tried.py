@@ -1,7 +1,5 @@
 """`explore` lists the faults for which it has no points as not tried, if they could affect the program."""
 
-from dataclasses import replace
-
 import pytest
 
 from brokerdemo.explore import report
@@ -28,7 +26,7 @@ async def test_authentication_the_controller_and_idle_connections_are_listed(app
         service.work()
 
     exploration, _ = await calibrated(work)
-    exploration.cluster = replace(exploration.cluster, sasl="alice:secret" if applies else "")
+    exploration.cluster = exploration.cluster.changed(sasl="alice:secret" if applies else "")
     not_tried = " ".join(report.as_json(exploration)["not_tried"])
     assert ("NOT_CONTROLLER" in not_tried) == applies
     assert ("SASL_AUTHENTICATION_FAILED" in not_tried) == applies

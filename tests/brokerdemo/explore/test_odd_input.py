@@ -6,8 +6,8 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from brokerdemo.client.admin import connected
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.explore.odd_input import write_odd_input
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.kafka.request_faults import Action
 

@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from brokerdemo.client.admin import connected
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
@@ -21,7 +22,6 @@ from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.zookeeper.interference import UNAWARE_S
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.points import zookeeper_points
-from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.harness.observation.convergence import converged, observe

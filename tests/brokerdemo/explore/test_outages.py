@@ -141,7 +141,7 @@ def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption(project):
     exploration.outcomes = [described(exploration.outcome(exploration.points[0], evidence, service.run, ""))]
     save_progress(exploration, options)
     resumed, _ = resumed_exploration(Options(), str(exploration.directory))
-    assert resumed.cluster.session_timeout_ms == 7000
+    assert resumed.cluster.options.session_timeout_ms == 7000
     assert report.conclusion(resumed)[-1] == (
         "verdict    passed, with 1 warning: it exits if a failover takes 10s, as on Apache Kafka; "
         "check delivery.timeout.ms"

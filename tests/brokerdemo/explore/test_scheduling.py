@@ -8,7 +8,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import Code
 from brokerdemo.explore import capacity, exploration, runner_pool
@@ -19,6 +18,7 @@ from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.outcomes import Status
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.run_states import Step
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.judge.verdict import Verdict
 from tests.brokerdemo.explore.simulated_service import ORDERS, Service
 
@@ -101,7 +101,7 @@ def explored(monkeypatch, tmp_path):
         plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, has_check=has_setup, has_setup=has_setup)
         result = Exploration(
             subject=Subject(command="app", plan=plan, setup="setup" if has_setup else ""), clean=CleanRuns(plan),
-            cluster=UpOptions(), directory=tmp_path, cores=2, **{"jobs": USUAL_JOBS, **dict(options)},
+            cluster=ClusterSpec(), directory=tmp_path, cores=2, **{"jobs": USUAL_JOBS, **dict(options)},
         )  # fmt: skip
         explorer = exploration._Explorer(result, lambda _: None)
         vars(explorer.pool).update(database, clean=result.clean)
