@@ -167,6 +167,22 @@ def run(
 
     Each run starts a new cluster. Exits with code 10 if an assertion or a threshold fails, and with code 11 if a
     scenario could not run.
+    \f
+    A scenario cannot run if, for example, the brokers reject one of its `settings`. The exit code is also 11 if the
+    cluster could not be healed afterwards. Besides the metrics, `result.json` records the machine's load.
+
+    Args:
+        NAME|FILE: A name selects the scenario with that name, or else all scenarios in the file with that name.
+            Scenarios in `./scenarios` come before the built-in ones. `FILE::NAME` selects one scenario of a file.
+        --out: The run replaces earlier results there, and refuses to replace any other file.
+        --on: The cluster keeps the topics that the scenario has created.
+        --like-kafka: A `session_timeout` or `certificates` that the scenario declares still applies.
+        --dry-run: Exits with 11 if the real run certainly would, because the cluster is unfit, an ACL is missing, a
+            declared topic or setting is invalid, or a stop would be refused. If the scenario names its brokers by id,
+            as in `kill(2)`, only those brokers count. Otherwise any broker that must not be stopped counts as a
+            refusal. Unless the scenario declares `away=2`, only consecutive kills are certain to overlap, because
+            Kubernetes may restart a broker during a wait, and a loop may end early. If stops that may overlap would be
+            refused, the dry run says `MAY BE REFUSED`, and exits with 0.
     """
     from brokerdemo.scenario import declare, runner
     from brokerdemo.scenario.thresholds import ThresholdError

@@ -58,8 +58,14 @@ def brokers(
 ) -> Iterator["Brokers"]:
     """A running, healthy cluster, as a `Brokers` object.
 
-    Configure it with `@pytest.mark.brokers(...)`. Tests with the same marker arguments share a cluster. After each test
-    the cluster is healed, and its topics, consumer groups and settings are restored.
+    Configure it with `@pytest.mark.brokers(...)`. Tests with the same marker arguments share a cluster.
+
+    After each test, the fixture restores every setting, heals all faults, deletes new topics and consumer groups,
+    removes added brokers, gives brokers their old ports back, and empties the initial topics. If the cluster cannot
+    recover, the test fails. The next test then gets a new cluster, as it does after a test that has removed a broker.
+
+    Tests with `isolate=False` share a cluster that isolated tests do not use. With `--brokers-bootstrap`, all tests use
+    that one external cluster.
     """
     shape = _shape_of(request.node.get_closest_marker("brokers"), brokers_arguments)
     if uses_session := may_request(request, "session_brokers"):
@@ -95,7 +101,15 @@ def session_brokers(
 
     The cluster is healed after each test that depends on this fixture. Topics and consumer groups that existed before
     the test are kept, including their records, and so are the internal topics and all transactional ids. Tests that
-    do not depend on this fixture get another cluster, so they stay isolated, unless `advertise` has a fixed port.
+    do not depend on this fixture get another cluster, unless the cluster is external or `advertise` has a fixed port.
+
+    Because the internal topics are kept, only the first test waits for a coordinator. `__consumer_offsets` is still
+    deleted after a test that changes that topic or a cluster setting, adds a broker, or leaves a transaction open,
+    unless your fixture has a consumer group. A test can choose that topic's size with `configure` or `create_topic`.
+
+    A test may also request your fixture with `request.getfixturevalue("shop")`, or by a name from `parametrize`. The
+    plugin looks for the name in the test's source, so it misses a name that a function or a global variable provides.
+    Such a test fails until you add `session_brokers` to its arguments.
     """
     _broker_clusters.session_shape = _shape_of(None, brokers_arguments)
     found = _cluster_of(_broker_clusters.session_shape, _broker_clusters, uses_session=True)

@@ -600,7 +600,9 @@ class Cluster(ClusterObserver):
             id_field: The JSON field that links an output record to its input record. Inferred by default.
             group: The consumer group of the service under test. Inferred by default.
             drain: A timeout, such as `"60s"`. The end of the block waits that long for the output of every input, and
-                raises `AssertionError` unless the verdict is "passed". It needs `expect`.
+                raises `AssertionError` unless the verdict is "passed". It needs `expect`. Without `drain`, clients
+                have 15 s to deliver the records that they have sent. Inputs without an output are then named in the
+                verdict and counted in `unprocessed`, but fail nothing.
         """
         self.watches.append(Watch(self, expect, id_field=id_field, group=group, drain=drain))
         return self.watches[-1]

@@ -187,7 +187,8 @@ class ClusterObserver:
         Args:
             holds: The condition, which may be async. If it has a parameter, it receives the current `View`.
             what: Describes the condition in the error message "waited 10s for ...".
-            within: The timeout.
+            within: The timeout. With Kafka's defaults, it is at least seven session timeouts (63 s). Only the blocking
+                `brokers.until` keeps a shorter timeout that you pass, and only if `holds` has no parameter.
 
         Raises:
             NotInTime: If the timeout expires.
