@@ -115,7 +115,9 @@ class _Elector:
             intact_since=self._intact_since,
             is_internal=topic in INTERNAL_TOPICS,
         )
-        if not (self._has_eligible_leaders and eligible_leaders.applies_to(state)):
+        # If even the controller's own registration is gone, only the partition shows which rule the brokers have.
+        has_eligible_leaders = self._has_eligible_leaders if self._live else state.elr is not None
+        if not (has_eligible_leaders and eligible_leaders.applies_to(state)):
             new = elect(unclean=unclean, forced=forced)
             return new, (unclean or forced) and new is not None and new.leader != NO_LEADER and new != elect()
 

@@ -240,3 +240,11 @@ def test_a_partition_that_went_offline_without_the_switch_waits_for_its_last_isr
     cluster.apply("start 2")
     assert cluster.state.leader == NO_LEADER
     assert cluster.apply("start 1", "kill 2", "kill 3") == "1/1/3/"
+
+
+def test_without_the_switch_a_controller_that_sees_no_broker_stores_no_eligibility() -> None:
+    cluster = Cluster(TopicSettings(2), is_like_kafka=False)
+    cluster.apply("kill 3", "kill 2", "kill 1")
+    cluster._run_controller(None)  # its own registration was deleted, and it has not resigned yet
+    assert cluster.state.leader == NO_LEADER
+    assert cluster.state.last_leader is None
