@@ -1,4 +1,6 @@
-"""Counts with their nouns, for messages."""
+"""Counts with their nouns, and lists of names, for messages."""
+
+from collections.abc import Iterable, Sequence
 
 
 def plural(count: int, noun: str, plural_form: str | None = None) -> str:
@@ -15,3 +17,15 @@ def plural(count: int, noun: str, plural_form: str | None = None) -> str:
 def noun_for(count: int, noun: str, plural_form: str | None = None) -> str:
     """Return the form of a noun that fits a count, for a list such as `brokers 1, 2` that does not show the count."""
     return noun if count == 1 else plural_form or f"{noun}s"
+
+
+def some(names: Iterable[object], most: int = 4) -> str:
+    """Join up to `most` names and count the rest, as in `demo/0, demo/1 and 3 more`."""
+    known = [str(name) for name in names]
+    return ", ".join(known[:most]) + (f" and {len(known) - most} more" if len(known) > most else "")
+
+
+def listed(names: Sequence[object], conjunction: str = "and") -> str:
+    """Join names as in English: `1, 2 and 3`."""
+    *first, last = map(str, names) if names else [""]
+    return f"{', '.join(first)} {conjunction} {last}" if first else last

@@ -16,7 +16,7 @@ def definition_of(function: Any) -> Definition | None:
         return None
     for node in nodes_of(code.co_filename):
         if isinstance(node, Definition) and node.name == code.co_name:
-            first_line = min(one.lineno for one in (node, *node.decorator_list))
+            first_line = min(part.lineno for part in (node, *node.decorator_list))
             if first_line == code.co_firstlineno:
                 return node
     return None

@@ -290,7 +290,9 @@ class Worker:
     def advertising(self, endpoints: Endpoints) -> "Worker":
         """Return this registration with other addresses for clients. The address for brokers stays the same."""
         implied = replace(self, endpoints={}).address
-        return replace(self, endpoints={name: one for name, one in endpoints.items() if one != implied(name)})
+        return replace(
+            self, endpoints={name: endpoint for name, endpoint in endpoints.items() if endpoint != implied(name)}
+        )
 
     def encode(self) -> bytes:
         endpoints = format_endpoints(self.endpoints)
@@ -542,7 +544,7 @@ class PartitionState:
         """Return the state with this ISR and its broker epochs. Replicas that leave the ISR go to `former_isr`."""
         rank = 1 + max((member.rank for member in self.former_isr.values()), default=0)
         leaving = {b: FormerMember(self.broker_epochs.get(b, -1), self.leader_epoch, rank) for b in self.isr}
-        former = {b: one for b, one in {**self.former_isr, **leaving}.items() if b in replicas and b not in isr}
+        former = {b: member for b, member in {**self.former_isr, **leaving}.items() if b in replicas and b not in isr}
         return replace(self, isr=isr, broker_epochs=epochs, former_isr=former)
 
     def last_in_sync_epoch(self, broker: int) -> int:

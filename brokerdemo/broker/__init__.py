@@ -5,7 +5,7 @@ Start with `main.py`, which builds and starts the components. The four ideas of 
     membership/    registers the broker under /workers, and fences it while that registration is in doubt
     election/      competes for /master
     config/        follows the settings under /config
-    reassignment/  runs the controller, which elects leaders and moves replicas when membership changes
+    controller/    runs the controller, which elects leaders and reassigns replicas when membership changes
 
 The other folders make it a Kafka broker:
 

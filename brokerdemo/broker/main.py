@@ -36,6 +36,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.config.config_znodes import read_config
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.config.settings_watch import ConfigWatch
+from brokerdemo.broker.controller.controller_loop import ControllerLoop
 from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
 from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.coordinators.transaction_coordinator_service import (
@@ -55,7 +56,6 @@ from brokerdemo.broker.membership.registration import (
 )
 from brokerdemo.broker.membership.watchdog import Watchdog
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache
-from brokerdemo.broker.reassignment.controller_loop import ControllerLoop
 from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.replicas.stray_logs import delete_stray_logs

@@ -36,15 +36,17 @@ class Comparison:
         self._originals: dict[TopicRecord, TopicRecord] = {}
         references = self._references(-1)
         self.method = (
-            " and ".join(dict.fromkeys(one.method for one in references))
-            if all(one.method for one in references)
+            " and ".join(dict.fromkeys(reference.method for reference in references))
+            if all(reference.method for reference in references)
             else ""
         )
         self.shows_duplicates = all(reference.shows_duplicates for reference in references)
         self.is_counted = any(reference.compare([]).is_counted for reference in references)
         self.final = self._differences(references, self._outputs[: run.stages[-1].written])
         if self.final.is_wrong:  # it may have written the rest when it was stopped
-            self.final = min(self.final, self._differences(references, self._outputs), key=lambda one: one.is_wrong)
+            self.final = min(
+                self.final, self._differences(references, self._outputs), key=lambda difference: difference.is_wrong
+            )
 
     def at(self, stage: int) -> Differences:
         return self._differences(self._references(stage), self._outputs[: self._run.stages[stage].written])
@@ -97,6 +99,8 @@ def _is_too_high(wrong: WrongContent, difference: Difference) -> bool:
     """Return whether a record differs only in numbers that are higher, as a total does after a repeated input."""
     changes = changed_fields(*wrong, difference.compared)
     try:
-        return bool(changes) and all(float(one.content or "") > float(one.clean_content or "") for one in changes)
+        return bool(changes) and all(
+            float(change.content or "") > float(change.clean_content or "") for change in changes
+        )
     except ValueError:
         return False

@@ -262,7 +262,10 @@ class CountingJudge:
     async def used(self) -> Used:
         ledger, group = self.ledger, self._traffic.group
         outputs = (
-            one for topic in self._options.output_topics for one in reversed(ledger.outputs_ns) if one.topic == topic
+            output
+            for topic in self._options.output_topics
+            for output in reversed(ledger.outputs_ns)
+            if output.topic == topic
         )
         partition, last_input = next(outputs).topic_partition, next(reversed(ledger.inputs_ns))
         used = used_in(self._deployment.history) if self._deployment.has_request_logs else Used(partition, -1, None)

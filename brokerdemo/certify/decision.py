@@ -209,7 +209,7 @@ class _Decision:
         differences = [*(comparison.at(fault.number) for fault in self._faults[:-1]), final]
         lost = _by_stage([difference.missing for difference in differences])
         twice = _by_stage([difference.twice for difference in differences])
-        is_wrong_since = [*accumulate((bool(one.changed) for one in reversed(differences)), min)][::-1]
+        is_wrong_since = [*accumulate((bool(difference.changed) for difference in reversed(differences)), min)][::-1]
         first_wrong = is_wrong_since.index(True) if final.changed else len(differences)
         for outcome in filter(None, (stage.outcome for stage in run.stages)):  # the comparison covers them all
             assert outcome.count is not None

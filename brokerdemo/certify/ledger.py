@@ -114,7 +114,7 @@ class Ledger:
     @property
     def has_matches(self) -> bool:
         """True if each item of `writes` has an output that belongs to some input."""
-        return all(any(match.outputs for match in one.matching.matches) for one in self._matched())
+        return all(any(match.outputs for match in matched.matching.matches) for matched in self._matched())
 
     def missing(self, until_ns: float = inf) -> list[TopicRecord]:
         """Return the open inputs from before `until_ns` that lack an output so far."""
@@ -131,12 +131,14 @@ class Ledger:
         required = {record for match in self._matched()[0].matching.matches for record in match.inputs}
         inputs = required.intersection(self.inputs_between(since_ns))
         answered = inputs.difference(self.missing())
-        return len(answered) >= at_least and {one.partition for one in answered} == {one.partition for one in inputs}
+        return len(answered) >= at_least and {record.partition for record in answered} == {
+            record.partition for record in inputs
+        }
 
     @property
     def is_exact(self) -> bool:
         """True if each output names one input, so that a later output cannot be taken for a missing one."""
-        return all(len(match.inputs) == 1 for one in self._matched() for match in one.matching.matches)
+        return all(len(match.inputs) == 1 for matched in self._matched() for match in matched.matching.matches)
 
     def learn(self, sample: Sequence[TopicRecord], kinds: int) -> None:
         """Note how many outputs an input has, from finished inputs that have met no fault.
@@ -180,7 +182,7 @@ class Ledger:
             assigned = requirement.outputs_by_input()
             for record in filter(assigned.get, inputs):
                 outputs.update(assigned[record])
-                waits_ns.append(min(self.outputs_ns[one] for one in assigned[record]) - self.inputs_ns[record])
+                waits_ns.append(min(self.outputs_ns[output] for output in assigned[record]) - self.inputs_ns[record])
             for match in requirement.matching.matches:
                 duplicates += duplicates_in(match, requirement.per_input)
                 has_surplus |= 1 < len(match.inputs) < len(match.outputs)

@@ -153,7 +153,9 @@ def short_form(
         adapts_rate=not given.feed_per_s,
     )
     _check_short_form(options)
-    expect = [Expectation(one, options.reads, given.id_field or None, given.group or None) for one in options.writes]
+    expect = [
+        Expectation(topic, options.reads, given.id_field or None, given.group or None) for topic in options.writes
+    ]
     return replace(options, expect=tuple(expect) if inputs else ())
 
 

@@ -232,7 +232,7 @@ class Outcome:
             "lost": sum(batch.records for batch in findings.lost),
             "given_up": sum(batch.records for batch in findings.given_up),
             "skipped": sum(map(len, findings.skipped.values())),
-            "not_copied": sum(len(one.gone) + len(one.at_risk) for one in findings.comparisons),
+            "not_copied": sum(len(comparison.gone) + len(comparison.at_risk) for comparison in findings.comparisons),
             "missing": self.missing,
             "exit_code": self.exit_code,
             "notes": self.notes(),

@@ -25,7 +25,9 @@ async def separate_output_leader(cluster: Cluster, admin: AdminClient, used: Use
     view, (topic, number) = await cluster.refresh(), used.partition
     if not used.is_output:
         return False
-    matching_inputs = [one for one in used.inputs if one.partition == number % len(view.topic(one.topic))]
+    matching_inputs = [
+        position for position in used.inputs if position.partition == number % len(view.topic(position.topic))
+    ]
     busy = {used.coordinator, *(view.leader(*partition) for partition in matching_inputs)}
     if cluster.external:
         busy.add(view.controller)  # the loss of Kafka's active controller would add an election of the quorum
@@ -55,8 +57,8 @@ async def kept_off(cluster: Cluster, admin: AdminClient, broker: int, topics: Co
     during, after = {}, {}
     for key in (TopicPartition(topic, number) for topic in topics for number in view.topic(topic)):
         replicas = view.replicas(*key)
-        others = [one for one in replicas if one != broker]
-        spare = [one for one in view.live if one not in replicas][:1]
+        others = [other for other in replicas if other != broker]
+        spare = [other for other in view.live if other not in replicas][:1]
         if broker in replicas and len(others + spare) >= min(len(replicas), int(min_isr.get(key.topic, 1))):
             during[key], after[key] = others + spare, [*others, broker]
     await _reassign(cluster, admin, during)

@@ -121,7 +121,9 @@ class Report:
                 yield f"hint     {hint}"
         for warning in self._portability_warnings:
             yield f"{self.paint('warning', 'warn')}  {warning}"
-        if rates := [one.fed_per_s for one in tried if one.fed_per_s and one.fed_per_s < options.feed_per_s]:
+        if rates := [
+            outcome.fed_per_s for outcome in tried if outcome.fed_per_s and outcome.fed_per_s < options.feed_per_s
+        ]:
             yield f"note     it lagged without a fault, so it got {rates[0]:.1f} inputs a second"
         if self._is_throttled:
             yield f"{self.paint('warning', 'warn')}  {THROTTLED}"
@@ -178,7 +180,7 @@ class Report:
     def _unseen(self) -> Iterator[str]:
         """Yield what a pass does not cover."""
         options = self.options
-        if options.cluster.external and (skipped := [one.fault for one in self.outcomes if one.skipped]):
+        if options.cluster.external and (skipped := [outcome.fault for outcome in self.outcomes if outcome.skipped]):
             yield f"{' and '.join(skipped)} could not be tried"
         if any(outcome.is_left_to_check for outcome in self.outcomes):
             yield "only the check has judged its outputs"
@@ -199,8 +201,10 @@ class Report:
             "command": self.options.command,
             "survived": self.verdict is Verdict.PASSED,
             "verdict": self.verdict.value,
-            "faults": [one.as_json() | unknown for one in self._tried],
-            "skipped_faults": [{"fault": one.fault, "why": one.skipped} for one in self.outcomes if one.skipped],
+            "faults": [outcome.as_json() | unknown for outcome in self._tried],
+            "skipped_faults": [
+                {"fault": outcome.fault, "why": outcome.skipped} for outcome in self.outcomes if outcome.skipped
+            ],
             "warnings": [warning._asdict() for warning in self._portability_warnings],
             "outage_warning": on_outages(self.outcomes) or None,
             "unseen": list(self._unseen()),
@@ -213,7 +217,7 @@ class Report:
         """Return the result of the fixture."""
         counts = [outcome.count for outcome in self._tried if outcome.count]
         shows_duplicates = all(outcome.shows_duplicates for outcome in self._tried)
-        waits_ms = [one.longest_wait_ms for one in self._tried if one.longest_wait_ms is not None]
+        waits_ms = [outcome.longest_wait_ms for outcome in self._tried if outcome.longest_wait_ms is not None]
 
         def total(of: Callable[[Count], int]) -> int | None:
             return sum(map(of, counts)) if counts else None
@@ -226,7 +230,7 @@ class Report:
             duplicates=total(lambda count: len(count.duplicates)) if shows_duplicates else None,
             longest_wait_ms=max(waits_ms, default=None),
             faults={outcome.fault: count for outcome in self._tried if (count := outcome.as_count())},
-            skipped={one.fault: one.skipped for one in self.outcomes if one.skipped},
+            skipped={outcome.fault: outcome.skipped for outcome in self.outcomes if outcome.skipped},
             warnings=[*self._warnings(), *self._unseen(), *map(str, self._portability_warnings)],
         )
 

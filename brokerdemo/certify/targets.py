@@ -18,7 +18,7 @@ def used_in(history: ProgramHistory) -> Used:
         partition=partition,
         coordinator=max((group.coordinator for group in history.routine.groups), default=-1),
         weakest_write=next(iter(weak_writes or newest_first), None),
-        inputs=tuple(one for one in history.progress.positions if one.topic != partition.topic),
+        inputs=tuple(position for position in history.progress.positions if position.topic != partition.topic),
         last_read=history.progress.last_read,
         transaction_coordinator=next((entry.broker for entry in ends), -1),
         is_output=bool(newest_first),

@@ -13,8 +13,9 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import as_model, lines_of, orphan_lines
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
-from brokerdemo.observe.events import JSON, describe_given_up, some
+from brokerdemo.observe.events import JSON, describe_given_up
 from brokerdemo.observe.statements.conditions import offline
+from brokerdemo.plurals import some
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status

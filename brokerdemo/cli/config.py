@@ -97,7 +97,7 @@ def get(
     for line in table_of(settings, screen.look().width):
         screen.out(line)
     _warn_of_rejections(found)
-    if unknown := sorted(found["config"].keys() - {one["name"] for one in settings}):
+    if unknown := sorted(found["config"].keys() - {setting["name"] for setting in settings}):
         screen.warn(f"{found['znode']} also holds {', '.join(unknown)}, which the brokers do not recognize")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
 
@@ -122,9 +122,11 @@ def _warn_of_rejections(found: "ConfigGetReply") -> None:
 
 def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
     """Format the settings as a table, with each description wrapped in the last column."""
-    rows = [(one["name"], one["value"] or "-", one["default"] or "-", one["source"]) for one in settings]
+    rows = [
+        (setting["name"], setting["value"] or "-", setting["default"] or "-", setting["source"]) for setting in settings
+    ]
     table = screen.table(("SETTING", "VALUE", "DEFAULT", "FROM"), rows)
-    descriptions = [one["does"] for one in settings]
+    descriptions = [setting["does"] for setting in settings]
     if max(map(len, table)) > width:  # move the defaults into the descriptions
         table = screen.table(("SETTING", "VALUE", "FROM"), [(name, value, source) for name, value, _, source in rows])
         descriptions = [
@@ -229,11 +231,11 @@ def _write(
     paint = screen.look().paint
     written = (f"{name}={value}" if value is not None else f"{name} unset" for name, value in found["settings"].items())
     screen.out(f"{found['znode']}  " + ("  ".join(written) or "is unchanged"))
-    for one in sorted(found["applied"], key=lambda one: float(one["delay_ms"])):
-        screen.out(f"  broker {one['broker']}  {paint('applied', 'good')} after {one['delay_ms']:.1f} ms")
+    for applied in sorted(found["applied"], key=lambda applied: float(applied["delay_ms"])):
+        screen.out(f"  broker {applied['broker']}  {paint('applied', 'good')} after {applied['delay_ms']:.1f} ms")
     if "warning" in found:
         screen.warn(found["warning"])
-    for key, bad in {one["key"]: one for one in found.get("rejected", ())}.items():
+    for key, bad in {rejected["key"]: rejected for rejected in found.get("rejected", ())}.items():
         screen.warn(f"{found['znode']} also holds {key}={bad['value']!r}, which the brokers reject: {bad['reason']}")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, key)}")
 

@@ -82,7 +82,7 @@ def consume(
     number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count", 0, opt.INT64_MAX)
     if group and partition:
         raise opt.usage("--group and --partition cannot be used together", opt.command("consume", topic, "-g", group))
-    run = _Run(topic, kcat_json if as_json else parse_format(form), most, group)
+    run = _Consumption(topic, kcat_json if as_json else parse_format(form), most, group)
     start = begin_at("--from", begin)
     chosen = None if number is None else [number]
     cluster = kafka_client.find(bootstrap, client_config)
@@ -111,7 +111,7 @@ def begin_at(option: str, text: str) -> Begin:
         raise opt.usage(what, opt.corrected(option, text, "10m")) from None
 
 
-class _Run:
+class _Consumption:
     def __init__(self, topic: str, form: "Format", count: int | None, group: str) -> None:
         self.stopped_by: Interrupted | ReaderGone | None = None
         self._topic = topic

@@ -20,7 +20,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.exercise import texts
-from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, Progress, class_report
+from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, ProgressFile, class_report
 from brokerdemo.exercise.texts import Exercise
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.plurals import noun_for, plural
@@ -66,7 +66,7 @@ def list_(ctx: typer.Context) -> None:
     """List the exercises and the student's progress from ./progress.ndjson, unless a subcommand is given."""
     if ctx.invoked_subcommand is not None:
         return
-    progress, every = Progress(), texts.exercises()
+    progress, every = ProgressFile(), texts.exercises()
     titles = {exercise: _title(exercise) for exercise in every}
     width = max(map(len, titles.values()))
     for exercise in every:
@@ -100,7 +100,7 @@ def begin(
     Asks for your prediction, sets up the files and the cluster, and shows the task. Your progress is saved in
     ./progress.ndjson.
     """
-    exercise, progress, chosen = texts.find(number), Progress(), _seed(seed)
+    exercise, progress, chosen = texts.find(number), ProgressFile(), _seed(seed)
     screen.out(screen.look().paint(f"{exercise.number}. {exercise.title}", "strong"))
     _show(exercise.question)
     _predict(exercise, progress)
@@ -113,7 +113,7 @@ def begin(
     screen.say("check it: brokerdemo exercise check     get a hint: brokerdemo exercise hint")
 
 
-def _predict(exercise: Exercise, progress: Progress) -> None:
+def _predict(exercise: Exercise, progress: ProgressFile) -> None:
     """Prompt for the student's prediction and record it. Skip the prompt if there already is one, or at EOF."""
     letters = list(texts.LETTERS[: len(exercise.choices)])
     _show("\n".join(f"{letter}. {choice.text}" for letter, choice in zip(letters, exercise.choices, strict=True)))
@@ -227,7 +227,7 @@ def _show_end_of(output: Path) -> None:
             screen.say(f"  {line}")
 
 
-def _explain(exercise: Exercise, progress: Progress) -> None:
+def _explain(exercise: Exercise, progress: ProgressFile) -> None:
     """Print the student's prediction, the right answer and the explanation."""
     prediction = progress.of(exercise.name).prediction
     if prediction is not None:
@@ -322,7 +322,7 @@ def report(
     students = []
     for file in files:
         try:
-            students.append(Progress(file))
+            students.append(ProgressFile(file))
         except ClusterError as error:
             if not students and file is files[-1]:
                 raise
@@ -382,9 +382,9 @@ def prove(
     raise typer.Exit(Code.THRESHOLD if failed else Code.OK)
 
 
-def _chosen(word: str) -> tuple[Exercise, Progress]:
+def _chosen(word: str) -> tuple[Exercise, ProgressFile]:
     """Return the exercise with this number or name (default: the last one started), and the student's progress."""
-    progress = Progress()
+    progress = ProgressFile()
     if not word and not progress.names():
         raise ClusterError(Code.USAGE, "no exercise has been started in this folder", "", "brokerdemo exercise 1")
     return texts.find(word or progress.names()[-1]), progress

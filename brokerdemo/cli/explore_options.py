@@ -121,8 +121,14 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
             raise ClusterError(Code.USAGE, "--resume: --sasl is missing", "passwords are not saved", f"{do} --sasl ...")
         options = replace(options, sasl=given.sasl)
     if given.command:  # a saved value may have come from a file or a variable
-        chosen = chosen_behaviour(**{name.replace("-", "_"): one.value for name, one in given.behaviour.items()})
-        found = {name: one for name, one in chosen.items() if name in options.behaviour and name not in given.behaviour}
+        chosen = chosen_behaviour(
+            **{name.replace("-", "_"): setting.value for name, setting in given.behaviour.items()}
+        )
+        found = {
+            name: setting
+            for name, setting in chosen.items()
+            if name in options.behaviour and name not in given.behaviour
+        }
         given = given.with_behaviour(found)
     for name, value in asdict(given).items():
         is_given = given.command or value != defaults[name]

@@ -21,8 +21,8 @@ from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.groups import ListedGroup
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.events import partition_name, some
-from brokerdemo.plurals import plural
+from brokerdemo.observe.events import partition_name
+from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import PartitionKey
 
 Name = Annotated[str, typer.Argument(metavar="GROUP", help="Consumer group id.", show_default=False)]

@@ -20,7 +20,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.api.configs import ConfigSource, DescribeConfigsResourceResult, DescribeConfigsSynonym
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.events import some
+from brokerdemo.plurals import some
 from brokerdemo.settings.assignments import as_changes, as_texts
 
 T = TypeVar("T")
@@ -119,11 +119,11 @@ async def _partitions(admin: AdminClient) -> dict[str, list[dict[str, Any]]]:
     with trio.move_on_after(SOON_S), suppress(KafkaError):  # it needs a controller, and an ACL for the cluster
         moves = await admin.moving()
     topics: dict[str, list[dict[str, Any]]] = {}
-    for (topic, number), one in sorted(partitions.items()):
+    for (topic, number), partition in sorted(partitions.items()):
         move = moves.get((topic, number))
         topics.setdefault(topic, []).append({
-            "partition": number, "leader": one.leader_id, "leader_epoch": one.leader_epoch,
-            "replicas": list(one.replica_nodes), "isr": list(one.isr_nodes),
+            "partition": number, "leader": partition.leader_id, "leader_epoch": partition.leader_epoch,
+            "replicas": list(partition.replica_nodes), "isr": list(partition.isr_nodes),
             "adding": move.adding_replicas if move else [], "removing": move.removing_replicas if move else [],
         })  # fmt: skip
     return topics
@@ -146,7 +146,7 @@ async def wait_led(admin: AdminClient, name: str, count: int, within_ms: float |
 
     async def check() -> str:
         _, partitions = await admin.cluster()
-        led = sum(topic == name and one.leader_id >= 0 for (topic, _), one in partitions.items())
+        led = sum(topic == name and partition.leader_id >= 0 for (topic, _), partition in partitions.items())
         return "" if led >= count else "a leader for each partition"
 
     if unmet := await wait_until(None, check, Timeout(within_ms, LED_WITHIN_MS)):
@@ -187,10 +187,13 @@ async def _config_get(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, 
     is_cluster = scope.startswith("cluster")
     # For the cluster, Kafka lists only the settings that are set. A broker's list has all of them.
     described = f"broker:{(await admin.cluster())[0].brokers[0].node_id}" if is_cluster else scope
-    settings = [one for one in await admin.settings(described) if (one.name == key if key else one.documentation)]
+    settings = await admin.settings(described)
+    settings = [setting for setting in settings if (setting.name == key if key else setting.documentation)]
     if key and not settings:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"{key} is not a setting of {scope}")
-    rows = [_described(one, is_cluster=is_cluster) for one in sorted(settings, key=lambda one: one.name)]
+    rows = [
+        _described(setting, is_cluster=is_cluster) for setting in sorted(settings, key=lambda setting: setting.name)
+    ]
     config = await _own_settings(admin, scope)
     return {"scope": scope, "znode": scope, "version": None, "config": config, "settings": rows}
 
@@ -199,10 +202,10 @@ def _described(setting: DescribeConfigsResourceResult, *, is_cluster: bool) -> d
     """Return the row of a setting. The cluster's row skips a value that is set only for the described broker."""
     value, source = setting.value, setting.config_source
     if is_cluster and source == ConfigSource.BROKER:
-        inherited = (one for one in setting.synonyms if one.source != ConfigSource.BROKER)
+        inherited = (synonym for synonym in setting.synonyms if synonym.source != ConfigSource.BROKER)
         synonym = next(inherited, DescribeConfigsSynonym(name=setting.name, value=None, source=ConfigSource.DEFAULT))
         value, source = synonym.value, synonym.source
-    default = next((one.value for one in setting.synonyms if one.source == ConfigSource.DEFAULT), None)
+    default = next((synonym.value for synonym in setting.synonyms if synonym.source == ConfigSource.DEFAULT), None)
     return {
         "name": setting.name, "value": value or "", "default": default or "",
         "source": SOURCES.get(source, "default"), "does": setting.documentation or "",

@@ -26,8 +26,7 @@ from brokerdemo.kafka.api.metadata import MetadataResponseTopic
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.observe.events import some
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from coordination.text_files import LineSplitter, TextFileError
 
 CHUNK_BYTES = 1 << 16
@@ -100,7 +99,7 @@ def produce(
     )
     within_ms = opt.duration_ms(within, "--within")
     number = opt.whole_if_given(partition, "--partition")
-    run = _Run(topic, record_of, number, delimiter if key is None else "", binary=binary)
+    run = _Production(topic, record_of, number, delimiter if key is None else "", binary=binary)
     cluster = kafka_client.find(bootstrap, client_config)
     kafka_client.run(lambda: run.main(cluster, inf if within_ms is None else within_ms / 1000))
     run.finish(as_json=as_json)
@@ -124,7 +123,7 @@ def _read_stdin() -> bytes:
         raise opt.usage(f"stdin cannot be read: {error.strerror}", "brokerdemo produce TOPIC < FILE") from None
 
 
-class _Run:
+class _Production:
     """The state of one `produce` command. Lines without `expected_delimiter` are counted for a warning."""
 
     def __init__(

@@ -25,9 +25,9 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.api.metadata import MetadataResponsePartition
 from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.events import partition_name, some
+from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.fault_kinds import processes_are
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import PartitionKey
 from coordination.text_files import FILE_BYTES_MAX, TextFileError, decode, parse_json, read_bytes, read_stream
 

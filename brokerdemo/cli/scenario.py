@@ -53,11 +53,11 @@ def list_(as_json: opt.Json = False) -> None:
             # One broken file must not hide the others.
             screen.warn(f"{error.what}: {error.why}")
     if as_json:
-        screen.emit({"scenarios": [_described(one) for one in found]}, schema="brokerdemo.scenarios/1")
+        screen.emit({"scenarios": [_described(scenario) for scenario in found]}, schema="brokerdemo.scenarios/1")
         return
-    width = max((len(one.name) for one in found), default=0)
-    for one in found:
-        screen.out(f"{screen.look().paint(one.name.ljust(width), 'strong')}  {one.title}")
+    width = max((len(scenario.name) for scenario in found), default=0)
+    for scenario in found:
+        screen.out(f"{screen.look().paint(scenario.name.ljust(width), 'strong')}  {scenario.title}")
 
 
 def show(
@@ -67,43 +67,44 @@ def show(
     """Show a scenario's description, cluster and thresholds."""
     from brokerdemo.scenario.declare import find
 
-    for one in find(name):
+    for scenario in find(name):
         if as_json:
-            screen.emit(_described(one), schema="brokerdemo.scenario/1")
+            screen.emit(_described(scenario), schema="brokerdemo.scenario/1")
             continue
-        screen.out(screen.look().paint(one.name, "strong") + f"   {_needs(one)}, seed {one.seed}")
-        screen.document(f"\n{one.doc}\n")
-        for threshold in one.thresholds:
+        screen.out(screen.look().paint(scenario.name, "strong") + f"   {_needs(scenario)}, seed {scenario.seed}")
+        screen.document(f"\n{scenario.doc}\n")
+        for threshold in scenario.thresholds:
             screen.out(f"  {threshold.metric:<18}{threshold.expr}")
-        for threshold in one.external_thresholds:
+        for threshold in scenario.external_thresholds:
             screen.out(f"  {threshold.metric:<18}{threshold.expr}   on an external cluster")
-        screen.document(f"\n  {one.file}\n  run it: brokerdemo scenario run {one.name}")
+        screen.document(f"\n  {scenario.file}\n  run it: brokerdemo scenario run {scenario.name}")
 
 
-def _described(one: "Scenario") -> dict[str, object]:
+def _described(scenario: "Scenario") -> dict[str, object]:
     return {
-        "name": one.name,
-        "title": one.title,
-        "doc": one.doc,
-        "file": str(one.file),
-        "brokers": one.brokers,
-        "topics": one.topic_flags,
-        "session_timeout_ms": one.session_timeout_ms,
-        "certificates": one.certificates,
-        "like_kafka": one.like_kafka,
-        "repeat": one.repeat,
-        "seed": one.seed,
-        "thresholds": [{"metric": t.metric, "expr": t.expr} for t in one.thresholds],
-        "external_thresholds": [{"metric": t.metric, "expr": t.expr} for t in one.external_thresholds],
-        "metrics": dict(one.metrics),
+        "name": scenario.name,
+        "title": scenario.title,
+        "doc": scenario.doc,
+        "file": str(scenario.file),
+        "brokers": scenario.brokers,
+        "topics": scenario.topic_flags,
+        "session_timeout_ms": scenario.session_timeout_ms,
+        "certificates": scenario.certificates,
+        "like_kafka": scenario.like_kafka,
+        "repeat": scenario.repeat,
+        "seed": scenario.seed,
+        "thresholds": [{"metric": t.metric, "expr": t.expr} for t in scenario.thresholds],
+        "external_thresholds": [{"metric": t.metric, "expr": t.expr} for t in scenario.external_thresholds],
+        "metrics": dict(scenario.metrics),
     }
 
 
-def _needs(one: "Scenario") -> str:
-    topics = ", ".join(f"{t.name} {t.partitions}x{t.rf}" for t in one.topics) or "no topic"
-    sure = "" if one.certificates else ", no certificates"
-    kafka = f", {'like ' if one.like_kafka else ''}Kafka {one.kafka_version}" if one.kafka_version else ""
-    return f"{plural(one.brokers, 'broker')}, {topics}, session {one.session_timeout_ms} ms{sure}{kafka}"
+def _needs(scenario: "Scenario") -> str:
+    topics = ", ".join(f"{t.name} {t.partitions}x{t.rf}" for t in scenario.topics) or "no topic"
+    sure = "" if scenario.certificates else ", no certificates"
+    like = "like " if scenario.like_kafka else ""
+    kafka = f", {like}Kafka {scenario.kafka_version}" if scenario.kafka_version else ""
+    return f"{plural(scenario.brokers, 'broker')}, {topics}, session {scenario.session_timeout_ms} ms{sure}{kafka}"
 
 
 @opt.with_option_groups
@@ -203,7 +204,7 @@ def run(
         external=external_flags.parse(),
         self_test=self_test,
     )
-    found = [one for name in names for one in declare.find(name)]
+    found = [scenario for name in names for scenario in declare.find(name)]
     if on or bootstrap:
         option = "--on" if on else "--bootstrap"
         external_options.refuse_for_running_cluster(option, kafka_version=kafka_version, like_kafka=like_kafka)
@@ -211,7 +212,7 @@ def run(
         found = _with_behaviour(found, kafka_version, like_kafka)
     if dry_run and wanted.external is not None:
         runs = 1 if self_test or wanted.only_run else wanted.repeat
-        raise typer.Exit(max([_dry_run(one, wanted.external, runs, as_json) for one in found], default=0))
+        raise typer.Exit(max([_dry_run(scenario, wanted.external, runs, as_json) for scenario in found], default=0))
     codes = []
     results: list[Result] = []
     if junit:
@@ -220,10 +221,10 @@ def run(
         # Only a run can say in which state it has left an external cluster.
         left = "" if bootstrap else f"; the scenario's cluster is {'as it was' if on else 'gone'}"
         with cleaning_up_first(f"\nStopped{left}."):
-            for one in found:
+            for scenario in found:
                 if len(found) > 1 and wanted.out:
-                    wanted = replace(wanted, out=Path(out) / one.name)
-                codes.append(_run_one(one, wanted, as_json, results, like_kafka))
+                    wanted = replace(wanted, out=Path(out) / scenario.name)
+                codes.append(_run_one(scenario, wanted, as_json, results, like_kafka))
                 if results[-1].not_restored:
                     break
     except ThresholdError as error:
@@ -248,8 +249,10 @@ def _with_behaviour(scenarios: "list[Scenario]", kafka_version: str, like_kafka:
     overrides = parse_fields({name: setting for name, setting in chosen.items() if setting.origin == f"--{name}"})
     settings = dict(defaults.pop("settings", ()))
     return [
-        replace(one.with_behaviour(defaults=defaults, overrides=overrides), settings={**settings, **one.settings})
-        for one in scenarios
+        replace(
+            scenario.with_behaviour(defaults=defaults, overrides=overrides), settings={**settings, **scenario.settings}
+        )
+        for scenario in scenarios
     ]
 
 
@@ -274,37 +277,37 @@ def _write_junit(path: Path, results: "list[Result]") -> None:
         raise ClusterError(Code.ENVIRONMENT, f"--junit: {path} cannot be written", str(error.strerror)) from None
 
 
-def _dry_run(one: "Scenario", external: "ExternalOptions", runs: int | None, as_json: bool) -> int:
+def _dry_run(scenario: "Scenario", external: "ExternalOptions", runs: int | None, as_json: bool) -> int:
     """Print what a scenario would find on an external cluster. Return the exit code."""
     from brokerdemo.external import dry_run
     from brokerdemo.scenario import external_run
 
-    result = external_run.foresee(one, external, runs)
+    result = external_run.foresee(scenario, external, runs)
     if as_json:
-        screen.emit({"name": one.name, **result}, schema=dry_run.SCHEMA)
+        screen.emit({"name": scenario.name, **result}, schema=dry_run.SCHEMA)
     else:
-        screen.out(f"{screen.look().paint(one.name, 'strong')}   on {external.bootstrap}")
+        screen.out(f"{screen.look().paint(scenario.name, 'strong')}   on {external.bootstrap}")
         for line in "\n".join(dry_run.lines(result)).splitlines():
             screen.out(line)
     return Code.SCENARIO_BROKEN if dry_run.refusal_of(result) else Code.OK
 
 
 def _run_one(
-    one: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]", like_kafka: bool | None
+    scenario: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]", like_kafka: bool | None
 ) -> int:
     """Run a scenario, print its result and add it to `results`. Return the exit code. `like_kafka` is the option."""
     from brokerdemo.external.supervisor import DrillInterrupted
     from brokerdemo.scenario import report, runner
 
     paint, print_line = screen.look().paint, screen.say if as_json else screen.out
-    repeat = 1 if wanted.self_test else wanted.repeat or one.repeat
-    seed = one.seed if wanted.seed is None else wanted.seed
-    where = _needs(one) if wanted.external is None else f"on {wanted.external.bootstrap}"
-    print_line(f"{paint(one.name, 'strong')}   {where}, seed {seed}")
-    is_slow = wanted.external is not None or one.like_kafka
-    shown = replace(one, thresholds=(*one.external_thresholds, *one.thresholds)) if is_slow else one
+    repeat = 1 if wanted.self_test else wanted.repeat or scenario.repeat
+    seed = scenario.seed if wanted.seed is None else wanted.seed
+    where = _needs(scenario) if wanted.external is None else f"on {wanted.external.bootstrap}"
+    print_line(f"{paint(scenario.name, 'strong')}   {where}, seed {seed}")
+    is_slow = wanted.external is not None or scenario.like_kafka
+    shown = replace(scenario, thresholds=(*scenario.external_thresholds, *scenario.thresholds)) if is_slow else scenario
     try:
-        result = runner.run(one, wanted, lambda done: print_line(report.run_line(done, shown, repeat, paint)))
+        result = runner.run(scenario, wanted, lambda done: print_line(report.run_line(done, shown, repeat, paint)))
     except DrillInterrupted as interruption:
         raise Interrupted(f"\nStopped; {interruption}") from None
     results.append(result)
@@ -321,7 +324,7 @@ def _run_one(
             print_line(f"self-test FAILED: {what} instead of {Code.THRESHOLD}")
             code = Code.SCENARIO_BROKEN
     elif code and wanted.external is None:
-        print_line(f"rerun    {_rerun_command(one, wanted, result, like_kafka)}")
+        print_line(f"rerun    {_rerun_command(scenario, wanted, result, like_kafka)}")
     if not wanted.self_test:
         print_line(report.verdict_line(result, paint))
     if as_json:

@@ -81,7 +81,9 @@ class EventPrinter:
 
     def _show_timeline(self, reports: list["FaultReport"]) -> None:
         fault = reports[0]["fault"]
-        is_recovered = all(one["recovered"] or (kind_of(one).part and not one["detected_by"]) for one in reports)
+        is_recovered = all(
+            report["recovered"] or (kind_of(report).part and not report["detected_by"]) for report in reports
+        )
         if is_recovered and fault not in self._said:
             incident = kill.live_incident(self._client, reports[0]["fault"])
             screen.out()
@@ -100,7 +102,7 @@ class EventPrinter:
                 self._said[fault].add(key)
                 source = f"fault {fault}:" if self._is_terminal else f"{f'fault {fault}':<12} "
                 screen.out(screen.look().paint(f"  {clock_of(event)}  {source} {text}", role))
-        if all("moments" not in one or one["moments"]["replicated_ms"] is not None for one in reports):
+        if all("moments" not in report or report["moments"]["replicated_ms"] is not None for report in reports):
             self._awaited.discard(fault)
 
 

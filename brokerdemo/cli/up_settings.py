@@ -35,9 +35,10 @@ def with_up_options(own_defaults: Mapping[str, str] | None = None) -> Callable[[
 
     def decorate(command: _Command) -> _Command:
         # typer derives the options from the function's signature, so replace the signature.
-        own = [one for one in inspect.signature(command).parameters.values() if one.kind is not one.VAR_KEYWORD]
+        declared = inspect.signature(command).parameters.values()
+        own = [parameter for parameter in declared if parameter.kind is not parameter.VAR_KEYWORD]
         added = [_parameter(option, (own_defaults or {}).get(name, "")) for name, option in OPTIONS.items()]
-        vars(command)["__signature__"] = inspect.Signature(sorted([*added, *own], key=lambda one: one.kind))
+        vars(command)["__signature__"] = inspect.Signature(sorted([*added, *own], key=lambda parameter: parameter.kind))
         return command
 
     return decorate
@@ -140,7 +141,9 @@ def _place(name: str, origin: str) -> str:
 def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> dict[str, Setting]:
     """Return each option's value, by precedence: command line, environment, ./brokerdemo.toml, user config, default."""
     chosen = _chosen_settings(given, _read_files())
-    settings = {name: Setting((defaults or {}).get(name, one.default), "default") for name, one in OPTIONS.items()}
+    settings = {
+        name: Setting((defaults or {}).get(name, option.default), "default") for name, option in OPTIONS.items()
+    }
     if _is_like_kafka(chosen):
         settings |= {name: Setting(value, "like-kafka") for name, value in LIKE_KAFKA_OPTIONS.items()}
     return settings | chosen

@@ -11,7 +11,7 @@ from brokerdemo.cli import screen
 from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.client.partitions import topic_in
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.events import some
+from brokerdemo.plurals import some
 
 REPORT_AFTER_S = 3.0  # longer than a failover with default settings
 CHECK_EVERY_S = 0.5

@@ -18,7 +18,7 @@ from brokerdemo.client.admin import AdminClient, GroupListing
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.events import some
+from brokerdemo.plurals import some
 
 Settings = Mapping[str, str | None]
 Report = Callable[[str], object]

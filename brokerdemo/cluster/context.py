@@ -153,7 +153,9 @@ class ClusterContext:
         while not self._are_ports_free(options.port_users({place: broker.name})):
             place += 1
         # The operating system must not choose, because a link that is cut is known by its port before the start.
-        known = (each for one in self.brokers.by_id.values() for each in (one.addresses, *one.earlier_addresses))
+        known = (
+            each for broker in self.brokers.by_id.values() for each in (broker.addresses, *broker.earlier_addresses)
+        )
         taken = {port for addresses in known for port in addresses.ports}
         unused = (port for port in unused_ports(options.host) if port not in taken)
         ports = {listener: port or next(unused) for listener, port in options.ports_at(place).items()}
@@ -172,7 +174,9 @@ class ClusterContext:
         broker.options |= new.options
         broker.place, broker.port = new.place, broker.options["port"]
         if secure := options.secure_listener:
-            addresses = [host_and_port(*one.start_settings.advertised()[secure]) for one in self.brokers.by_id.values()]
+            addresses = [
+                host_and_port(*broker.start_settings.advertised()[secure]) for broker in self.brokers.by_id.values()
+            ]
             security_files.write_client_settings(self.paths.security_dir, addresses, options)
         self.prober.learn_address(broker)
         await self.faults.announce_ports()

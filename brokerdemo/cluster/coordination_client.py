@@ -223,7 +223,9 @@ class CoordinationClient:
 
     def _correct_model(self, read: cluster_state.ClusterState, began_ns: int) -> None:
         """Emit the differences between the model and a read that has every change before `began_ns`."""
-        workers = {b: Broker(epoch=epoch, host=one.host, port=one.port) for b, (one, epoch) in read.workers.items()}
+        workers = {
+            b: Broker(epoch=epoch, host=worker.host, port=worker.port) for b, (worker, epoch) in read.workers.items()
+        }
         if event := compare(self._log.model.state, began_ns, read.controller, workers, read.partitions):
             self._log.emit(event, SOURCE)
 

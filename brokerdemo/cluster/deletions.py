@@ -34,10 +34,10 @@ def record(brokers: LocalBrokers, faults: FaultInjector, event: ev.BrokerFenced 
         return  # a controller that was paused finds out late, and its replacement belongs to the pause's timeline
     if broker in brokers.by_id and not brokers.stopping:
         t0_ns = min([event["t_ns"], *signs])
-        faults.note_deletion(broker, znode, t0_ns, [one for one in recent if one["t_ns"] >= t0_ns], epoch)
+        faults.note_deletion(broker, znode, t0_ns, [event for event in recent if event["t_ns"] >= t0_ns], epoch)
 
 
 def _recent(events: Sequence[BaseEvent], since_ns: int) -> list[BaseEvent]:
     """Return the events after `since_ns`, except those that are part of another fault's recovery."""
-    ends = [one["seq"] for one in events if is_a(one, ev.FaultInjected | ev.FaultRecovered)]
-    return [one for one in events if one["t_ns"] > since_ns and one["seq"] > max(ends, default=0)]
+    ends = [event["seq"] for event in events if is_a(event, ev.FaultInjected | ev.FaultRecovered)]
+    return [event for event in events if event["t_ns"] > since_ns and event["seq"] > max(ends, default=0)]

@@ -180,7 +180,8 @@ class FaultInjector:
         if child is None or child.expected_end or child.asked_to_stop or broker.disk_faults or self._brokers.stopping:
             return
         if not any(
-            one.injected.get("pid") == child.pid and ends_process(one.injected) for one in self._model.faults.values()
+            fault.injected.get("pid") == child.pid and ends_process(fault.injected)
+            for fault in self._model.faults.values()
         ):
             self.inject([target], "exit", None, t0_ns=t0_ns, fields={target: cause})
 
@@ -323,6 +324,6 @@ class FaultInjector:
         """Report that a process runs again, whether a fault or another program has paused it, or both."""
         if (pause := self.pause_of(target)) is not None:
             self._log.emit(healed_event(pause) | {"t_ns": t_ns})
-        absences = (one for stop in self._model.open_stops for one in stop.absences if one.ended_ns == inf)
-        if any(one.broker == target and one.action == "pause" for one in absences):
+        absences = (absence for stop in self._model.open_stops for absence in stop.absences if absence.ended_ns == inf)
+        if any(absence.broker == target and absence.action == "pause" for absence in absences):
             self._log.emit({"event": "broker_continued", "broker": int(target), "t_ns": t_ns})

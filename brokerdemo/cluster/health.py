@@ -29,13 +29,17 @@ NAMED_MAX = 6
 
 def partitions_of(topics: Iterable["TopicStatus"]) -> dict[str, "PartitionStatus"]:
     """Return the partitions of these topics, keyed by `topic/partition`."""
-    return {partition_name(topic["name"], one["partition"]): one for topic in topics for one in topic["partitions"]}
+    return {
+        partition_name(topic["name"], partition["partition"]): partition
+        for topic in topics
+        for partition in topic["partitions"]
+    }
 
 
 def degraded(partitions: Collection["PartitionStatus"]) -> tuple[int, int]:
     """Return the number of under-replicated partitions and the number of offline partitions."""
-    under = sum(1 for one in partitions if set(one["replicas"]) - set(one["isr"]))
-    return under, sum(1 for one in partitions if one["leader"] < 0)
+    under = sum(1 for partition in partitions if set(partition["replicas"]) - set(partition["isr"]))
+    return under, sum(1 for partition in partitions if partition["leader"] < 0)
 
 
 def _topics_as_model(status: "Status") -> State:
@@ -65,7 +69,9 @@ def as_model(status: "Status") -> State:
         epoch = None if broker["state"] == "dead" else broker["epoch"]
         state.brokers[broker["id"]] = Broker(process, epoch=epoch, is_fenced=broker.get("fenced", False))
     state.faults |= {fault["fault"]: cast("FaultInjected", fault) for fault in status.get("faults", ())}
-    state.removed = frozenset(b for one in state.partitions.values() for b in one.replicas if b not in state.brokers)
+    state.removed = frozenset(
+        b for partition in state.partitions.values() for b in partition.replicas if b not in state.brokers
+    )
     return state
 
 
@@ -80,7 +86,9 @@ def _suspect_process(broker: "BrokerStatus") -> Process:
 def outages(status: "Status") -> dict[TopicPartition, Cause]:
     """Return why partitions take no writes with `acks=all`. The status of an external cluster shows fewer causes."""
     state = _topics_as_model(status) if status.get("external") else as_model(status)
-    return {key: cause for key, one in sorted(state.partitions.items()) if (cause := cause_of(state, key, one))}
+    return {
+        key: cause for key, partition in sorted(state.partitions.items()) if (cause := cause_of(state, key, partition))
+    }
 
 
 def unhealthy(status: "Status", state: State) -> Iterator[t.Condition]:
@@ -89,23 +97,23 @@ def unhealthy(status: "Status", state: State) -> Iterator[t.Condition]:
     yield from conditions.of_processes(state)
     yield from conditions.offline(state)
     yield from conditions.unwritable(state)
-    rejected = (((one["znode"], one["key"], repr(one["value"])), one) for one in status["config_rejected"])
+    rejected = (((entry["znode"], entry["key"], repr(entry["value"])), entry) for entry in status["config_rejected"])
     for _, same in conditions.grouped(rejected):
-        yield t.SettingRejected(tuple(one["broker"] for one in same), same[0])
+        yield t.SettingRejected(tuple(rejected["broker"] for rejected in same), same[0])
 
 
 def planned(status: "Status", state: State) -> Iterator[t.Condition]:
     """Yield the replica moves that are scheduled or in progress, the scheduled ones first. They are no problems."""
     for due in status.get("replica_moves_due", ()):
         yield t.MovesDue(due["broker"], due["in_ms"], due["reason"] != "broker_joined", due["broker"] in state.removed)
-    if draining := tuple(one["id"] for one in status["brokers"] if one.get("draining")):
+    if draining := tuple(broker["id"] for broker in status["brokers"] if broker.get("draining")):
         yield t.ProcessesAre(draining, "draining")
     yield from conditions.moving(state)
 
 
 def on_removed_brokers(state: State, brokers: Collection[int]) -> list[t.PartitionsAre]:
     """Return the partitions that are assigned to some of these removed brokers, and are not moving away from them."""
-    keys = [key for key, one in state.partitions.items() if not set(one.target).isdisjoint(brokers)]
+    keys = [key for key, partition in state.partitions.items() if not set(partition.target).isdisjoint(brokers)]
     holders = tuple(sorted({broker for key in keys for broker in state.partitions[key].target if broker in brokers}))
     return [t.PartitionsAre(tuple(map(str, keys)), t.PartitionState.ON_REMOVED_BROKER, holders)] if keys else []
 

@@ -181,8 +181,8 @@ class LostAcks:
                 # Compaction may have removed some of the records before.
                 is_compacted = "compact" in str(self._state.settings.of_topic(key.topic, "cleanup.policy"))
                 is_certain = not is_compacted and not self._may_lose_responses(broker)
-                for one in self._acknowledged_among(offsets, key, broker, number, acked):
-                    yield {**one, "is_exact": one["is_exact"] and is_certain}
+                for loss in self._acknowledged_among(offsets, key, broker, number, acked):
+                    yield {**loss, "is_exact": loss["is_exact"] and is_certain}
 
     def _acknowledged_among(
         self, offsets: range, key: TopicPartition, broker: int | None, number: int, acked: AckedOffsets

@@ -13,9 +13,9 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.targets import Target
 from brokerdemo.cluster.waiting import Obstacle
 from brokerdemo.observe.event_types import FaultInjected
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.model.remedies import moves_due
+from brokerdemo.plurals import some
 from brokerdemo.topic_partition import TopicPartition
 
 

@@ -31,13 +31,15 @@ class RejectedSettings:
             case "config_rejected" if not event["znode"].startswith(_REQUESTS):
                 where = (event["broker"], event["znode"])
                 known = self._by.get(where, {})
-                if any(one.get("mzxid") != event.get("mzxid") for one in known.values()):
+                if any(rejected.get("mzxid") != event.get("mzxid") for rejected in known.values()):
                     known = {}
                 self._by[where] = {**known, str(event["key"]): event}
             case "config_applied":
                 # A broker rejects single settings of a version first and then reports that version as applied.
                 where, version = (event["broker"], event["znode"]), event.get("mzxid")
-                if any(version is None or one.get("mzxid") != version for one in self._by.get(where, {}).values()):
+                if any(
+                    version is None or rejected.get("mzxid") != version for rejected in self._by.get(where, {}).values()
+                ):
                     del self._by[where]
                 self._note_applied(event)
             case "process_started" if "broker" in event:

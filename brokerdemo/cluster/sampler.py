@@ -17,7 +17,6 @@ from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.event_types import BaseEvent, BrokersSampled, FaultInjected, ProcessExited, StopBegan, is_a
-from brokerdemo.observe.events import some
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.disruptions import Disruptions
 from brokerdemo.observe.model.entities import BrokerChange
@@ -33,6 +32,7 @@ from brokerdemo.observe.samples import (
     Writes,
     is_final,
 )
+from brokerdemo.plurals import some
 from brokerdemo.topic_partition import TopicPartition
 
 ANSWER_WITHIN_S: Final = 0.25
@@ -107,8 +107,8 @@ class Sampler:
 
     def _sample_producers(self, now_ns: int) -> dict[str, ProducerSample]:
         model = self._model
-        members = sorted([*model.latest[:1], *model.open_stops], key=lambda one: one.t0_ns)
-        measured = [Disruptions(one, model.state, model.outages, now_ns) for one in members]
+        members = sorted([*model.latest[:1], *model.open_stops], key=lambda member: member.t0_ns)
+        measured = [Disruptions(member, model.state, model.outages, now_ns) for member in members]
         self._producers.add(self._writes, measured)
         self._writes.clear()
         running = (broker for broker in self._unanswered if model.state.broker(broker).is_running)
@@ -240,7 +240,7 @@ class Sampler:
         began_ns = self._recorded_ns = time.monotonic_ns()
         sample = _shortened(await self.take(RECORDED_PARTITIONS_MAX))
         self._lost_acks.check_stale_leaders()
-        delays = [one for producer in sample["producers"].values() for one in producer.get("delays", {}).values()]
+        delays = [delay for producer in sample["producers"].values() for delay in producer.get("delays", {}).values()]
         self._has_ongoing_gap = any(map(_may_change, delays))
         has_content = delays or any(logs["partitions"] for logs in sample["logs"])
         content = [{**logs, "t_ns": 0} for logs in sample["logs"]], sample["groups"], sample["producers"]

@@ -42,9 +42,9 @@ from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
 from brokerdemo.observe.event_types import ClusterStarting
-from brokerdemo.observe.events import partition_name, some
+from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.model.entities import Leadership
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS, TRANSACTIONS_TOPIC_MIN_ISR
 from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from coordination.connect_string import host_and_port
@@ -201,7 +201,7 @@ class Startup:
     async def _start_brokers(self, brokers: list[LocalBroker], since: int) -> Leadership:
         """Start the brokers, wait until they are registered and a controller is elected, and return the controller."""
         options = self._options
-        for broker in sorted(brokers, key=lambda one: one.broker_id != options.controller):
+        for broker in sorted(brokers, key=lambda other: other.broker_id != options.controller):
             await broker.start(self._context.nursery)
             if broker.broker_id == options.controller:
                 await self._controller(since)

@@ -43,9 +43,12 @@ class Stops:
     async def _report_in_sync(self, absence: Absence) -> None:
         state, broker = self._log.model.state, absence.broker
         while absence.ended_ns == inf and not self._brokers.stopping:
-            held = (one for one in state.partitions.values() if broker in one.replicas)
+            held = (partition for partition in state.partitions.values() if broker in partition.replicas)
             is_back = absence.back_ns is not None and state.broker(broker).state == "live"
-            if is_back and all(broker in one.isr and one.has_started(broker) and one.leader >= 0 for one in held):
+            if is_back and all(
+                broker in partition.isr and partition.has_started(broker) and partition.leader >= 0
+                for partition in held
+            ):
                 self._log.emit({"event": "broker_in_sync", "broker": broker})
                 return
             await self._log.wait_change()

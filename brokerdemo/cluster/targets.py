@@ -154,7 +154,7 @@ class NoDeadBrokerError(UnknownTargetError):
 def parse(text: str | int | Iterable[str | int]) -> list[Part]:
     """Parse one or several target expressions. Raise ClusterError (NOT_FOUND) naming the invalid part."""
     text = [text] if isinstance(text, str | int) else list(text)
-    parts = [_part(piece.strip()) for one in text for piece in str(one).split(",")]
+    parts = [_part(piece.strip()) for item in text for piece in str(item).split(",")]
     if all(part.excluded for part in parts):
         raise _unreadable(",".join(map(str, text)))
     return parts

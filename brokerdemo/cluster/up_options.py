@@ -451,9 +451,11 @@ class UpOptions:
         if len(rejected) > 1:
             what, why = f"{len(rejected)} settings cannot be set for the cluster", "\n".join(explain(rejected))
             raise ClusterError(Code.USAGE, what, why, "correct them, or leave them out")
-        for one in rejected:
-            do = f"--set {one.hint}=..." if one.hint else "leave it out"
-            raise ClusterError(Code.USAGE, f"{shortened(one.name)} cannot be set for the cluster", one.reason, do)
+        for setting in rejected:
+            do = f"--set {setting.hint}=..." if setting.hint else "leave it out"
+            raise ClusterError(
+                Code.USAGE, f"{shortened(setting.name)} cannot be set for the cluster", setting.reason, do
+            )
 
     @property
     def selected_settings(self) -> "Selection":
@@ -574,4 +576,4 @@ def by_precedence(
 
 def up_options() -> dict[str, UpOption]:
     """Return the options that users can set, keyed by the name of their field in `UpOptions`."""
-    return {one.name: one.metadata["option"] for one in fields(UpOptions) if "option" in one.metadata}
+    return {option.name: option.metadata["option"] for option in fields(UpOptions) if "option" in option.metadata}

@@ -42,7 +42,7 @@ WAIT_MS = 500
 RETRY_MS = 100
 
 
-class State(enum.IntEnum):
+class TxnState(enum.IntEnum):
     """The state of the latest transaction. In PREPARE_* it is decided, but some partitions still lack their marker."""
 
     EMPTY = 0
@@ -58,7 +58,7 @@ class State(enum.IntEnum):
         return self.name.title().replace("_", "")
 
 
-ENDING = (State.PREPARE_COMMIT, State.PREPARE_ABORT)
+ENDING = (TxnState.PREPARE_COMMIT, TxnState.PREPARE_ABORT)
 
 
 class Producer(NamedTuple):
@@ -87,7 +87,7 @@ class Stored(NamedTuple):
 
     producer: Producer
     timeout_ms: int
-    state: State = State.EMPTY
+    state: TxnState = TxnState.EMPTY
     partitions: frozenset[tuple[str, int]] = frozenset()
     changed_ms: int = -1
     started_ms: int = -1
@@ -102,7 +102,7 @@ class Stored(NamedTuple):
 
     def has_ended_for(self, producer: Producer) -> bool:
         """Return True if the latest decision, in version 2, was about the transaction of this id and epoch."""
-        return self.state is not State.EMPTY and producer == self.previous != NO_PRODUCER
+        return self.state is not TxnState.EMPTY and producer == self.previous != NO_PRODUCER
 
     def can_issue(self, producer: Producer, loss: "DataLoss") -> bool:
         """Return False if the producer needs a new id: its epochs are used up, or a data loss may have erased some."""
@@ -214,7 +214,7 @@ class Transaction:
         elif asked == self._loaded_previous != NO_PRODUCER and not self.honours_loaded_previous:
             # Kafka keeps the previous epoch only in memory, so its next coordinator takes a retry for a zombie's.
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
-        elif stored.state is State.ONGOING:
+        elif stored.state is TxnState.ONGOING:
             fenced = stored.producer.successor
             deadline_ms = now_ms + self._wait_ms
             if asked != NO_PRODUCER and version != V2:
@@ -264,8 +264,8 @@ class Transaction:
         if self._is_busy:
             self._wait(partial(self.add_partitions, producer, partitions, respond), respond, now_ms)
             return
-        if stored.state is not State.ONGOING:
-            stored = stored._replace(state=State.ONGOING, partitions=frozenset(), started_ms=now_ms)
+        if stored.state is not TxnState.ONGOING:
+            stored = stored._replace(state=TxnState.ONGOING, partitions=frozenset(), started_ms=now_ms)
         if partitions <= stored.partitions:
             self._answer(respond, ErrorCode.NONE)
             return
@@ -279,11 +279,11 @@ class Transaction:
             return
         if self._is_busy:
             self._wait(partial(self.end, producer, committed, respond), respond, now_ms)
-        elif stored.state is State.ONGOING:
+        elif stored.state is TxnState.ONGOING:
             self._decide(committed, producer, now_ms, lambda error: self._answer(respond, error))
         else:
             # Either a retry after a lost response, or there is no transaction to end.
-            ended = stored.state is (State.COMPLETE_COMMIT if committed else State.COMPLETE_ABORT)
+            ended = stored.state is (TxnState.COMPLETE_COMMIT if committed else TxnState.COMPLETE_ABORT)
             self._answer(respond, ErrorCode.NONE if ended else ErrorCode.INVALID_TXN_STATE)
 
     def end_and_bump_epoch(
@@ -307,9 +307,9 @@ class Transaction:
             return
         if self._is_busy:
             self._wait(again, respond, now_ms)
-        elif is_repeated and committed == (stored.state is State.COMPLETE_COMMIT):
+        elif is_repeated and committed == (stored.state is TxnState.COMPLETE_COMMIT):
             self._continue(unused_id, respond, now_ms, loss)
-        elif is_repeated or (committed and stored.state is not State.ONGOING):
+        elif is_repeated or (committed and stored.state is not TxnState.ONGOING):
             self._answer(respond, ErrorCode.INVALID_TXN_STATE)
         else:
 
@@ -350,7 +350,7 @@ class Transaction:
             self.decided = error is ErrorCode.NONE
             done(error)
 
-        state = State.PREPARE_COMMIT if committed else State.PREPARE_ABORT
+        state = TxnState.PREPARE_COMMIT if committed else TxnState.PREPARE_ABORT
         needs_new_id = producer != self.stored.producer and not self.stored.can_issue(producer, loss)
         value = self.stored._replace(producer=producer, state=state, previous=previous, needs_new_id=needs_new_id)
         self._store(value, now_ms, stored)
@@ -364,7 +364,7 @@ class Transaction:
             self._marked = error is not ErrorCode.NONE
 
         self._marked = True
-        state = State.COMPLETE_COMMIT if self.stored.state is State.PREPARE_COMMIT else State.COMPLETE_ABORT
+        state = TxnState.COMPLETE_COMMIT if self.stored.state is TxnState.PREPARE_COMMIT else TxnState.COMPLETE_ABORT
         value = self.stored._replace(state=state, partitions=frozenset(), started_ms=-1)
         self._store(value, now_ms, stored)
 
@@ -429,7 +429,7 @@ class Transaction:
 
     @property
     def is_open(self) -> bool:
-        return self.stored is not None and self.stored.state is State.ONGOING
+        return self.stored is not None and self.stored.state is TxnState.ONGOING
 
     @property
     def can_time_out(self) -> bool:
@@ -475,7 +475,7 @@ class Transaction:
             return NEVER_MS
         if self._marked:
             return self._retry_ms
-        if self.stored.state is State.ONGOING:
+        if self.stored.state is TxnState.ONGOING:
             return max(self._retry_ms, self.stored.started_ms + self.stored.timeout_ms)
         return NEVER_MS
 
@@ -579,14 +579,14 @@ def read(record: Record) -> tuple[str, Stored | None]:
     key, value = _FORMAT.read(record)
     if value is None:
         return key.transactional_id, None
-    if value.status not in set(State):
+    if value.status not in set(TxnState):
         raise ProtocolError(f"a record of {TRANSACTIONS_TOPIC} without a state that this broker knows")
     headers = dict(record.headers)
     previous = headers.get(_PREVIOUS)
     return key.transactional_id, Stored(
         Producer(value.producer_id, value.producer_epoch),
         value.timeout_ms,
-        State(value.status),
+        TxnState(value.status),
         frozenset((topic.topic, number) for topic in value.partitions or () for number in topic.partition_ids),
         value.changed_ms,
         value.started_ms,

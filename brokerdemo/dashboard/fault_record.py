@@ -24,7 +24,6 @@ from brokerdemo.durations import NS_PER_S, readable_ms
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a, is_prober_exit
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import STAGES, FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
@@ -35,6 +34,7 @@ from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import RecoveryVerdict
 from brokerdemo.observe.statements.wording import say, sentence
+from brokerdemo.plurals import some
 
 EVENTS_PER_FAULT_MAX: Final = 5_000
 NAMED_FAULTS_MAX: Final = 100

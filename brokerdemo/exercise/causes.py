@@ -99,7 +99,8 @@ def _holds_shared_data(path: str, calls: Collection[Call]) -> bool:
     """Return True for a parent or a counter. Every program may try to create one, and NodeExists does no harm."""
     operations = (operation for call in calls for operation in call.operations)
     return any(
-        one.path.startswith(f"{path}/") or (one.path == path and one.verb in ("set", "children")) for one in operations
+        operation.path.startswith(f"{path}/") or (operation.path == path and operation.verb in ("set", "children"))
+        for operation in operations
     )
 
 
@@ -108,11 +109,13 @@ def session_outlasts_the_check(history: History, stopped: Collection[int]) -> st
 
     `stopped` are the ids of those sessions. Example: a lock's owner connects with a timeout of 60 s, and is paused.
     """
-    for session_id in (one for one in stopped if one in history.sessions):
+    for session_id in (session for session in stopped if session in history.sessions):
         program, timeout_ms, _password = history.sessions[session_id]
         owned = history.ephemerals_of(program)
         for call in reversed(history.calls[program]):
-            if call.session == session_id and (creates := [one for one in call.operations if one in owned]):
+            if call.session == session_id and (
+                creates := [operation for operation in call.operations if operation in owned]
+            ):
                 call.step.is_pinned = True
                 timeout = f"{timeout_ms / 1000:g} s"
                 return f" {program} still owns `{creates[0].path}`, through a session with a timeout of {timeout}."

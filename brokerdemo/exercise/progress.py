@@ -60,7 +60,7 @@ class Done:
         return f"{tries} {'try' if tries == 1 else 'tries'}" if tries else "begun" if self.lines else ""
 
 
-class Progress:
+class ProgressFile:
     """A progress file. Raises `ClusterError` if it cannot be read, or if a line is not an entry."""
 
     def __init__(self, file: Path = FILE) -> None:
@@ -104,7 +104,7 @@ def _entry(text: str, file: Path, number: int) -> Mapping[str, Any]:
     return entry
 
 
-def class_report(students: Sequence[Progress]) -> Iterator[tuple[str, int, int, str, str, str]]:
+def class_report(students: Sequence[ProgressFile]) -> Iterator[tuple[str, int, int, str, str, str]]:
     """Yield a row for each exercise that at least one student has started.
 
     The columns are the exercise, the number of students who started it, the number who passed, the failed checks per
@@ -112,9 +112,13 @@ def class_report(students: Sequence[Progress]) -> Iterator[tuple[str, int, int, 
     """
     for name in sorted({name for student in students for name in student.names()}):
         done = [student.of(name) for student in students if name in student.names()]
-        wrong = Counter(one.prediction["choice"] for one in done if one.prediction and not one.prediction["right"])
-        failures = Counter(verdict for one in done for verdict in one.failures)
-        passed, tries = sum(one.passed for one in done), f"{failures.total() / len(done):.1f} each"
+        wrong = Counter(
+            exercise.prediction["choice"]
+            for exercise in done
+            if exercise.prediction and not exercise.prediction["right"]
+        )
+        failures = Counter(verdict for exercise in done for verdict in exercise.failures)
+        passed, tries = sum(exercise.passed for exercise in done), f"{failures.total() / len(done):.1f} each"
         yield name, len(done), passed, tries, _first(failures), _first(wrong)
 
 

@@ -231,7 +231,11 @@ class Programs:
 
     async def has_timed_out(self, name: str) -> bool:
         """Ask the server whether a session in which the process created ephemeral znodes has timed out."""
-        sessions = {call.session for call in self.history.calls[name] if any(one.ephemeral for one in call.operations)}
+        sessions = {
+            call.session
+            for call in self.history.calls[name]
+            if any(operation.ephemeral for operation in call.operations)
+        }
         lines = await self._four_letter_word(b"dump")
         return any(f"\t{session:#x}" not in lines for session in sessions & self.history.sessions.keys())
 

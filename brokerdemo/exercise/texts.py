@@ -176,14 +176,14 @@ def exercises() -> list[Exercise]:
     for place in (Path.cwd() / "exercises", room.parent.parent / "exercises", room / "exercises"):
         for text in sorted(place.glob("[0-9]*_*/exercise.md")):
             found.setdefault(text.parent.name, Exercise(text.parent))
-    return sorted(found.values(), key=lambda one: one.number)
+    return sorted(found.values(), key=lambda exercise: exercise.number)
 
 
 def find(word: str) -> Exercise:
     """Return the exercise with this number or name. Raise `ClusterError` if there is none."""
-    for one in exercises():
-        if word in (one.name, str(one.number), one.name.partition("_")[2]):
-            return one
+    for exercise in exercises():
+        if word in (exercise.name, str(exercise.number), exercise.name.partition("_")[2]):
+            return exercise
     raise ClusterError(Code.NOT_FOUND, f"there is no exercise {word!r}", "", "brokerdemo exercise")
 
 

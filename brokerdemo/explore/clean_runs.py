@@ -21,7 +21,7 @@ from brokerdemo.judge.expectations import Comparison, Expectation, compare_commi
 from brokerdemo.judge.matching import Match, Matching, TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import BY_CHECK, BY_COUNTING, Reference
 from brokerdemo.kafka.request_faults import CONTROLLER_REQUESTS, Point
-from brokerdemo.observe.events import some
+from brokerdemo.plurals import some
 
 PROBE_SAMPLE = 1
 """The number of the clean run that shows which requests to the destination one record causes."""

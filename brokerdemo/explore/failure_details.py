@@ -19,10 +19,9 @@ from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, a
 from brokerdemo.judge.reference import Difference
 from brokerdemo.judge.unsent_records import Downtime
 from brokerdemo.kafka.request_faults import INPUT, Action
-from brokerdemo.observe.events import some
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.observe.waterfall import cut
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 
 RECORDS_NAMED = 3
 VALUE_WIDTH = 60

@@ -10,9 +10,9 @@ from brokerdemo.explore.outcomes import Outcome
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.tree import shortened
-from brokerdemo.observe.events import some
 from brokerdemo.observe.request_diagram import PROGRAM, ROWS_AFTER, request_diagram, request_messages
 from brokerdemo.observe.sequence_diagram import Kind, Message
+from brokerdemo.plurals import some
 
 ZOOKEEPER_STEPS_SHOWN = 22
 DESTINATION_ROWS_BEFORE = 6

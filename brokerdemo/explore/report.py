@@ -18,11 +18,10 @@ from brokerdemo.explore.outcomes import WARNINGS, Outcome, Status
 from brokerdemo.judge.outages import headline
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.observe import sequence_diagram
-from brokerdemo.observe.events import some
 from brokerdemo.observe.junit import Case, junit_xml
 from brokerdemo.observe.sequence_diagram import Paint, Section
 from brokerdemo.observe.visible_text import visible_line, visible_lines
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 
 SCHEMA = "brokerdemo.exploration/1"
 POINTS_SCHEMA = "brokerdemo.exploration_points/1"

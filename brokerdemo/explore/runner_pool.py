@@ -236,7 +236,9 @@ class RunnerPool:
 def _cpu_seconds(cluster: Cluster) -> float:
     """Return the CPU time of the processes that a cluster had at its last refresh."""
     status = cluster.view.status
-    return cpu_seconds_of(one["pid"] for one in (status["supervisor"], status["coordination"], *status["brokers"]))
+    return cpu_seconds_of(
+        process["pid"] for process in (status["supervisor"], status["coordination"], *status["brokers"])
+    )
 
 
 def _close_all(stacks: Iterable[ExitStack]) -> None:

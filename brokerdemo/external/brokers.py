@@ -214,7 +214,7 @@ class BrokerControl:
 
         Raise an unexpected effect of a command, unless it is among the first `tolerated` ones. None tolerates all.
         """
-        progress, effects = notices.Progress(), self._core.unexpected_effects
+        progress, effects = notices.WaitNotice(), self._core.unexpected_effects
         while tolerated is None or len(effects) <= tolerated:
             if is_done():
                 return

@@ -21,7 +21,7 @@ from brokerdemo.external.observer import Observer
 from brokerdemo.external.reconciler import Phase
 from brokerdemo.external.resources import RunResources
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.events import some
+from brokerdemo.plurals import some
 from brokerdemo.topic_partition import TopicPartition
 
 VERIFY_WITHIN_S = 60

@@ -131,7 +131,7 @@ class DrillLock:
         self._waited_for.add(holder)
 
     async def _await_group(self, joins: bool) -> None:
-        progress = notices.Progress()
+        progress = notices.WaitNotice()
         give_up_s = trio.current_time() + (0 if self._has_given_up else COORDINATOR_WITHIN_S)
         while True:
             try:

@@ -8,9 +8,8 @@ from brokerdemo.external.guards import Reading
 from brokerdemo.external.stop_log import DatedStop
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.observe import broker_stops
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import processes_name
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 
 _SHARED = "a stop that would block other people's topics is refused; a kill or pause still stalls them"
 THROTTLED = "a quota of the cluster has throttled the run's client, so the measured times may be too long"
@@ -92,8 +91,10 @@ def health_of(reading: Reading) -> ClusterHealth:
         voters=[] if controllers is None else sorted(controllers.voters),
         caught_up_voters=None if caught_up is None else sorted(caught_up - down),
         partitions=len(partitions),
-        under_replicated=[str(key) for key, one in partitions if set(one.replicas) - (set(one.isr) & serving)],
-        offline=[str(key) for key, one in partitions if one.leader not in serving],
+        under_replicated=[
+            str(key) for key, partition in partitions if set(partition.replicas) - (set(partition.isr) & serving)
+        ],
+        offline=[str(key) for key, partition in partitions if partition.leader not in serving],
     )
 
 
@@ -172,7 +173,10 @@ def outage_lines(reports: Sequence[DrillReport]) -> list[str]:
 
 def _others_first(stop: DatedStop, run_topics: Sequence[str]) -> DatedStop:
     """Order a stop's outages so that a short row names other people's topics."""
-    return {**stop, "outages": sorted(stop["outages"], key=lambda one: one["topic"] in (*run_topics, *INTERNAL_TOPICS))}
+    return {
+        **stop,
+        "outages": sorted(stop["outages"], key=lambda outage: outage["topic"] in (*run_topics, *INTERNAL_TOPICS)),
+    }
 
 
 def final_lines(after: FinalState | None) -> list[str]:

@@ -23,10 +23,9 @@ from brokerdemo.external.supervisor import Needs
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.kafka.api.metadata import DELETE, NOT_ASKED, READ, WRITE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.settings import MIN_ISR
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import TopicPartition
 
 SCHEMA = "brokerdemo.dry_run/1"

@@ -34,10 +34,10 @@ from brokerdemo.external.resources import RunResources
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import BaseEvent
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.settings import MIN_ISR
+from brokerdemo.plurals import some
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

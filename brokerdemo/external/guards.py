@@ -10,11 +10,10 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.observe.model.settings import MIN_ISR
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import TopicPartition
 
 RECOVERS_WITHIN_S: Final = 15

@@ -33,8 +33,9 @@ from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.event_types import RecordsChecked
-from brokerdemo.observe.events import JSON, some
+from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.entities import BrokerState
+from brokerdemo.plurals import some
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 

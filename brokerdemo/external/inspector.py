@@ -9,7 +9,7 @@ import trio
 
 from brokerdemo.client.admin import AdminClient
 from brokerdemo.external.guards import Controllers, Reading, Refusal
-from brokerdemo.external.notices import Progress
+from brokerdemo.external.notices import WaitNotice
 from brokerdemo.external.observer import Observer
 from brokerdemo.external.reconciler import Phase, Reconciler
 from brokerdemo.external.witness import LivenessProbe
@@ -22,8 +22,8 @@ from brokerdemo.kafka.api.metadata import (
     DescribeLogDirsRequest,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.events import some
 from brokerdemo.observe.model.settings import MIN_ISR
+from brokerdemo.plurals import some
 from brokerdemo.topic_partition import TopicPartition
 
 READ_AGAIN_S = 0.5
@@ -62,7 +62,9 @@ class Inspector:
         foreign = {broker.id for broker in self._reconciler.brokers.values() if broker.phase is Phase.FOREIGN}
         return Reading(
             # A broker that was down before the run is known only by its replicas.
-            brokers=set(metadata.addresses).union(*(one.replicas for one in metadata.state.partitions.values())),
+            brokers=set(metadata.addresses).union(
+                *(partition.replicas for partition in metadata.state.partitions.values())
+            ),
             serving=serving - self._absent(),
             stopped_by_run=self._absent() - foreign,
             controllers=controllers,
@@ -89,7 +91,7 @@ class Inspector:
 
     async def read_until_safe(self, check: Callable[[Reading], Refusal | None]) -> Reading:
         """Return a fresh reading that passes a check. Raise the refusal's error if waiting does not help."""
-        began_s, progress = trio.current_time(), Progress()
+        began_s, progress = trio.current_time(), WaitNotice()
         while refusal := check(reading := await self.read(began_s)):
             if trio.current_time() >= began_s + refusal.wait_s:
                 raise refusal.error

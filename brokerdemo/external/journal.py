@@ -20,7 +20,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import own_command
 from brokerdemo.external.drill_report import DrillReport, FinalState, health_of
 from brokerdemo.external.guards import Reading
-from brokerdemo.observe.events import some
+from brokerdemo.plurals import some
 from coordination.durable_file import make_directory, replace_file
 
 FORMAT_VERSION = 1

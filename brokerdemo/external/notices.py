@@ -18,7 +18,7 @@ def say(text: str) -> None:
         print(visible_lines(text), file=sys.stderr, flush=True)
 
 
-class Progress:
+class WaitNotice:
     """Says what one wait is waiting for, once it has lasted `REPORT_AFTER_S`."""
 
     def __init__(self) -> None:

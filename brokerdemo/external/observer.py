@@ -14,7 +14,7 @@ from brokerdemo.cluster.waiting import Check, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.external.metadata import StateFromMetadata
-from brokerdemo.external.notices import Progress
+from brokerdemo.external.notices import WaitNotice
 from brokerdemo.external.quorum import Quorum
 from brokerdemo.kafka.api.metadata import DESCRIBE_QUORUM, METADATA, METADATA_LOG, MetadataRequest, MetadataRequestTopic
 from brokerdemo.kafka.errors import ErrorCode
@@ -89,7 +89,7 @@ class Observer:
     async def begin(self, bootstrap: str) -> None:
         """Fetch the initial metadata and the controller. Raise ClusterError (NOT_FOUND) if no broker responds."""
         with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
-            progress = Progress()
+            progress = WaitNotice()
             await self.refresh()
             while not self.metadata.live:
                 progress.waiting_for(f"a broker at {bootstrap}: {self._connections.login_failure() or 'none answers'}")
@@ -229,7 +229,7 @@ class Observer:
         await self._wait(check, 0)
 
     async def _wait(self, check: Check, within_ms: float) -> None:
-        timeout, progress = Timeout(max(within_ms, PATIENCE_MS)), Progress()
+        timeout, progress = Timeout(max(within_ms, PATIENCE_MS)), WaitNotice()
 
         async def check_and_report() -> str:
             progress.waiting_for(missing := await check())

@@ -251,9 +251,15 @@ class Reconciler:
 
     def _suspect(self, broker: Broker) -> Command | None:
         """Return the command for another broker that was at work when this one last answered."""
-        commands = (one.repairs[-1] if one.repairs else one.stop for one in self.brokers.values() if one is not broker)
+        commands = (
+            other.repairs[-1] if other.repairs else other.stop for other in self.brokers.values() if other is not broker
+        )
         last_s = broker.seen.answered_s
-        suspects = (one for one in commands if one is not None and one.began_s - MARGIN_S <= last_s < one.settled_s)
+        suspects = (
+            command
+            for command in commands
+            if command is not None and command.began_s - MARGIN_S <= last_s < command.settled_s
+        )
         return max(suspects, key=lambda command: command.began_s, default=None)
 
     def _watch_stopping(self, broker: Broker) -> None:
@@ -333,7 +339,7 @@ class Reconciler:
 
     def _next_repair(self, broker: Broker) -> CommandName | None:
         """Return the command to run for a broker now, if any. End the attempt if there is nothing left to wait for."""
-        if broker.is_up or broker.phase is Phase.STOPPING or any(one.exited_s == inf for one in broker.repairs):
+        if broker.is_up or broker.phase is Phase.STOPPING or any(repair.exited_s == inf for repair in broker.repairs):
             return None
         if self._now_s >= broker.deadline_s:
             broker.timed_out_s = min(broker.timed_out_s, self._now_s)

@@ -246,7 +246,9 @@ def _need(call: ast.Call) -> str | None:
 def _steps(function: object, cluster: str) -> list[Step]:
     """Return what a function is certain to do, in order, up to the first statement that may return."""
     definition = definition_of(function)
-    parameters = [] if definition is None else [one.arg for one in definition.args.posonlyargs + definition.args.args]
+    parameters = (
+        [] if definition is None else [argument.arg for argument in definition.args.posonlyargs + definition.args.args]
+    )
     cluster = cluster or next(iter(parameters), "")
     if definition is None or cluster not in parameters:
         return []

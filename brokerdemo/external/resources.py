@@ -16,8 +16,8 @@ from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import ConfigApplied
-from brokerdemo.observe.events import some
 from brokerdemo.observe.model.settings import MIN_ISR, TOPIC_CONFIGS
+from brokerdemo.plurals import some
 from brokerdemo.settings.definitions import SETTINGS
 
 
@@ -48,7 +48,9 @@ class RunResources:
 
     def topics_to_delete(self) -> dict[str, str | None]:
         """Return the journal's entries for the topics that the run has created or is creating."""
-        return dict.fromkeys(self._creating) | {name: id_text(one) for name, one in self.journal.topics.items()}
+        return dict.fromkeys(self._creating) | {
+            name: id_text(topic_id) for name, topic_id in self.journal.topics.items()
+        }
 
     def created_topics(self) -> list[str]:
         """Return the topics that the run has created, except those that were deleted or replaced since."""
@@ -116,7 +118,8 @@ class RunResources:
 
     async def in_force(self, scope: str) -> dict[str, str]:
         """Return the effective settings of a scope, without secret ones."""
-        return {one.name: one.value or "" for one in await self._admin.settings(scope) if not one.is_sensitive}
+        settings = await self._admin.settings(scope)
+        return {setting.name: setting.value or "" for setting in settings if not setting.is_sensitive}
 
     async def read_broker_settings(self, broker: int) -> Mapping[str, str]:
         """Read and return `broker_settings`, which stay empty if the client may not describe them."""
@@ -168,7 +171,7 @@ class RunResources:
         """
         if MIN_ISR in settings and self._observer.is_kraft:
             await self._observer.read_all_topics()
-            offline = {key.topic for key, one in self._metadata.state.partitions.items() if not one.isr}
+            offline = {key.topic for key, partition in self._metadata.state.partitions.items() if not partition.isr}
             others = sorted(offline - set(self.created_topics()))
             if affected := [topic for topic in others if scope in ("cluster", f"topic:{topic}")]:
                 what = f"{MIN_ISR} must not change until the brokers are back"

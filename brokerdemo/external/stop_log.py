@@ -95,24 +95,29 @@ class StopLog:
             self._outages.apply(step.event, step.changes)
         self._down_s = down_s
         for broker, stop in list(self._open.items()):
-            absence, held = stop.absence, {key: one for key, one in partitions.items() if broker in one.replicas}
+            absence = stop.absence
+            held = {key: partition for key, partition in partitions.items() if broker in partition.replicas}
             absence.partitions = absence.partitions.union(held)
             is_back = absence.back_ns is not None and absence.back_ns <= self._read_ns
-            if is_back and all(broker in one.isr for one in held.values()):
+            if is_back and all(broker in partition.isr for partition in held.values()):
                 absence.ended_ns = absence.in_sync_ns = self._read_ns
                 del self._open[broker]
 
     def _apply_metadata(self, partitions: Mapping[TopicPartition, Partition], answering: set[int]) -> None:
         """Store the partitions, and that brokers are back. One that has joined an ISR need not have answered us yet."""
         step, known = self._step(self._read_ns), self._state.partitions
-        joined = (set(one.isr).difference(known[key].isr) for key, one in partitions.items() if key in known)
+        joined = (
+            set(partition.isr).difference(known[key].isr) for key, partition in partitions.items() if key in known
+        )
         for broker in answering.union(*joined):
             step.put_broker(broker, None)  # a broker that the state does not have counts as live
         for key in known.keys() - partitions.keys():
             step.put_partition(key, None)
-        for key, one in partitions.items():
+        for key, partition in partitions.items():
             # Kafka 4 empties the ISR of an offline partition, which the model would take for one that is being created.
-            step.put_partition(key, one._replace(isr=one.isr or self._state.partition(key).isr or one.replicas))
+            step.put_partition(
+                key, partition._replace(isr=partition.isr or self._state.partition(key).isr or partition.replicas)
+            )
         self._outages.apply(step.event, step.changes)
 
     def _step(self, t_ns: int) -> Transition:

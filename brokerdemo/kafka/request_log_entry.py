@@ -140,7 +140,9 @@ class LogEntry:
     @classmethod
     def parse(cls, fields: Mapping[str, Any]) -> Self:
         """Convert the JSON object of one line. Fields that a later version has added are ignored."""
-        return cls(**{name: _parse(name, one) for name, one in fields.items() if name in _NAMES and one is not None})
+        return cls(
+            **{name: _parse(name, field) for name, field in fields.items() if name in _NAMES and field is not None}
+        )
 
     @property
     def connection(self) -> ConnectionId:
@@ -169,17 +171,17 @@ _NAMES = frozenset(LogEntry.__annotations__)
 
 def _parse(name: str, value: Any) -> Any:
     if name == "batches":
-        return tuple(Batch(**one) for one in value)
+        return tuple(Batch(**item) for item in value)
     if name in ("produced", "fetched", "committed", "positions"):
-        return tuple(PartitionResult(**{key: _parse(key, field) for key, field in one.items()}) for one in value)
+        return tuple(PartitionResult(**{key: _parse(key, field) for key, field in item.items()}) for item in value)
     if name == "producer":
         return ProducerEpoch(*value)
     if name == "latest":
-        return tuple(TopicPartition(*one) for one in value)
+        return tuple(TopicPartition(*item) for item in value)
     if name == "misspelled":
-        return tuple(Misspelling(*one) for one in value)
+        return tuple(Misspelling(*item) for item in value)
     if isinstance(value, list | tuple):
-        return tuple(_parse("", one) for one in value)
+        return tuple(_parse("", item) for item in value)
     return sys.intern(value) if isinstance(value, str) else value  # the same names recur in every entry
 
 

@@ -5,7 +5,7 @@ from typing import Literal, TypeAlias, TypedDict
 
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.event_types import OutageEffect
-from brokerdemo.observe.events import some
+from brokerdemo.plurals import some
 
 StopAction: TypeAlias = Literal["kill", "stop", "pause", "restart"]
 _EFFECTS: dict[OutageEffect, str] = {"offline": "offline", "rejecting": "rejecting writes", "waiting": "stalled"}

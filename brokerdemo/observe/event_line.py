@@ -9,11 +9,11 @@ from typing import cast
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, Outage, is_a
-from brokerdemo.observe.events import EVERY, JSON, describe_given_up, describe_rejection, partition_of, some
+from brokerdemo.observe.events import EVERY, JSON, describe_given_up, describe_rejection, partition_of
 from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, lasting_fault, process_name, processes_name
 from brokerdemo.observe.moments import REPLICATED, SERVING
 from brokerdemo.observe.visible_text import visible_line
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
 _CAUSES_OF_LOSS = {
@@ -277,7 +277,7 @@ def _about_partitions(e: BaseEvent) -> str | None:
     if is_a(e, ev.BrokerInSync):
         return f"broker {e['broker']} is in sync again"
     if is_a(e, ev.RecordsLost):
-        ranges = (f"{one['partition']} offsets {one['first']} to {one['last']}" for one in e["records"])
+        ranges = (f"{loss['partition']} offsets {loss['first']} to {loss['last']}" for loss in e["records"])
         return f"acknowledged records are lost: {some(ranges)}"
     if is_a(e, ev.AssignmentPlanned):
         return _plan(e)
@@ -296,7 +296,7 @@ def _about_partitions(e: BaseEvent) -> str | None:
 
 def _about_clients(e: BaseEvent) -> str | None:
     if is_a(e, ev.BrokersSampled):
-        logs = plural(sum(len(one["partitions"]) for one in e["logs"]), "log")
+        logs = plural(sum(len(log["partitions"]) for log in e["logs"]), "log")
         return f"{logs}, {plural(len(e['groups']), 'group')}, {plural(len(e['producers']), 'producer')}"
     if is_a(e, ev.FirstAck):
         first = f"the first one after {e['waited_ms']:.1f} ms"

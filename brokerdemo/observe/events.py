@@ -10,6 +10,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
 
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.plurals import some
 
 JSON: TypeAlias = Mapping[str, Any]
 """A JSON object that has no more specific type, such as a line read from a recorded event log."""
@@ -139,12 +140,6 @@ def in_display_order(partitions: Iterable[str]) -> list[str]:
         return is_internal(name), topic, int(number) if number.isdigit() else 0
 
     return sorted(partitions, key=key)
-
-
-def some(names: Iterable[object], most: int = 4) -> str:
-    """Join up to `most` names and count the rest, as in `demo/0, demo/1 and 3 more`."""
-    known = [str(name) for name in names]
-    return ", ".join(known[:most]) + (f" and {len(known) - most} more" if len(known) > most else "")
 
 
 def describe_given_up(records: Iterable[JSON]) -> list[str]:

@@ -8,12 +8,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo import znodes
-from brokerdemo.observe.events import in_display_order, is_internal, partition_name, some
+from brokerdemo.observe.events import in_display_order, is_internal, partition_name
 from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.moments import WRITABLE
 from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 
 _DETECTED: Final = {
     "certificate": "{znode} is gone: the process exited",

@@ -3,12 +3,12 @@
 Declare a new kind here. The code that applies network and disk faults inside a process is in `coordination.faults`.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from brokerdemo.observe.events import JSON
-from brokerdemo.plurals import noun_for
+from brokerdemo.plurals import listed, noun_for
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import FaultDetails
@@ -207,12 +207,6 @@ def without_further_parts(faults: Iterable[JSON]) -> list[JSON]:
 def processes_are(targets: Collection[object]) -> str:
     """Return the subject and the verb of a sentence about these processes, such as `brokers 1,2 are`."""
     return f"{processes_name(targets)} {noun_for(len(targets), 'is', 'are')}"
-
-
-def listed(names: Sequence[object], conjunction: str = "and") -> str:
-    """Join names as in English: `1, 2 and 3`."""
-    *first, last = map(str, names) if names else [""]
-    return f"{', '.join(first)} {conjunction} {last}" if first else last
 
 
 def fill(text: str, fault: JSON) -> str:

@@ -12,9 +12,8 @@ from brokerdemo.durations import NS_PER_MS
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Action, Point
 from brokerdemo.kafka.request_log_entry import LogEntry, error_name
-from brokerdemo.observe.events import some
 from brokerdemo.observe.sequence_diagram import Kind, Message
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 
 PROGRAM = "program"
 ROWS_BEFORE, ROWS_AFTER = 7, 11

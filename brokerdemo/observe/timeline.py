@@ -5,7 +5,6 @@ from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe import broker_stops
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
 from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, processes_name
 from brokerdemo.observe.fault_report import FaultReport, IncidentReport, MemberReport, Row, StopReport
@@ -13,6 +12,7 @@ from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.measurements import Reports, faults_among
 from brokerdemo.observe.statements.types import RecoveryVerdict
+from brokerdemo.plurals import some
 
 ROWS_MAX: Final = 150
 ROWS_BESIDE_CHART_MAX: Final = 10

@@ -124,7 +124,8 @@ class Certify:
                     "the feed, the check and the other functions cannot be async; call asyncio.run() in them"
                 )
             feeds = [
-                self._feed(one, key_delimiter, dict(headers or {})) for one in _records_by_topic(records, _tuple(reads))
+                self._feed(of_topic, key_delimiter, dict(headers or {}))
+                for of_topic in _records_by_topic(records, _tuple(reads))
             ]
             cluster = options_of(shape)
             given = CertifyOptions(
@@ -169,7 +170,7 @@ class Certify:
             pytest.fail(visible_lines("\n".join(lines)), pytrace=False)
         print(visible_lines("\n".join(_headed_by_verdict(report))))
         result = report.certified()
-        summary.add(self._item.config, *(f"warning: {self._item.nodeid}: {one}" for one in result.warnings))
+        summary.add(self._item.config, *(f"warning: {self._item.nodeid}: {warning}" for warning in result.warnings))
         return result
 
     def _keep(self, directory: Path) -> Path:

@@ -150,7 +150,9 @@ class Clusters:
             brokers.isolate, brokers._load_per_s = isolate, described.load_per_s
             if settings:
                 change = run_in_real_time(brokers.aio.config.set, "cluster", settings)
-                if reasons := {f"{one['key']}={one['value']}: {one['reason']}" for one in change.rejected}:
+                if reasons := {
+                    f"{rejected['key']}={rejected['value']}: {rejected['reason']}" for rejected in change.rejected
+                }:
                     raise ValueError("\n".join(sorted(reasons)))
                 if change.warning:
                     self.warnings.append(change.warning)
@@ -248,7 +250,7 @@ class ExternalClusters(Clusters):
         return self._brokers
 
     def _warn_of_others(self, topics: list[str], groups: list[str]) -> None:
-        from brokerdemo.observe.events import some
+        from brokerdemo.plurals import some
 
         if others := [f"{kind} ({some(names)})" for kind, names in (("topics", topics), ("groups", groups)) if names]:
             self._warn(
@@ -265,7 +267,7 @@ class ExternalClusters(Clusters):
         from brokerdemo.external.supervisor import Needs
         from brokerdemo.harness.control.cluster_spec import ClusterSpec
         from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers
-        from brokerdemo.observe.events import some
+        from brokerdemo.plurals import some
 
         def report(drill: drill_report.DrillReport) -> None:
             if drill["stops"]:

@@ -319,9 +319,9 @@ def find(word: str) -> list[Scenario]:
     file, _, name = word.rpartition("::")
     if file.endswith(".py"):
         in_file = find(file)
-        if found := [one for one in in_file if one.name == _identifier(name)]:
+        if found := [declared for declared in in_file if declared.name == _identifier(name)]:
             return found
-        names = ", ".join(one.name for one in in_file)
+        names = ", ".join(declared.name for declared in in_file)
         raise ClusterError(Code.NOT_FOUND, f"{file} has no scenario {name!r}", f"it has {names}")
     path = Path(word)
     if path.suffix == ".py":
@@ -341,7 +341,7 @@ def find(word: str) -> list[Scenario]:
     for path in sorted(
         {*named_file, *defining, *mentioning}, key=lambda p: (p.parent != local, p not in named_file, p)
     ):
-        if found := [one for one in load_file(path) if one.name == name]:
+        if found := [declared for declared in load_file(path) if declared.name == name]:
             return found
     if named_file:
         return find(str(named_file[0]))

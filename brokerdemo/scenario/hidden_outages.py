@@ -41,31 +41,36 @@ def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[RunOut
     outages = ClusterModel(event for event in events if event["t_ns"] <= ended_ns).outages
     return [
         RunOutage(
-            max(0, one.began_ns - began_ns) / NS_PER_MS,
-            ((ended_ns if one.is_ongoing else one.ended_ns) - began_ns) / NS_PER_MS,
-            str(one.key),
-            is_over=not one.is_ongoing,
-            is_slow=one.cause is Cause.STALLED,
+            max(0, outage.began_ns - began_ns) / NS_PER_MS,
+            ((ended_ns if outage.is_ongoing else outage.ended_ns) - began_ns) / NS_PER_MS,
+            str(outage.key),
+            is_over=not outage.is_ongoing,
+            is_slow=outage.cause is Cause.STALLED,
         )
-        for one in [*outages.ended, *outages.ongoing()]
-        if one.is_ongoing or one.ended_ns > began_ns
+        for outage in [*outages.ended, *outages.ongoing()]
+        if outage.is_ongoing or outage.ended_ns > began_ns
     ]
 
 
 def warnings(by_run: Mapping[int, Sequence[RunOutage]], passed: Iterable[Threshold]) -> Iterator[str]:
     """Yield a sentence for each of the longest outages that exceed one of the `passed` thresholds on times."""
-    limits = [one for one in passed if one.op in ("<", "<=") and one.aggregation not in ("count", "rate")]
-    if not (limits := [one for one in limits if one.metric in _WHOLE_RECOVERY] or limits):
-        return
-    lowest_ms = min(one.limit for one in limits)
-    found = [
-        (number, max(group, key=lambda one: one.length_ms), {one.partition for one in group})
-        for number, outages in by_run.items()
-        for group in map(_clearest, _overlapping(one for one in outages if one.length_ms > lowest_ms))
+    limits = [
+        threshold
+        for threshold in passed
+        if threshold.op in ("<", "<=") and threshold.aggregation not in ("count", "rate")
     ]
-    found.sort(key=lambda one: -one[1].length_ms)
+    if not (limits := [threshold for threshold in limits if threshold.metric in _WHOLE_RECOVERY] or limits):
+        return
+    lowest_ms = min(threshold.limit for threshold in limits)
+    found = [
+        (number, max(group, key=lambda outage: outage.length_ms), {outage.partition for outage in group})
+        for number, outages in by_run.items()
+        for group in map(_clearest, _overlapping(outage for outage in outages if outage.length_ms > lowest_ms))
+    ]
+    found.sort(key=lambda entry: -entry[1].length_ms)
     for number, longest, partitions in found[:OUTAGES_SHOWN]:
-        exceeded = max((one for one in limits if one.limit < longest.length_ms), key=lambda one: one.limit)
+        too_low = (threshold for threshold in limits if threshold.limit < longest.length_ms)
+        exceeded = max(too_low, key=lambda threshold: threshold.limit)
         lasted = OutageLasted(tuple(partitions), longest.began_ms, longest.length_ms, longest.is_slow)
         run = f" in run {number}" if len(by_run) > 1 else ""
         end = "" if longest.is_over else " until the scenario ended"
@@ -76,7 +81,7 @@ def warnings(by_run: Mapping[int, Sequence[RunOutage]], passed: Iterable[Thresho
 
 def _clearest(outages: list[RunOutage]) -> list[RunOutage]:
     """Leave out the prober's slow writes if the state shows an outage at the same time."""
-    return [one for one in outages if not one.is_slow] or outages
+    return [outage for outage in outages if not outage.is_slow] or outages
 
 
 def _overlapping(outages: Iterable[RunOutage]) -> list[list[RunOutage]]:

@@ -73,14 +73,14 @@ class Measurement:
         if cluster._restarts and not cluster.awaited and "writable_ms" not in self._scenario.metrics:
             for value in _writable_after_restarts(cluster._restarts, await cluster.events(since=0)):
                 self._note({"writable_ms": value}, "")
-        for one in (*(load.last_check for load in cluster._stopped_loads), *([check] if check else [])):
-            self._note_waits(one)
+        for made in (*(load.last_check for load in cluster._stopped_loads), *([check] if check else [])):
+            self._note_waits(made)
         counts = metrics.of_cluster(story, self._leaders) | await self._record_counts()
         if story and story[0]["seq"] > self._since + 1:
             counts = dict.fromkeys(counts, "the run had more events than the supervisor keeps")
         self._note(counts, "")
         run.faults += [await cluster.timeline(fault) for fault in injected]
-        if any(self._scenario.kind_of(one.metric) == "ms" for one in self._scenario.thresholds):
+        if any(self._scenario.kind_of(threshold.metric) == "ms" for threshold in self._scenario.thresholds):
             run.outages = hidden_outages.measure(await cluster.events(since=0), self._since_ns, ended_ns)
         if run.trouble is None:
             healed = [fault for fault in run.faults if unhealed[fault["fault"]]["healed_ms"] is not None]

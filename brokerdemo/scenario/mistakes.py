@@ -69,7 +69,7 @@ def advice_for(error: BaseException) -> str:
         from brokerdemo.harness.control.cluster import Cluster  # it imports trio, which listing scenarios does not need
 
         _self, *parameters = inspect.signature(getattr(Cluster, call[1])).parameters.values()
-        plain = inspect.Signature([one.replace(annotation=one.empty) for one in parameters])
+        plain = inspect.Signature([parameter.replace(annotation=parameter.empty) for parameter in parameters])
         return f"the call is `cluster.{call[1]}{plain}`"
     return ""
 
@@ -80,10 +80,10 @@ def of_thresholds(thresholds: Sequence[Threshold], times: Container[str]) -> Ite
     For example, `count<200` on `recovery_ms` passes however slow the recovery is; the user probably meant `max<200`.
     `times` are the names of the metrics that measure a duration.
     """
-    for one in thresholds:
-        if one.aggregation == "count" and one.op in ("<", "<=") and one.metric in times:
-            limit = f"max{one.op}{one.limit:g}"
-            yield f"`{one.expr}` counts the samples of {one.metric}; to limit the time, write `{limit}`"
+    for threshold in thresholds:
+        if threshold.aggregation == "count" and threshold.op in ("<", "<=") and threshold.metric in times:
+            limit = f"max{threshold.op}{threshold.limit:g}"
+            yield f"`{threshold.expr}` counts the samples of {threshold.metric}; to limit the time, write `{limit}`"
 
 
 @contextmanager

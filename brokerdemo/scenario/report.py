@@ -26,14 +26,13 @@ import brokerdemo
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import drill_report
 from brokerdemo.observe import waterfall
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.junit import Case, CaseResult, Suite, document
 from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import role_of, summary_of
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from brokerdemo.scenario import hidden_outages, mistakes
 from brokerdemo.scenario.assertions import Operands
 from brokerdemo.scenario.declare import Scenario
@@ -198,9 +197,11 @@ class Result:
         The worst comes first.
         """
         thresholds = self.scenario.thresholds
-        times = {one.metric for one in thresholds if self.scenario.kind_of(one.metric) == "ms"}
+        times = {threshold.metric for threshold in thresholds if self.scenario.kind_of(threshold.metric) == "ms"}
         of_runs = [sentence for run in self.runs for sentence in (*run.idle_calls, *run.warnings)]
-        passed = [one.threshold for one in self.verdicts if one.passed and one.threshold.metric in times]
+        passed = [
+            verdict.threshold for verdict in self.verdicts if verdict.passed and verdict.threshold.metric in times
+        ]
         outages = hidden_outages.warnings({run.number: run.outages for run in self.runs}, passed)
         harm = [sentence for run in self.runs for sentence in run.harm]
         sentences = [*harm, *self._hidden_outages(), *outages, *of_runs, *mistakes.of_thresholds(thresholds, times)]
@@ -209,7 +210,9 @@ class Result:
     def _hidden_outages(self) -> Iterator[str]:
         """Yield a sentence for each threshold on `recovery_ms` that is met although clients could not write."""
         samples = self.samples().get("writable_ms", [])
-        missing = [one for run in self.runs for one in run.missing.get("writable_ms", ()) if one.why != NOT_CHECKED]
+        missing = [
+            missing for run in self.runs for missing in run.missing.get("writable_ms", ()) if missing.why != NOT_CHECKED
+        ]
         for verdict in self.verdicts:
             threshold = verdict.threshold
             is_limit = threshold.metric == "recovery_ms" and threshold.op in ("<", "<=") and verdict.passed
@@ -247,7 +250,7 @@ class Result:
                 t,
                 samples.get(t.metric, []),
                 self.scenario.kind_of(t.metric),
-                [one for run in self.runs for one in run.missing.get(t.metric, ())],
+                [missing for run in self.runs for missing in run.missing.get(t.metric, ())],
             )
             for t in thresholds
         ]

@@ -23,7 +23,7 @@ def of_faults(faults: Sequence[FaultReport], awaited: Container[str], thresholds
 
     `faults` are the reports from the moment at which the scenario's function returned.
     """
-    is_measuring = not thresholds or any(one.metric in OF_AWAITED_FAULTS for one in thresholds)
+    is_measuring = not thresholds or any(threshold.metric in OF_AWAITED_FAULTS for threshold in thresholds)
     for fault in faults:
         if fault["kind"] not in ("kill", "pause", "cut") or "strike" in fault:
             continue
@@ -80,8 +80,8 @@ def of_moves(
         return  # there is no broker that replicas could move to
     for fault in faults:
         timed_ns = replicated_calls_ns.get(fault["fault"], math.inf if "replicated_ms" in judged else 0)
-        heal_ns = min((one for one in heals_ns if fault["t_ns"] < one < timed_ns), default=None)
-        if fault["kind"] == "kill" and heal_ns and not any(fault["t_ns"] < one < heal_ns for one in moved_ns):
+        heal_ns = min((healed_ns for healed_ns in heals_ns if fault["t_ns"] < healed_ns < timed_ns), default=None)
+        if fault["kind"] == "kill" and heal_ns and not any(fault["t_ns"] < t_ns < heal_ns for t_ns in moved_ns):
             yield (
                 f"`heal` ended {_name(fault)} before its replicas had moved, so replicated_ms times the broker's "
                 "return; call `replicated` first, or write `restart(fault.target)` if you mean the return"

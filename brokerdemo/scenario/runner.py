@@ -105,14 +105,14 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     unfinished: Run | None = None
     try:
         for number in numbers:
-            one = Run(number, seed)
-            result.runs.append(one)
-            unfinished = one
-            _run_once(result, one, spec)
+            current = Run(number, seed)
+            result.runs.append(current)
+            unfinished = current
+            _run_once(result, current, spec)
             unfinished = None
-            progress(one)
+            progress(current)
             result.write()
-            if result.not_restored or (one.trouble and one.trouble.kind == "could_not_run"):
+            if result.not_restored or (current.trouble and current.trouble.kind == "could_not_run"):
                 break  # the next run would fail in the same way
     finally:
         # Also after an interruption, so that the measured values are kept and the status is not `running`.
@@ -141,57 +141,57 @@ def _spec_of(scenario: Scenario, options: RunOptions) -> ClusterSpec:
     return replace(spec, is_running=True).changed(name=options.cluster)
 
 
-def _run_once(result: Result, one: Run, spec: ClusterSpec) -> None:
+def _run_once(result: Result, run: Run, spec: ClusterSpec) -> None:
     began = time.monotonic()
     # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
-    arguments = {"rng": random.Random(f"{one.seed}/{one.number}"), "record": partial(_record, result.scenario, one)}
+    arguments = {"rng": random.Random(f"{run.seed}/{run.number}"), "record": partial(_record, result.scenario, run)}
     try:
-        with _opened(result, one, spec, arguments) as cluster:
-            one.up_ms = round((time.monotonic() - began) * 1000, 1)
-            trio.run(_run_and_restore if spec.is_running else _run_story, result, one, cluster)
+        with _opened(result, run, spec, arguments) as cluster:
+            run.up_ms = round((time.monotonic() - began) * 1000, 1)
+            trio.run(_run_and_restore if spec.is_running else _run_story, result, run, cluster)
     except ClusterError as error:
-        phase = "heal" if one.story_ms else "setup"
-        one.trouble = one.trouble or Trouble("could_not_run", phase, str(error))
+        phase = "heal" if run.story_ms else "setup"
+        run.trouble = run.trouble or Trouble("could_not_run", phase, str(error))
 
 
-def _record(scenario: Scenario, one: Run, metric: str, value: float | None, fault: str) -> None:
+def _record(scenario: Scenario, run: Run, metric: str, value: float | None, fault: str) -> None:
     if metric not in scenario.metrics and metric not in BUILT_IN:
         raise ValueError(f"the metric {metric!r} is not declared: add metrics={{{metric!r}: 'ms'}} to @scenario(...)")
-    one.note(metric, f"the scenario recorded {value}" if value is None or math.isnan(value) else value, fault)
+    run.note(metric, f"the scenario recorded {value}" if value is None or math.isnan(value) else value, fault)
 
 
-async def _run_story(result: Result, one: Run, cluster: ScenarioCluster) -> None:
+async def _run_story(result: Result, run: Run, cluster: ScenarioCluster) -> None:
     scenario = result.scenario
     try:
         await cluster.steady(within=STEADY_WITHIN)
         if scenario.load_per_s:
             await cluster.load(f"{scenario.load_per_s}/s")
         if warning := await _apply_settings(cluster, scenario.settings):
-            one.warnings.append(warning)
-        measurement = Measurement(one, scenario, cluster, await cluster.now())
+            run.warnings.append(warning)
+        measurement = Measurement(run, scenario, cluster, await cluster.now())
     except (AssertionError, ClusterError) as error:
-        one.trouble = Trouble("could_not_run", "steady state before", str(error))
+        run.trouble = Trouble("could_not_run", "steady state before", str(error))
         return
-    fields = {"scenario": scenario.name, "run": one.number}
-    await cluster.emit({"event": "scenario_started", "seed": one.seed, **fields})
+    fields = {"scenario": scenario.name, "run": run.number}
+    await cluster.emit({"event": "scenario_started", "seed": run.seed, **fields})
     began = trio.current_time()
     timeout_ms = scenario.timeout_ms + cluster._patience_ms * len(cluster.brokers)  # allow for a rolling restart
     try:
-        with mistakes.noting_idle_calls(one.idle_calls):
-            one.trouble = await _call(scenario, cluster, timeout_ms)
+        with mistakes.noting_idle_calls(run.idle_calls):
+            run.trouble = await _call(scenario, cluster, timeout_ms)
     finally:
-        one.story_ms = round((trio.current_time() - began) * 1000, 1)
+        run.story_ms = round((trio.current_time() - began) * 1000, 1)
         if cluster.external and sys.exception() is not None:
             # Its supervisor restores the cluster, and a measurement could take minutes.
-            one.trouble = Trouble("could_not_run", "story", "interrupted")
+            run.trouble = Trouble("could_not_run", "story", "interrupted")
         else:
             await measurement.finish()
         with _shielded(), suppress(ClusterError, AssertionError):
-            status = "failed" if one.trouble else "passed"
+            status = "failed" if run.trouble else "passed"
             await cluster.emit({"event": "scenario_ended", "status": status, **fields})
             with (result.directory / "events.ndjson").open("a", encoding="utf-8") as file:
                 for event in await cluster.events(since=0):
-                    file.write(json.dumps({"run": one.number, **event}) + "\n")
+                    file.write(json.dumps({"run": run.number, **event}) + "\n")
 
 
 def _shielded() -> trio.CancelScope:
@@ -204,7 +204,8 @@ async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> str:
         return ""
     of_others = (await cluster.config.get()).keys() - as_texts(settings)  # a running cluster may have invalid ones
     change = await cluster.config.set("cluster", settings)
-    reasons = {f"{one['key']}={one['value']}": one["reason"] for one in change.rejected if one["key"] not in of_others}
+    own = [entry for entry in change.rejected if entry["key"] not in of_others]
+    reasons = {f"{entry['key']}={entry['value']}": entry["reason"] for entry in own}
     if reasons:
         what = f"the brokers reject the setting{'s' if len(reasons) > 1 else ''} {', '.join(reasons)}"
         why = "; ".join(reasons.values())
@@ -212,28 +213,28 @@ async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> str:
     return change.warning
 
 
-async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster) -> None:
+async def _run_and_restore(result: Result, run: Run, cluster: ScenarioCluster) -> None:
     """Run the scenario on a user's cluster, and give that cluster its earlier settings and load afterwards."""
     before = await _load_of(cluster)
     journal = cluster._journal = Journal()
     try:
-        await _run_story(result, one, cluster)
+        await _run_story(result, run, cluster)
     finally:
         problem = f"that took longer than {CLEAN_UP_WITHIN_S:g} s"
         with _shielded():
             try:
                 journal.topics.clear()  # its topics stay
                 await cluster._undo(journal)
-                one.warnings += journal.remarks
+                run.warnings += journal.remarks
                 if await _load_of(cluster) != before:
                     await Cluster.load(cluster, before.rate, topic=before.topic)
                 problem = ""
             except (AssertionError, ClusterError) as error:
                 problem = str(error)
         if problem:
-            one.warnings.append("the cluster may still have the scenario's settings and load")
+            run.warnings.append("the cluster may still have the scenario's settings and load")
             message = f"the cluster's settings and load could not be restored: {problem}"
-            one.trouble = one.trouble or Trouble("could_not_run", "heal", message)
+            run.trouble = run.trouble or Trouble("could_not_run", "heal", message)
 
 
 class _Load(NamedTuple):
@@ -267,26 +268,26 @@ async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trou
 
 
 @contextmanager
-def _opened(result: Result, one: Run, spec: ClusterSpec, arguments: Mapping[str, Any]) -> Iterator[ScenarioCluster]:
+def _opened(result: Result, run: Run, spec: ClusterSpec, arguments: Mapping[str, Any]) -> Iterator[ScenarioCluster]:
     """Yield the cluster for one run, with the scenario's topics unless it was running already."""
     if spec.is_running:
         with open_cluster(spec, ScenarioCluster, **arguments) as cluster:
             yield cluster
         return
     if spec.external:
-        with external_run.prepared(result, one, spec.external, arguments) as cluster:
+        with external_run.prepared(result, run, spec.external, arguments) as cluster:
             yield cluster
         return
     scenario = result.scenario
     spec = spec.changed(
-        name=f"{scenario.cluster_prefix}-{os.getpid()}-{one.number}",
+        name=f"{scenario.cluster_prefix}-{os.getpid()}-{run.number}",
         brokers=scenario.brokers,
         session_timeout_ms=scenario.session_timeout_ms,
         coordination=scenario.coordination,
         kafka_version=scenario.kafka_version,
         topics=scenario.topics,
         base_port=0,
-        seed=one.seed,
+        seed=run.seed,
         certificates=scenario.certificates,
         # Request logging takes time and would distort the metrics, so enable it only if the scenario needs it.
         logs_requests="watch" in scenario.needs
@@ -294,10 +295,10 @@ def _opened(result: Result, one: Run, spec: ClusterSpec, arguments: Mapping[str,
         **scenario.up_fields,
     )
     # Choose the controller from the seed, so that roles do not depend on which broker starts first.
-    controller = random.Random(f"{one.seed}/{one.number}/controller").choice(spec.options.ids)
+    controller = random.Random(f"{run.seed}/{run.number}/controller").choice(spec.options.ids)
     with open_cluster(spec.changed(controller=controller), ScenarioCluster, **arguments) as cluster:
         try:
             yield cluster
         finally:
-            if one.trouble is not None:
-                keep_logs(state_dir.layout(spec.options.name), result.directory / f"logs-run{one.number}")
+            if run.trouble is not None:
+                keep_logs(state_dir.layout(spec.options.name), result.directory / f"logs-run{run.number}")

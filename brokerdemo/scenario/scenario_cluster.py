@@ -117,7 +117,9 @@ class ScenarioCluster(Cluster):
         for place in map(state_dir.layout, state_dir.known()):
             if place.socket_path == self._client.socket_path:
                 with suppress(OSError, ValueError), place.events.open("rb") as lines:
-                    events = list(islice((one for one in map(json.loads, lines) if one["seq"] > since), last - since))
+                    events = list(
+                        islice((event for event in map(json.loads, lines) if event["seq"] > since), last - since)
+                    )
         return events if events and events[-1]["seq"] == last else []
 
     async def _stop_load(self, since_ns: int) -> None:
@@ -136,7 +138,7 @@ class ScenarioCluster(Cluster):
 
     async def _stored(self, topic: str) -> set[StoredRecord]:
         records = await read_all(parse_bootstrap(self.bootstrap), topic)
-        return {StoredRecord(topic, partition, one.offset, one.timestamp_ms) for partition, one in records}
+        return {StoredRecord(topic, partition, record.offset, record.timestamp_ms) for partition, record in records}
 
     async def _lost_since_loads_stopped(self, events: Sequence[Event]) -> int | None:
         """Count the records of stopped loads that are no longer stored. Return None if they cannot be read."""

@@ -67,7 +67,7 @@ def as_changes(settings: Mapping[str, Any]) -> dict[str, str | None]:
 def as_written(rejected: Iterable[Rejected], names: Iterable[str]) -> list[Rejected]:
     """Give the rejected settings the spelling that they have in `names`, so that the user can search for them."""
     written = {stored_name(name): name for name in names}
-    return [replace(one, name=written.get(one.name, one.name)) for one in rejected]
+    return [replace(setting, name=written.get(setting.name, setting.name)) for setting in rejected]
 
 
 class Selection(NamedTuple):
@@ -139,5 +139,7 @@ def check_initial_settings(
     values, rejected = SETTINGS.check(CLUSTER, config)
     rejected += check_legacy(values, Settings(start=defaults, cluster=values))
     if stored is not None:
-        rejected += [one for one in check_heartbeat_interval({**stored, **config}, defaults) if one.name in values]
+        rejected += [
+            setting for setting in check_heartbeat_interval({**stored, **config}, defaults) if setting.name in values
+        ]
     return rejected

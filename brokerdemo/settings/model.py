@@ -308,10 +308,10 @@ def one_of(*choices: str) -> Validator[str]:
 
 def list_of(*choices: str) -> Validator[str]:
     """Return a validator for a comma-separated list of `choices`, ignoring case."""
-    one = one_of(*choices)
+    choice = one_of(*choices)
 
     def parse(text: str) -> str:
-        return ",".join(dict.fromkeys(one(word.strip()) for word in text.split(",") if text))
+        return ",".join(dict.fromkeys(choice(word.strip()) for word in text.split(",") if text))
 
     return Validator(parse, ConfigType.LIST)
 

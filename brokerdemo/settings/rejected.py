@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from brokerdemo.observe.events import some
+from brokerdemo.plurals import some
 
 EXPLAINED_MAX = 25
 """How many rejected settings a message explains. It only names the others."""

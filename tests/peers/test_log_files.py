@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.broker.replicas.log_cleaner import Cleaner
-from brokerdemo.coordinator.transaction import Producer, State, Stored, transaction_record
+from brokerdemo.coordinator.transaction import Producer, Stored, TxnState, transaction_record
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
@@ -96,7 +96,7 @@ def test_transactions(tmp_path: Path) -> None:
     said = dump(Path(log.directory), "txnindex")
     assert "producerId: 9 firstOffset: 0 lastOffset: 1 lastStableOffset: 2" in said
     log = PartitionLog.open(tmp_path, "__transaction_state", 1, bytes(range(16)), LogSettings())
-    stored = Stored(Producer(9, 1), 60_000, State.PREPARE_COMMIT, frozenset({("t", 3)}), 1000, 900)
+    stored = Stored(Producer(9, 1), 60_000, TxnState.PREPARE_COMMIT, frozenset({("t", 3)}), 1000, 900)
     log.append_as_leader(memoryview(build([transaction_record("id", stored)])), 0)
     log.close()
     said = dump(Path(log.directory), "log", "--transaction-log-decoder")

@@ -19,7 +19,7 @@ LIMITS = {
     "broker.metadata.controller_context.READS_IN_FLIGHT": (1, 3),
     "broker.metadata.controller_context.READS_PER_BATCH": (2,),
     "broker.metadata.controller_context.SINGLE_READS_MAX": (0, 5),
-    "broker.reassignment.controller_loop.FEW_PARTITIONS": (1,),
+    "broker.controller.controller_loop.FEW_PARTITIONS": (1,),
     "broker.coordinators.coordinator_runtime.BATCH_BYTES": (200,),
     "broker.coordinators.coordinator_runtime.READ_BYTES": (1,),
     "broker.replicas.isr_writer.MULTI_BYTES": (1, 500),

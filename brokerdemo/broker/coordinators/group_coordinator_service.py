@@ -16,7 +16,7 @@ from brokerdemo.broker.coordinators.coordinator_runtime import CoordinatorRuntim
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache, TopicMetadata
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
-from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, ClassicState
 from brokerdemo.coordinator.group.consumer_state import GroupTiming
 from brokerdemo.coordinator.group.group import Write
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
@@ -139,7 +139,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             shard.still_since_ms.pop(group.group_id, None)  # an empty group does not count as stalled
         elif group.stands_still:
             shard.still_since_ms.setdefault(group.group_id, now_ms)
-        elif isinstance(group, ClassicGroup) and group.state is not State.STABLE:
+        elif isinstance(group, ClassicGroup) and group.state is not ClassicState.STABLE:
             pass  # a round has failed, and the members are about to join again
         elif (since_ms := shard.still_since_ms.pop(group.group_id, now_ms)) < now_ms:
             channel = self._replicas.channel
@@ -263,7 +263,9 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
 
     def _topics_removed(self, topic_ids: Mapping[str, bytes]) -> None:
         for shard in [log.state for log in self._logs.values()]:
-            self._forget(shard, keys_of_offsets(shard, lambda name, one: one.topic_id == topic_ids.get(name)))
+            self._forget(
+                shard, keys_of_offsets(shard, lambda name, committed: committed.topic_id == topic_ids.get(name))
+            )
 
     def _forget(self, shard: GroupMetadataManager, keys: Sequence[Key]) -> None:
         if keys:

@@ -21,10 +21,10 @@ from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.coordinator.transaction import (
     DataLoss,
-    State,
     Stored,
     Transaction,
     TransactionStateManager,
+    TxnState,
     Write,
     by_topic,
     transaction_record,
@@ -232,7 +232,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         marker = WritableTxnMarker(
             producer_id=stored.producer.id,
             producer_epoch=stored.producer.epoch,
-            transaction_result=stored.state is State.PREPARE_COMMIT,
+            transaction_result=stored.state is TxnState.PREPARE_COMMIT,
             topics=[WritableTxnMarkerTopic(name=t, partition_indexes=numbers) for t, numbers in topics.items()],
             coordinator_epoch=log.leader_epoch,
             transaction_version=stored.marker_version,

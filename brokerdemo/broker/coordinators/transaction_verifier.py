@@ -17,7 +17,7 @@ from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
 from brokerdemo.broker.coordinators.transaction_coordinator_service import TransactionCoordinatorService
 from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
 from brokerdemo.broker.replicas.replica import Replica, Replicas
-from brokerdemo.coordinator.transaction import NO_PRODUCER, WAIT_MS, Producer, State, by_topic
+from brokerdemo.coordinator.transaction import NO_PRODUCER, WAIT_MS, Producer, TxnState, by_topic
 from brokerdemo.kafka.api.produce import ProduceRequest
 from brokerdemo.kafka.api.transactions import (
     ADD_PARTITIONS_TO_TXN,
@@ -200,7 +200,7 @@ class TransactionVerifier:
         if state.producer_epoch != producer.epoch:
             return ErrorCode.INVALID_PRODUCER_EPOCH
         added = {(topic.topic, number) for topic in state.topics for number in topic.partitions}
-        if state.transaction_state == State.ONGOING.title and partitions <= added:
+        if state.transaction_state == TxnState.ONGOING.title and partitions <= added:
             return ErrorCode.NONE
         is_understood = write.version >= ABORTABLE_SINCE[write.api.name]
         return ErrorCode.TRANSACTION_ABORTABLE if is_understood else ErrorCode.INVALID_TXN_STATE

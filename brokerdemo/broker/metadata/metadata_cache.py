@@ -161,7 +161,7 @@ class MetadataCache:
     def placement_candidates(self) -> tuple[dict[int, str], list[int]]:
         """Return the brokers that may receive replicas: the live ones with their racks, and those that are down."""
         draining = self.draining.brokers
-        racks = {broker: one.worker.rack for broker, one in self.brokers.items() if broker not in draining}
+        racks = {broker: live.worker.rack for broker, live in self.brokers.items() if broker not in draining}
         return racks, [broker for broker in self.absent_brokers() if broker not in draining]
 
     async def watch_draining(self, zk: "coordination.Client") -> None:

@@ -249,8 +249,10 @@ class ReplicaManager:
                 "high_watermark": partition.high_watermark,
                 "isr": list(partition.isr),
             }
-            if writers := [one for one in log.producers.with_open_transaction().values() if one.batches]:
-                started["transactions"] = [(one.transaction_offset, one.batches[-1].last_offset) for one in writers]
+            if writers := [producer for producer in log.producers.with_open_transaction().values() if producer.batches]:
+                started["transactions"] = [
+                    (producer.transaction_offset, producer.batches[-1].last_offset) for producer in writers
+                ]
             self.channel.emit(started)
         elif partition.role is Role.FOLLOWER:
             if follows:
@@ -567,7 +569,7 @@ class ReplicaManager:
             affects_all = not changed_znodes.isdisjoint(defaults)
             topics = {znode.removeprefix(f"{znodes.CONFIG_TOPICS}/") for znode in changed_znodes}
             changed_znodes.clear()
-            for replica in [one for one in self.replicas.values() if affects_all or one.topic in topics]:
+            for replica in [replica for replica in self.replicas.values() if affects_all or replica.topic in topics]:
                 replica.log.settings, replication = self._settings_of(replica.topic)
                 replica.partition.apply_settings(replication)
                 self._on_flushed(replica)

@@ -16,7 +16,7 @@ from brokerdemo.broker.replicas.replica_selector import serves_as_follower
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.reassignments import request_elections
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
-from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, ClassicState
 from brokerdemo.coordinator.group.consumer_group import ConsumerGroup
 from brokerdemo.coordinator.transaction import TransactionStateManager
 from brokerdemo.internal_topics import INTERNAL_TOPICS
@@ -44,7 +44,7 @@ def missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
         group = _group(apis, body)
         if not isinstance(group, ClassicGroup) or body.member_id not in group.members:
             return "a member of a classic group"
-        if _needs_completing_rebalance(point) and group.state is State.PREPARING_REBALANCE:
+        if _needs_completing_rebalance(point) and group.state is ClassicState.PREPARING_REBALANCE:
             return "a group that is not preparing a rebalance, during which Kafka accepts commits"
     if point.error == STALE_EPOCH:
         group = _group(apis, sender := _sender(body))

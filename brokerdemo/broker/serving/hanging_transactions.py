@@ -19,7 +19,7 @@ from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.serving.request_handlers.transactions import write_marker
-from brokerdemo.coordinator.transaction import ENDING, Producer, State
+from brokerdemo.coordinator.transaction import ENDING, Producer, TxnState
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.list_offsets import (
     OFFSET_FOR_LEADER_EPOCH,
@@ -56,7 +56,7 @@ class OpenTransaction(NamedTuple):
         partitions = {(topic.topic, number) for topic in state.topics for number in topic.partitions}
         if state.producer_id != self.producer.id or self.replica.where not in partitions:
             return False
-        if state.transaction_state == State.ONGOING.title:
+        if state.transaction_state == TxnState.ONGOING.title:
             return state.producer_epoch == self.producer.epoch
         return state.transaction_state in {ending.title for ending in ENDING}
 

@@ -205,7 +205,9 @@ def _response_fields(broker_id: int, metadata: MetadataCache, body: Any, respons
 
 def _misspelled(resources: list[Any]) -> Fields:
     """Describe the settings whose values Apache Kafka would reject, because of the way they are written."""
-    configs = [(one.name, one.value) for resource in resources for one in resource.configs if one.value is not None]
+    configs = [
+        (config.name, config.value) for resource in resources for config in resource.configs if config.value is not None
+    ]
     misspelled = [(name, text, spelling) for name, text in configs if (spelling := kafka_spelling(name, text))]
     return {"misspelled": misspelled} if misspelled else {}
 
@@ -257,20 +259,23 @@ def _fetched(broker_id: int, metadata: MetadataCache, body: FetchRequest, respon
         name = topic.topic if topic.topic_id == NO_UUID else metadata.names.get(topic.topic_id, "")
         for data in topic.partitions:
             offset = offsets[topic.topic, topic.topic_id, data.partition_index]
-            one = {"topic": name, "partition": data.partition_index, "error": int(data.error_code), "offset": offset}
+            result = {"topic": name, "partition": data.partition_index, "error": int(data.error_code), "offset": offset}
             records: Any = data.records.read_bytes() if isinstance(data.records, LogSlice) else data.records
             headers = [header for header, _ in record_batch.batches(records or b"")]
             if headers:
-                one |= {"next_offset": headers[-1].last_offset + 1, "first_timestamp_ms": headers[0].base_timestamp_ms}
+                result |= {
+                    "next_offset": headers[-1].last_offset + 1,
+                    "first_timestamp_ms": headers[0].base_timestamp_ms,
+                }
             if markers := [header.base_offset for header in headers if header.is_control]:
-                one["markers"] = markers
+                result["markers"] = markers
             if data.preferred_read_replica >= 0:
-                one["read_replica"] = data.preferred_read_replica
+                result["read_replica"] = data.preferred_read_replica
             if body.rack_id and data.error_code in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE):
                 partition = metadata.partition(name, data.partition_index)
                 if partition is not None and partition.leader != broker_id:
-                    one["is_from_follower"] = True
-            found.append(one)
+                    result["is_from_follower"] = True
+            found.append(result)
     return found
 
 

@@ -132,7 +132,7 @@ class Request:
         """Return an argument that is a target expression or a list of them, as a list."""
         value = self._arguments.get(name)
         listed: list[Any] = value if isinstance(value, list) else [value]
-        if not listed or not all(isinstance(one, str | int) and not isinstance(one, bool) for one in listed):
+        if not listed or not all(isinstance(item, str | int) and not isinstance(item, bool) for item in listed):
             raise _usage(f"{self.verb} needs {name}: an expression like controller,3, or a list of them")
         return listed
 

@@ -47,11 +47,12 @@ from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import GivenUp
-from brokerdemo.observe.events import in_display_order, some
+from brokerdemo.observe.events import in_display_order
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements.conditions import would_block
 from brokerdemo.observe.statements.wording import say
+from brokerdemo.plurals import some
 from brokerdemo.settings.like_kafka import SHUTDOWN_DELAY_S
 
 SHARE_SCHEDULED_WITHIN_MS = 500
@@ -145,7 +146,7 @@ class _Restart:
         blocked: set[str] = set()
         for number, broker_id in enumerate(ids):
             # A dead broker that has its turn first refills the ISRs for the others.
-            ahead = list(takewhile(lambda one: self.context.model.state.broker(one).is_running, ids[number:]))
+            ahead = list(takewhile(lambda other: self.context.model.state.broker(other).is_running, ids[number:]))
             if warning := would_block(self.context.model.state, ahead, blocked):
                 blocked.update(warning.subjects)
                 self.warnings.append(say(warning))
@@ -260,7 +261,11 @@ class _Restart:
             if broker.change.locked():
                 return None  # see KEEP_LOCKS_S
             partitions = context.coordination.last_known.partitions.items()
-            behind = [key for key, one in partitions if broker_id in one.replicas and broker_id not in one.isr]
+            behind = [
+                key
+                for key, partition in partitions
+                if broker_id in partition.replicas and broker_id not in partition.isr
+            ]
             return obstacles.of_catching_up(context, [(key, broker_id) for key in behind])
 
         if unmet := await wait_for_state(context, check, started.timeout, find_obstacle):

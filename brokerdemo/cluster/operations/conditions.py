@@ -13,9 +13,10 @@ from brokerdemo.cluster.control_socket.verbs import Reply
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import in_display_order, some
+from brokerdemo.observe.events import in_display_order
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.model.fault import Fault
+from brokerdemo.plurals import some
 
 SLOW_READ_S = 5.0
 """How long a wait lets the coordination service be silent before it starts another read."""

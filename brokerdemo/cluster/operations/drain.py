@@ -21,8 +21,8 @@ from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.controller.moves.drains import drain_obstacle, off_brokers
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.events import in_display_order, some
-from brokerdemo.plurals import plural
+from brokerdemo.observe.events import in_display_order
+from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import PartitionKey, TopicPartition
 
 RETRY_AFTER_S = 0.5
@@ -65,7 +65,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
                 return f"the mark in {znodes.DRAINING}"
             # Check again, because a topic may have been created in between. A broker that has gone down since the mark
             # is awaited unless it was removed, because the controller may already be moving replicas.
-            members = {broker: one for broker, one in live_at_mark.items() if broker in context.brokers.by_id}
+            members = {broker: epoch for broker, epoch in live_at_mark.items() if broker in context.brokers.by_id}
             _check_possible(replace(state, workers=members | state.workers), ids)
             is_marked = True
             if held:
@@ -109,7 +109,7 @@ def _prober_replicas_min(state: ClusterState, ids: frozenset[int]) -> int:
 
     It never regains replicas, and with fewer than the users' topics it would report losses that these cannot have.
     """
-    of_others = (len(one.target) for key, one in state.partitions.items() if key.topic != PROBER_TOPIC)
+    of_others = (len(partition.target) for key, partition in state.partitions.items() if key.topic != PROBER_TOPIC)
     return max(1, min(len(state.racks.keys() - ids), max(of_others, default=1)))
 
 

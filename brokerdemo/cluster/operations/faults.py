@@ -30,10 +30,10 @@ from brokerdemo.cluster.waiting import Timeout, retry, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.observe.event_types import FaultCause
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT, lasting_fault
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
+from brokerdemo.plurals import some
 
 
 async def targets(context: ClusterContext, request: Request) -> TargetsReply:
@@ -301,7 +301,11 @@ async def heal(context: ClusterContext, request: Request) -> HealReply:
 
 def _other_parts(context: ClusterContext, names: list[str]) -> list[str]:
     """Return the ids of the further parts of those clients' faults that have these ids."""
-    return [one["fault"] for one in context.faults.present if one.get("part_of") in names and one["fault"] not in names]
+    return [
+        fault["fault"]
+        for fault in context.faults.present
+        if fault.get("part_of") in names and fault["fault"] not in names
+    ]
 
 
 def _parts_at(context: ClusterContext, names: list[str] | None, broker: int) -> list[str]:

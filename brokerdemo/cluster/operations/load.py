@@ -66,7 +66,7 @@ async def _spread_leaders(context: ClusterContext) -> None:
         context.prober.serve_brokers(len(context.brokers.by_id))
         # Ask the model: a read of all znodes would come in the middle of each failover.
         partitions = context.model.state.partitions.items()
-        led_by_others = frozenset(key for key, one in partitions if key.topic == TOPIC and _may_return(one))
+        led_by_others = frozenset(key for key, partition in partitions if key.topic == TOPIC and _may_return(partition))
         if led_by_others:
             # No election is possible while the coordination service is down, or if an ACL forbids the request.
             with suppress(ClusterError, coordination.CoordinationError):

@@ -18,7 +18,8 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSetReply, RejectedSetting, SettingValue
 from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import JSON, some
+from brokerdemo.observe.events import JSON
+from brokerdemo.plurals import some
 from brokerdemo.settings.assignments import as_written, select, stored_name
 from brokerdemo.settings.definitions import (
     LEGACY_CONFIGS,
@@ -156,8 +157,8 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     wanted = {name: None for name, value in asked.items() if value is None} | texts
     result = await _change(context, scope, wanted, timeout)
     if scope.partition(":")[0] in (CLUSTER, GROUP):
-        conflicts = {one.reason for one in await _timing_conflicts(context, scope, wanted)}
-        for reason in conflicts - {one["reason"] for one in result["rejected"]}:
+        conflicts = {rejected.reason for rejected in await _timing_conflicts(context, scope, wanted)}
+        for reason in conflicts - {rejection["reason"] for rejection in result["rejected"]}:
             result["warning"] = f"{reason}; the brokers use a shorter interval until you change one of the two"
     if str(wanted.get(UNCLEAN_LEADER_ELECTION.name)).lower() == "true":
         registrations = (await context.coordination.read_or_last_known())[0].workers.values()
@@ -284,7 +285,7 @@ async def checked(context: ClusterContext, scope: str, settings: Mapping[str, An
     znode_of(scope)
     config = select(scope.partition(":")[0], settings).config
     values, rejected = SETTINGS.check(scope.partition(":")[0], config)
-    member = next((one for number, one in context.brokers.by_id.items() if scope == f"broker:{number}"), None)
+    member = next((broker for number, broker in context.brokers.by_id.items() if scope == f"broker:{number}"), None)
     if member is not None:
         rejected += check_listeners(values, start_values(member.start_settings))
     if check_legacy(values, Settings(cluster={LEGACY_CONFIGS.name: False})):
@@ -299,12 +300,12 @@ async def checked(context: ClusterContext, scope: str, settings: Mapping[str, An
     return config
 
 
-def _usage(scope: str, one: Rejected) -> ClusterError:
-    name, value = shortened(one.name), shortened(one.value)
+def _usage(scope: str, rejected: Rejected) -> ClusterError:
+    name, value = shortened(rejected.name), shortened(rejected.value)
     what = f"{name}={value} cannot be set" if value else f"{name} is not a setting of {scope}"
     quoted = shlex.quote(scope)
-    do = f"brokerdemo config set {quoted} {one.hint}=..." if one.hint else f"brokerdemo config get {quoted}"
-    return ClusterError(Code.USAGE, what, one.reason, do)
+    do = f"brokerdemo config set {quoted} {rejected.hint}=..." if rejected.hint else f"brokerdemo config get {quoted}"
+    return ClusterError(Code.USAGE, what, rejected.reason, do)
 
 
 def znode_of(scope: str) -> str:

@@ -67,7 +67,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
             "connect": context.brokers.connect,
             "mode": "embedded" if context.embedded else "external",
             "state": "connected" if fresh else "unreachable",
-            "pid": next((one["pid"] for one in servers.values() if one["pid"]), None),
+            "pid": next((server["pid"] for server in servers.values() if server["pid"]), None),
             "members": {} if context.ensemble is None else servers,
         },
         "controller": {"id": controller.broker, "epoch": controller.epoch}
@@ -105,7 +105,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         reply["faults"] = []
         for broker in reply["brokers"]:
             broker["state"] = "suspect" if broker["state"] == "paused" else broker["state"]
-    elif context.ensemble is None and any(one["state"] == "paused" for one in servers.values()):
+    elif context.ensemble is None and any(server["state"] == "paused" for server in servers.values()):
         reply["coordination"]["is_paused"] = True
     return reply
 
@@ -114,7 +114,8 @@ def as_served(context: ClusterContext, read: ClusterState) -> ClusterState:
     """Return a read with the model's partitions as clients experience them: a dead or fenced leader is no leader."""
     known = context.model.state
     served = {
-        key: one if has_leader(known, one) else one._replace(leader=NO_LEADER) for key, one in known.partitions.items()
+        key: partition if has_leader(known, partition) else partition._replace(leader=NO_LEADER)
+        for key, partition in known.partitions.items()
     }
     return replace(read, partitions=served)
 
@@ -124,8 +125,8 @@ def degraded(known: State) -> Degraded:
     partitions = [partition for key, partition in known.partitions.items() if key.topic not in OWN_TOPICS]
     return {
         "partitions": len(partitions),
-        "under_replicated": sum(1 for one in partitions if set(one.replicas) - set(one.isr)),
-        "offline": sum(1 for one in partitions if not has_leader(known, one)),
+        "under_replicated": sum(1 for partition in partitions if set(partition.replicas) - set(partition.isr)),
+        "offline": sum(1 for partition in partitions if not has_leader(known, partition)),
     }
 
 

@@ -28,9 +28,9 @@ from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import partition_name, some
+from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.model.entities import NO_LEADER, Partition
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import TopicPartition
 
 REBALANCE_WITHIN_MS = 600_000
@@ -192,7 +192,13 @@ async def topics_rebalance(context: ClusterContext, request: Request) -> Rebalan
 
     def find_obstacle() -> Obstacle | None:
         known = context.coordination.last_known.partitions.items()
-        copying = [(key, broker) for key, one in known if one.moving for broker in one.target if broker not in one.isr]
+        copying = [
+            (key, broker)
+            for key, partition in known
+            if partition.moving
+            for broker in partition.target
+            if broker not in partition.isr
+        ]
         return obstacles.of_controller(context) or obstacles.of_catching_up(context, copying)
 
     if unmet := await wait_for_state(context, check, timeout, find_obstacle):

@@ -28,7 +28,9 @@ async def stop_report(context: ClusterContext, request: Request) -> StopReport:
     await context.sampler.before_report()
     report = context.model.stop_report(stop, time.monotonic_ns())
     report["changes"] = own_changes(stop, incident_of(context.model, stop, verbose=request.flag("verbose")))
-    report["repair"] = obstacles.repairs(context, [one.broker for one in stop.absences if one.in_sync_ns is None])
+    report["repair"] = obstacles.repairs(
+        context, [absence.broker for absence in stop.absences if absence.in_sync_ns is None]
+    )
     return report
 
 

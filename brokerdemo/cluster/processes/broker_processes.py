@@ -1,7 +1,7 @@
 """Runs the brokers of this host, receives their events, and closes the sessions of brokers that have died.
 
 A `LocalBroker` lives as long as the supervisor and keeps its id, ports and data directory across restarts. Each of its
-processes is a `_Run`.
+processes is a `_Incarnation`.
 
 Death certificates work as follows. A broker sends the id and password of its session to the supervisor. Once the pidfd
 shows that the process has exited, the supervisor closes that session, so that failover need not wait for the session
@@ -45,7 +45,7 @@ EXTENDED_TIMEOUT_MS = 10_000
 _from_json = json.JSONDecoder().raw_decode  # for a short line, it takes half as long as `json.loads`
 
 
-class _Run:
+class _Incarnation:
     """The state of one incarnation of a broker."""
 
     def __init__(self, child: Child, channel: socket.socket) -> None:
@@ -114,8 +114,8 @@ class LocalBroker(Process):
         self.changed_by: str | None = None
         """The name of the command that holds the lock `change`."""
         self._brokers = brokers
-        self._run: _Run | None = None
-        self._previous: _Run | None = None
+        self._run: _Incarnation | None = None
+        self._previous: _Incarnation | None = None
         """The previous incarnation, until a controller has reported it as lost."""
         self._forking = trio.Lock()
 
@@ -128,7 +128,9 @@ class LocalBroker(Process):
     @property
     def disk_faults(self) -> list[FaultInjected]:
         """The injected faults that make the broker's next write to its disk fail."""
-        return [one for one in self._brokers.log.model.state.faults.of(self.broker_id) if kind_of(one).ends_process]
+        return [
+            fault for fault in self._brokers.log.model.state.faults.of(self.broker_id) if kind_of(fault).ends_process
+        ]
 
     @property
     def stderr_log(self) -> Path:
@@ -167,7 +169,7 @@ class LocalBroker(Process):
             "broker", self.broker_id, {**self.options, "port": self.port}, self.stderr_log
         )
         self._previous = self._run if self._run is not None and not self._run.loss_reported else None
-        run = self._run = _Run(child, channel)
+        run = self._run = _Incarnation(child, channel)
         child.on_outside_signal = lambda is_stopped, t_ns: self._brokers.note_outside_signal(self, is_stopped, t_ns)
         self.child = child
         self.registered_ns = None
@@ -212,7 +214,7 @@ class LocalBroker(Process):
         if self._run is not None:
             self._run.outage_ms = outage_ms
 
-    async def _watch_end(self, run: _Run, nursery: Background) -> None:
+    async def _watch_end(self, run: _Incarnation, nursery: Background) -> None:
         ended_ns = await run.child.wait_ended()
         if run is self._run:
             self._brokers.note_unexpected_exit(self, ended_ns)
@@ -226,7 +228,7 @@ class LocalBroker(Process):
         child.close()
         self._brokers.log.emit(child.exit_event(self.name) | {"broker": self.broker_id})
 
-    async def _close_session(self, run: _Run) -> None:
+    async def _close_session(self, run: _Incarnation) -> None:
         """Close the session of a dead broker, using the id and password that the broker handed over.
 
         The coordination server then deletes /workers/<id>, which the controller watches.
@@ -266,7 +268,7 @@ class LocalBroker(Process):
             }
         )
 
-    async def _keep_session(self, run: _Run, session_id: int, password: coordination.Secret) -> None:
+    async def _keep_session(self, run: _Incarnation, session_id: int, password: coordination.Secret) -> None:
         with trio.move_on_after(run.outage_ms / 1000):
             while run is self._run and not self._brokers.stopping:
                 await extend_session(self._brokers.connect, session_id, password, EXTENDED_TIMEOUT_MS)
@@ -291,7 +293,7 @@ class LocalBroker(Process):
             self._run.loss_reported = True
         return self._run.lost_by()
 
-    def _may_have_lost_session(self, run: _Run) -> bool:
+    def _may_have_lost_session(self, run: _Incarnation) -> bool:
         """Return True if a loss can be that of the current incarnation, although that of the previous is unreported.
 
         Example: the controller is killed, which no controller reports. It is restarted, and a minute later cut off.
@@ -309,7 +311,7 @@ class LocalBroker(Process):
             with suppress(OSError):  # the process has just exited
                 self._run.channel.send(json.dumps({"do": "sample", "logs_max": logs_max}).encode() + b"\n")
 
-    def _handle_line(self, run: _Run, nursery: Background, line: bytes) -> None:
+    def _handle_line(self, run: _Incarnation, nursery: Background, line: bytes) -> None:
         try:
             message, _end = _from_json(line.decode())
             if "certificate" in message:
@@ -333,7 +335,7 @@ class LocalBroker(Process):
             return
         self._handle_event(run, message, line)
 
-    def _handle_event(self, run: _Run, event: Event, line: bytes) -> None:
+    def _handle_event(self, run: _Incarnation, event: Event, line: bytes) -> None:
         match event["event"]:
             case "broker_stopping":
                 run.shuts_down = True

@@ -94,7 +94,11 @@ class ProberProcess(Process):
         crash = None
         if killed_broker is not None:
             states = self._brokers.log.model.state.partitions.items()
-            held = [key.partition for key, one in states if key.topic == self.topic and killed_broker in one.replicas]
+            held = [
+                key.partition
+                for key, partition in states
+                if key.topic == self.topic and killed_broker in partition.replicas
+            ]
             crash = Crash(killed_broker, held)
         self._ask({"do": "watch", "fault": fault, "since_ns": since_ns, "crash": crash})
 

@@ -27,10 +27,10 @@ def assign_range(members: Iterable[Subscriber], partition_counts: Mapping[bytes,
     Partitions with the same number therefore go to the same member, which can join their records.
     """
     # Sort by instance id where there is one, so that a restarted static member keeps its position.
-    order = sorted(members, key=lambda one: (one.instance_id is None, one.instance_id or one.member_id))
-    assigned: dict[str, set[TopicIdPartition]] = {one.member_id: set() for one in order}
+    order = sorted(members, key=lambda member: (member.instance_id is None, member.instance_id or member.member_id))
+    assigned: dict[str, set[TopicIdPartition]] = {member.member_id: set() for member in order}
     for topic, count in partition_counts.items():
-        readers = [one for one in order if topic in one.topics]
+        readers = [member for member in order if topic in member.topics]
         begin = 0
         for place, reader in enumerate(readers):
             end = begin + count // len(readers) + (place < count % len(readers))
@@ -41,9 +41,9 @@ def assign_range(members: Iterable[Subscriber], partition_counts: Mapping[bytes,
 
 def assign_uniform(members: Iterable[Subscriber], partition_counts: Mapping[bytes, int]) -> dict[str, Partitions]:
     """Give members equal numbers of partitions, as far as subscriptions allow, while moving as few as possible."""
-    order = sorted(members, key=lambda one: one.member_id)
+    order = sorted(members, key=lambda member: member.member_id)
     free = {topic: set(range(count)) for topic, count in partition_counts.items()}
-    shares = [_Share(one) for one in order]
+    shares = [_Share(member) for member in order]
     for share in shares:
         for topic, number in sorted(share.member.before):
             if topic in share.member.topics and number in free.get(topic, ()):

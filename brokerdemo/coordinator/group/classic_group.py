@@ -43,7 +43,7 @@ from brokerdemo.kafka.errors import ErrorCode
 SKIP_ASSIGNMENT_SINCE = 9  # the first JoinGroup version that can tell the leader to skip the assignment
 
 
-class State(enum.Enum):
+class ClassicState(enum.Enum):
     """The state of a classic group. The values are the names that clients see."""
 
     EMPTY = "Empty"
@@ -58,7 +58,7 @@ class ClassicGroup(Group[ClassicMember]):
 
     type_name = "classic"
 
-    state: State = State.EMPTY
+    state: ClassicState = ClassicState.EMPTY
     generation: int = 0
     last_epoch: int = 0  # the group epoch before a conversion to this protocol; the next generation must exceed it
     protocol: str | None = None
@@ -80,7 +80,7 @@ class ClassicGroup(Group[ClassicMember]):
         for member in value.members:
             group.members[member.member_id] = ClassicMember.load(member, value.protocol or "", now_ms)
         if group.members:
-            group.state = State.STABLE
+            group.state = ClassicState.STABLE
             if group.leader is None:  # see `_unassigned_changes`
                 group.prepare_rebalance(now_ms)
         return group
@@ -102,7 +102,7 @@ class ClassicGroup(Group[ClassicMember]):
         group = cls(group_id, "consumer", generation=generation, last_epoch=last_epoch, has_record=True)
         if members:
             group.members = {member.member_id: member for member in members}
-            group.state, group.protocol = State.STABLE, group._vote()
+            group.state, group.protocol = ClassicState.STABLE, group._vote()
         group.writes.append(Write([*removed, *group._unassigned_changes()], lambda error, now_ms: None))
         if members:
             group.prepare_rebalance(now_ms)
@@ -115,7 +115,7 @@ class ClassicGroup(Group[ClassicMember]):
 
         An empty group waits `first_joins_wait_ms`, so that members starting together rebalance once.
         """
-        if self.state is State.EMPTY:
+        if self.state is ClassicState.EMPTY:
             self.first_joins_until_ms = now_ms + first_joins_wait_ms
         request, respond = asked.request, asked.respond
         error = self._join_error(request)
@@ -138,8 +138,8 @@ class ClassicGroup(Group[ClassicMember]):
             self._add(request.member_id, asked, now_ms)
             return
         changed = member.protocols != asked.protocols
-        may_change = self.state is State.STABLE and self.leader == member.member_id
-        if self.state is State.PREPARING_REBALANCE or changed or may_change or self.is_reopened:
+        may_change = self.state is ClassicState.STABLE and self.leader == member.member_id
+        if self.state is ClassicState.PREPARING_REBALANCE or changed or may_change or self.is_reopened:
             self._update(member, asked, now_ms)
             self.prepare_rebalance(now_ms)
         else:
@@ -191,7 +191,7 @@ class ClassicGroup(Group[ClassicMember]):
             self.leader = member_id
         former.member_id = member_id
         self._update(former, asked, now_ms)
-        if self.state is not State.STABLE or self._vote() != self.protocol:
+        if self.state is not ClassicState.STABLE or self._vote() != self.protocol:
             self.has_new_static_id = True
             self.prepare_rebalance(now_ms)
             return
@@ -239,12 +239,12 @@ class ClassicGroup(Group[ClassicMember]):
 
     def prepare_rebalance(self, now_ms: int) -> None:
         """Start a rebalance if none is running. Members must rejoin within the longest of their rebalance timeouts."""
-        if self.state is not State.PREPARING_REBALANCE:
+        if self.state is not ClassicState.PREPARING_REBALANCE:
             for member in self.members.values():
                 self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
                 member.owes_sync = False
-            self.is_initial_rebalance, self.is_reopened = self.state is State.EMPTY, False
-            self.state = State.PREPARING_REBALANCE
+            self.is_initial_rebalance, self.is_reopened = self.state is ClassicState.EMPTY, False
+            self.state = ClassicState.PREPARING_REBALANCE
             longest_ms = max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
             self.rebalance_deadline_ms = now_ms + longest_ms
         self._complete_joins_if_all_are_here(now_ms)
@@ -254,8 +254,8 @@ class ClassicGroup(Group[ClassicMember]):
 
         No assignment will arrive, so a new rebalance begins at `until_ms`, or earlier if a member joins.
         """
-        if self.state is State.STABLE or self.is_reopened:
-            self.state, self.is_reopened, self.rebalance_deadline_ms = State.COMPLETING_REBALANCE, True, until_ms
+        if self.state is ClassicState.STABLE or self.is_reopened:
+            self.state, self.is_reopened, self.rebalance_deadline_ms = ClassicState.COMPLETING_REBALANCE, True, until_ms
 
     def outdate(self, member_id: str) -> None:
         """Start a generation of which one member has not heard, for an injected fault. Other members are unaffected."""
@@ -269,7 +269,7 @@ class ClassicGroup(Group[ClassicMember]):
     @property
     def _all_are_here(self) -> bool:
         return (
-            self.state is State.PREPARING_REBALANCE
+            self.state is ClassicState.PREPARING_REBALANCE
             and (self.is_initial_rebalance or not self.pending)  # as in Kafka
             and all(member.join is not None for member in self.members.values())
         )
@@ -291,12 +291,12 @@ class ClassicGroup(Group[ClassicMember]):
             member.former_epoch = None
         self.rebalance_deadline_ms = NEVER_MS
         if not joined:
-            self.state, self.protocol, self.leader = State.EMPTY, None, None
+            self.state, self.protocol, self.leader = ClassicState.EMPTY, None, None
             self.writes.append(Write(self._changes(), lambda error, now_ms: None))
             return
         if self.leader not in {member.member_id for member in joined}:
             self.leader = joined[0].member_id
-        self.state, self.protocol = State.COMPLETING_REBALANCE, self._vote()
+        self.state, self.protocol = ClassicState.COMPLETING_REBALANCE, self._vote()
         self.rebalance_deadline_ms = now_ms + max(member.rebalance_timeout_ms for member in joined)
         answers = []
         for member in joined:
@@ -322,7 +322,7 @@ class ClassicGroup(Group[ClassicMember]):
         """Handle SyncGroup. The leader's request carries all assignments, and each member is sent its own."""
         error = self._generation_error(request.member_id, request.group_instance_id, request.generation_id)
         if error is ErrorCode.NONE:
-            if self.state is State.PREPARING_REBALANCE:
+            if self.state is ClassicState.PREPARING_REBALANCE:
                 error = ErrorCode.REBALANCE_IN_PROGRESS
             elif (request.protocol_type or self.protocol_type, request.protocol_name or self.protocol) != (
                 self.protocol_type,
@@ -337,7 +337,7 @@ class ClassicGroup(Group[ClassicMember]):
         is_first_sync, member.owes_sync = member.owes_sync, False
         self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
         member.sync = respond
-        if self.state is State.STABLE:
+        if self.state is ClassicState.STABLE:
             self._answer_sync(member, ErrorCode.NONE)
         elif member.member_id == self.leader and is_first_sync:  # a retry waits for the assignment being stored
             assignments = {assigned.member_id: bytes(assigned.assignment) for assigned in request.assignments}
@@ -345,14 +345,14 @@ class ClassicGroup(Group[ClassicMember]):
 
     def _assigned(self, generation: int, assignments: Mapping[str, bytes], error: ErrorCode, now_ms: int) -> None:
         """Called with the result of storing the assignment: send it to the members, or rebalance again on failure."""
-        if self.state is not State.COMPLETING_REBALANCE or self.generation != generation:
+        if self.state is not ClassicState.COMPLETING_REBALANCE or self.generation != generation:
             return
         if error is not ErrorCode.NONE:
             for member in self.members.values():
                 self._answer_sync(member, error)
             self.prepare_rebalance(now_ms)
             return
-        self.state = State.STABLE
+        self.state = ClassicState.STABLE
         for member in self.members.values():
             member.assignment = assignments.get(member.member_id, b"")
             if member.sync is not None:
@@ -377,7 +377,7 @@ class ClassicGroup(Group[ClassicMember]):
             return error
         member = self.members[request.member_id]
         member.renew_session(now_ms)
-        return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.PREPARING_REBALANCE else ErrorCode.NONE
+        return ErrorCode.REBALANCE_IN_PROGRESS if self.state is ClassicState.PREPARING_REBALANCE else ErrorCode.NONE
 
     def commit_error(
         self,
@@ -396,7 +396,7 @@ class ClassicGroup(Group[ClassicMember]):
         member = self.members[member_id]
         member.renew_session(now_ms)
         # The member has joined the new generation but has no assignment in it yet.
-        return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.COMPLETING_REBALANCE else ErrorCode.NONE
+        return ErrorCode.REBALANCE_IN_PROGRESS if self.state is ClassicState.COMPLETING_REBALANCE else ErrorCode.NONE
 
     def txn_commit_error(
         self, member_id: str, instance_id: str | None, epoch: int, partitions: Collection[tuple[bytes, int]] = ()
@@ -452,7 +452,7 @@ class ClassicGroup(Group[ClassicMember]):
             self._complete_joins_if_all_are_here(now_ms)
         if self.rebalance_deadline_ms > now_ms:
             return
-        if self.state is State.PREPARING_REBALANCE:
+        if self.state is ClassicState.PREPARING_REBALANCE:
             self._complete_joins(now_ms)
         elif self.is_reopened:
             self.prepare_rebalance(now_ms)
@@ -472,7 +472,7 @@ class ClassicGroup(Group[ClassicMember]):
 
     @property
     def stands_still(self) -> bool:
-        if self.state not in (State.PREPARING_REBALANCE, State.COMPLETING_REBALANCE):
+        if self.state not in (ClassicState.PREPARING_REBALANCE, ClassicState.COMPLETING_REBALANCE):
             return False
         parts = [member.partitions() for member in self.members.values()]
         return not {part for given, _ in parts for part in given} <= {part for _, reads in parts for part in reads}
@@ -515,7 +515,7 @@ class ClassicGroup(Group[ClassicMember]):
 
     def describe(self) -> DescribedGroup:
         """Return the group's entry for a DescribeGroups response."""
-        protocol = (self.protocol or "") if self.state is State.STABLE else None
+        protocol = (self.protocol or "") if self.state is ClassicState.STABLE else None
         return DescribedGroup(
             group_id=self.group_id,
             group_state=self.state.value,

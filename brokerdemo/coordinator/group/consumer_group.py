@@ -302,9 +302,9 @@ class ConsumerGroup(ConsumerState):
 
         def parts(partitions: Partitions) -> DescribedAssignment:
             found = [
-                TopicPartitions(topic_id=one.topic_id, topic_name=names[one.topic_id], partitions=one.partitions)
-                for one in by_topic(partitions)
-                if one.topic_id in names  # skip deleted topics
+                TopicPartitions(topic_id=topic.topic_id, topic_name=names[topic.topic_id], partitions=topic.partitions)
+                for topic in by_topic(partitions)
+                if topic.topic_id in names  # skip deleted topics
             ]
             return DescribedAssignment(topic_partitions=found)
 

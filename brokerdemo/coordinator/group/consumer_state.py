@@ -99,7 +99,7 @@ class ConsumerState(Group[ConsumerMember]):
                 case ConsumerGroupMetadataKey():
                     self.epoch = value.epoch
                 case ConsumerGroupPartitionMetadataKey():
-                    self.topics = {one.topic_name: (one.topic_id, one.num_partitions) for one in value.topics}
+                    self.topics = {topic.topic_name: (topic.topic_id, topic.num_partitions) for topic in value.topics}
                 case ConsumerGroupRegularExpressionKey():
                     self.matches[key.regular_expression] = value.topics
                 case ConsumerGroupTargetAssignmentMemberKey():

@@ -105,7 +105,7 @@ class MixedGroup(ConsumerGroup):
 
     def _subscription(self, asked: Join) -> ConsumerSubscription:
         """Parse a classic member's subscription. Raise `KafkaError` if it is incompatible with the other members."""
-        others = [set(_protocols(one)) for one in self.members.values() if one.classic is not None]
+        others = [set(_protocols(member)) for member in self.members.values() if member.classic is not None]
         names = set(asked.protocols)
         if asked.request.protocol_type != self.protocol_type or not names.intersection(*others):
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)

@@ -315,8 +315,8 @@ class Cluster(ClusterObserver):
             )
         )
         done = tuple(Restarted.of(raw, found) for raw in found.get("restarted", ()))
-        for one in done:
-            for metric, ms in (("rejoin_ms", one.registered_ms), ("in_sync_ms", one.in_sync_ms)):
+        for restart in done:
+            for metric, ms in (("rejoin_ms", restart.registered_ms), ("in_sync_ms", restart.in_sync_ms)):
                 if ms is not None:
                     self._record(metric, ms, "")
         return done
@@ -754,7 +754,7 @@ class Config:
         )
         if scope == "cluster" and stored.keys() & SIZE_OF_OFFSETS_TOPIC:
             await cluster._offsets_topic_sized()
-        applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}
+        applied = {int(applied["broker"]): float(applied["delay_ms"]) for applied in found.get("applied", ())}
         for delay_ms in applied.values():
             cluster._record("config_delay_ms", delay_ms, "")
         return ConfigChange(scope, applied, tuple(found.get("rejected", ())), found.get("warning", ""))

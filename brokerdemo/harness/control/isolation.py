@@ -189,7 +189,7 @@ async def _restore_znode(cluster: Cluster, zk: coordination.Client, znode: str, 
         await zk.create(znode, value, makepath=True)
     if version or value != _NO_SETTINGS:  # brokers emit no event for a new, empty config znode
         named = znode.removeprefix(f"{znodes.CONFIG_BROKERS}/")
-        for broker in (one for one in cluster.live if named in (znode, str(one))):
+        for broker in (broker for broker in cluster.live if named in (znode, str(broker))):
             await cluster.event("config_applied", since=since, znode=znode, version=version, broker=broker)
     if data is None:
         await zk.delete(znode)

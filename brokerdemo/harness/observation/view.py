@@ -18,9 +18,9 @@ from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.event_types import RecordsChecked
-from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport, UsersReport
 from brokerdemo.observe.metrics import of_fault, of_moments
+from brokerdemo.plurals import some
 from brokerdemo.topic_partition import TopicPartition
 
 JSON = Mapping[str, Any]
@@ -239,7 +239,7 @@ class Restarted:
         """The number of acknowledged records that your topics lost in the whole restart; None if it is not known."""
         if self.users is None or not self.users["counts_acks"]:
             return None
-        return sum(one["last"] - one["first"] + 1 for one in self.users["lost"])
+        return sum(loss["last"] - loss["first"] + 1 for loss in self.users["lost"])
 
     @classmethod
     def of(cls, raw: JSON, reply: JSON | None = None) -> "Restarted":
@@ -278,7 +278,9 @@ class ConfigChange:
         on purpose.
         """
         ignored = f"the brokers ignore a setting of {self.scope}"
-        problems = [f"{ignored}: {one['key']}={one['value']}: {one['reason']}" for one in self.rejected]
+        problems = [
+            f"{ignored}: {rejected['key']}={rejected['value']}: {rejected['reason']}" for rejected in self.rejected
+        ]
         for problem in filter(None, dict.fromkeys([*problems, self.warning])):
             show_warning(problem, stacklevel=3)
 
@@ -416,6 +418,6 @@ class View:
     def not_spread(self) -> list[str]:
         """Describe ongoing reassignments, and new brokers still waiting for replicas. Return an empty list if none."""
         moving = [name for name, row in self.partitions() if row.get("adding")]
-        due = [one["broker"] for one in self.status.get("replica_moves_due", ()) if one["reason"] == "broker_joined"]
+        due = [move["broker"] for move in self.status.get("replica_moves_due", ()) if move["reason"] == "broker_joined"]
         missing = [f"the replicas of {some(moving)} to have moved"] if moving else []
         return missing + [f"broker {broker} to get its share of the replicas" for broker in due]

@@ -8,8 +8,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from brokerdemo.observe.events import some
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from coordination.text_files import TextFileError, read_bytes, read_records
 
 NUMBER = "{n}"

@@ -49,11 +49,11 @@ def _last_stack_trace(lines: Sequence[str]) -> list[int]:
     for index in reversed(range(len(lines))):
         following = range(index + 1, len(lines))
         if _TRACEBACK in lines[index]:  # Python prints the innermost frame last, and then the error
-            frames = list(takewhile(lambda one: lines[one].startswith(" "), following))
+            frames = list(takewhile(lambda number: lines[number].startswith(" "), following))
             return [index, *frames[-STACK_LINES_MAX:], *following[len(frames) :][:1]]
         if _ERROR.search(lines[index]):
-            frames = list(takewhile(lambda one: _FRAME.match(lines[one]), following[:STACK_LINES_MAX]))
-            if frames := [one for one in frames if lines[one].strip()]:
+            frames = list(takewhile(lambda number: _FRAME.match(lines[number]), following[:STACK_LINES_MAX]))
+            if frames := [number for number in frames if lines[number].strip()]:
                 return [index, *frames]
     return []
 

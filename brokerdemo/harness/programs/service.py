@@ -39,7 +39,7 @@ class Service:
         cwd: Path | None,
         env: Mapping[str, str],
     ) -> None:
-        self.command = command if isinstance(command, str) else shlex.join(os.fspath(one) for one in command)
+        self.command = command if isinstance(command, str) else shlex.join(os.fspath(word) for word in command)
         """The command line."""
         bootstrap, environment = client_access(cluster)
         self._program = Program(self.command, bootstrap, output, directory=cwd, environment={**environment, **env})

@@ -69,7 +69,7 @@ class Milestones:
         return any((self.certificate, self.unregistered, self.exited, self.lost, self.returned))
 
 
-class Progress(NamedTuple):
+class StepTimes(NamedTuple):
     """When each step was complete for all partitions of a broker; None if it is not, and 0 if none needed it."""
 
     written: int | None
@@ -82,7 +82,7 @@ class Progress(NamedTuple):
     """The new leaders of the prober's partitions have acknowledged a write. None if the broker led none of these."""
 
 
-def of_broker(injected: FaultInjected, seen: Milestones, progress: Progress) -> Stages:
+def of_broker(injected: FaultInjected, seen: Milestones, progress: StepTimes) -> Stages:
     """Return the stages of a broker's failover."""
     detected, controller = _replaced(injected, seen, progress)
     if controller is None:
@@ -123,7 +123,7 @@ def led_ensemble(injected: FaultInjected) -> bool:
     return "coordination_leader" in injected and injected["coordination_leader"]["process"] == injected["target"]
 
 
-def has_handed_over(injected: FaultInjected, seen: Milestones, progress: Progress) -> bool:
+def has_handed_over(injected: FaultInjected, seen: Milestones, progress: StepTimes) -> bool:
     """Return True if a controller that was asked to stop chose the new leaders before its successor was elected.
 
     Example: after SIGTERM, the controller writes the new leaders at 5 ms. Its successor is elected at 330 ms.
@@ -136,7 +136,7 @@ def has_handed_over(injected: FaultInjected, seen: Milestones, progress: Progres
     return progress.written < seen.elected
 
 
-def detected_by(injected: FaultInjected, seen: Milestones, progress: Progress) -> str:
+def detected_by(injected: FaultInjected, seen: Milestones, progress: StepTimes) -> str:
     """Return how the loss of the target was detected, as the field `detected_by` names it.
 
     `goodbye` is a controlled shutdown. `certificate` means that the supervisor closed the session of a dead broker.
@@ -156,7 +156,7 @@ def detected_by(injected: FaultInjected, seen: Milestones, progress: Progress) -
     return "bounced" if "bounced" in seen.lost_by and not seen.unregistered else "unknown"
 
 
-def _replaced(injected: FaultInjected, seen: Milestones, progress: Progress) -> tuple[int | None, int | None]:
+def _replaced(injected: FaultInjected, seen: Milestones, progress: StepTimes) -> tuple[int | None, int | None]:
     """Return when the broker's loss was detected, and when a controller was available to act on it."""
     # Case 1: the target was the controller, and has replaced itself. No client waits for the election of its successor.
     if has_handed_over(injected, seen, progress):

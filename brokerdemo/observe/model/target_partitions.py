@@ -10,7 +10,7 @@ from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.observe.model.injections import stops_at_once
-from brokerdemo.observe.model.stages import Progress
+from brokerdemo.observe.model.stages import StepTimes
 from brokerdemo.topic_partition import TopicPartition
 
 
@@ -45,8 +45,8 @@ class TargetPartitions:
         self._written_ns = self._back_online_ns = self._served_ns = self._acked_ns = 0
 
     @property
-    def progress(self) -> Progress:
-        return Progress(
+    def progress(self) -> StepTimes:
+        return StepTimes(
             written=None if self._unwritten else self._written_ns,
             back_online=self._back_online_ns,
             served=None if self.unserved else self._served_ns,
@@ -67,7 +67,7 @@ class TargetPartitions:
         """Return False if `apply` and `note_own_takeovers` ignore a change, such as a follower that has started."""
         key, after = change.key, change.after
         if key in self.unserved or key in self.unacked:
-            # Any change of an offline partition may be the election that dates `Progress.back_online`.
+            # Any change of an offline partition may be the election that dates `StepTimes.back_online`.
             return after is None or after.leader == NO_LEADER or key in self.offline or change.is_takeover
         is_own_takeover = after is not None and after.leader == self._injected["target"] and change.is_takeover
         return is_own_takeover or self._preempts_controller(change.evidence)

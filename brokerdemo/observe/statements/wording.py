@@ -5,8 +5,8 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from brokerdemo.durations import readable_ms
-from brokerdemo.observe.events import describe_given_up, describe_rejection, in_display_order, is_internal, some
-from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, lasting_fault, listed, processes_name
+from brokerdemo.observe.events import describe_given_up, describe_rejection, in_display_order, is_internal
+from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, lasting_fault, processes_name
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.moments import REPLICATED
@@ -20,7 +20,7 @@ from brokerdemo.observe.statements.types import (
     ReplicaStep,
     WritesStep,
 )
-from brokerdemo.plurals import noun_for, plural
+from brokerdemo.plurals import listed, noun_for, plural, some
 
 NEEDS_LOAD: Final = "only writes can show the effect of a slow link or a disk fault, and there was no load"
 REPLICAS_MOVE: Final = "replicas move"

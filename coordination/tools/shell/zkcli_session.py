@@ -122,7 +122,7 @@ class BrokenConnectionError(Exception):
     """The connection is no longer usable. The message gives the reason."""
 
 
-class State(Enum):
+class SessionState(Enum):
     """The state of a session. ZooKeeper counterpart: ZooKeeper.States."""
 
     CONNECTING = "CONNECTING"
@@ -134,11 +134,11 @@ class State(Enum):
 
     @property
     def is_connected(self) -> bool:
-        return self in (State.CONNECTED, State.CONNECTEDREADONLY)
+        return self in (SessionState.CONNECTED, SessionState.CONNECTEDREADONLY)
 
     @property
     def is_alive(self) -> bool:
-        return self.is_connected or self is State.CONNECTING
+        return self.is_connected or self is SessionState.CONNECTING
 
 
 class PendingRequest:
@@ -187,7 +187,7 @@ class Session:
     ) -> None:
         self.connect_string = connect_string
         self.session_id, self._password = 0, bytes(16)
-        self.state = State.CONNECTING
+        self.state = SessionState.CONNECTING
         self.watches = WatchesToSetAgain()
         self._timeout_ms, self._read_only, self._tls, self._on_event = session_timeout_ms, read_only, tls, on_event
         self._last_zxid = 0
@@ -216,7 +216,7 @@ class Session:
     def wait_connected(self, timeout_s: float) -> None:
         """Wait until the session is connected. Raise a KeeperError if it has ended or `timeout_s` passes first."""
         with self._lock:
-            self._lock.wait_for(lambda: self.state is not State.CONNECTING, timeout_s)
+            self._lock.wait_for(lambda: self.state is not SessionState.CONNECTING, timeout_s)
             if not self.state.is_connected:
                 raise self._unusable()
 
@@ -257,7 +257,7 @@ class Session:
             self._thread.join(_CONNECT_TIMEOUT_S + 1)
         with self._lock:
             was_alive = self.state.is_alive
-            self.state = State.CLOSED
+            self.state = SessionState.CLOSED
             self._fail_all(ConnectionLossError("", "this client was closed"))
         if was_alive and self._ending:
             self.emit(Event(-1, "Closed", None))
@@ -293,11 +293,11 @@ class Session:
 
     def _unusable(self, path: str = "") -> KeeperError:
         """Return the error that explains why no request can be sent in the current state."""
-        if self.state is State.EXPIRED:
+        if self.state is SessionState.EXPIRED:
             return SessionExpiredError(path)
-        if self.state is State.AUTH_FAILED:
+        if self.state is SessionState.AUTH_FAILED:
             return AuthFailedError(path)
-        if self.state is State.CLOSED:
+        if self.state is SessionState.CLOSED:
             return ConnectionLossError(path, "this client was closed")
         return ConnectionLossError(path, f"not connected: {self._problem}")
 
@@ -316,7 +316,7 @@ class Session:
                     failures = 0
                     self._receive(sock, session_timeout_ms / 1000)
             except SessionExpiredError as error:
-                self._end(State.EXPIRED, "Expired", error)
+                self._end(SessionState.EXPIRED, "Expired", error)
             except (OSError, BrokenConnectionError, RemoteProtocolError) as error:
                 if not self.state.is_connected:
                     failures += 1
@@ -353,7 +353,7 @@ class Session:
                 self._send(Auth(opcodes.XID_AUTH, scheme, credential))
             for set_watches in self.watches.requests(self._last_zxid):
                 self._send(set_watches)
-            self.state = State.CONNECTEDREADONLY if response.read_only else State.CONNECTED
+            self.state = SessionState.CONNECTEDREADONLY if response.read_only else SessionState.CONNECTED
         # Emit the event first, so that it has been delivered when `wait_connected` returns.
         self.emit(Event(-1, "ConnectedReadOnly" if response.read_only else "SyncConnected", None))
         with self._lock:
@@ -405,7 +405,7 @@ class Session:
         if reply.zxid > 0:
             self._last_zxid = reply.zxid
         if reply.err and isinstance(reply.request, Auth):
-            self._end(State.AUTH_FAILED, "AuthFailed", AuthFailedError())
+            self._end(SessionState.AUTH_FAILED, "AuthFailed", AuthFailedError())
         pending: PendingRequest | None = reply.context
         if pending is not None:  # internal requests (pings, auth, setWatches) have no context
             # Record the watch before completing the request, because it may fire with the next frame.
@@ -413,7 +413,7 @@ class Session:
             if kind and (not reply.err or (kind == "exist" and reply.err == NoNodeError.code)):
                 self.watches.add(kind, reply.request.path)  # type: ignore[union-attr]
             pending.finish(reply)
-        if self.state is State.AUTH_FAILED:
+        if self.state is SessionState.AUTH_FAILED:
             raise BrokenConnectionError("authentication failed")
 
     def _disconnected(self, address: tuple[str, int], error: Exception) -> None:
@@ -424,12 +424,12 @@ class Session:
         self._problem = f"{host}:{port}: {reason_of(error)}"
         lost = ConnectionLossError("", f"connection lost ({self._problem}); the operation may have been executed")
         with self._lock:
-            self.state = State.CONNECTING
+            self.state = SessionState.CONNECTING
             self._fail_all(lost)
         if was_connected and not self._ending:
             self.emit(Event(-1, "Disconnected", None))
 
-    def _end(self, state: State, event: str, error: KeeperError) -> None:
+    def _end(self, state: SessionState, event: str, error: KeeperError) -> None:
         """Enter a terminal state, fail the pending requests with `error`, and emit `event`."""
         with self._lock:
             self.state = state

@@ -61,7 +61,7 @@ async def test_a_failed_login_is_named(rejecting, brokers, says, autojump_clock)
 
 
 def new_run():
-    return produce._Run("t", lambda line, now_ms: None, None, "", binary=False)
+    return produce._Production("t", lambda line, now_ms: None, None, "", binary=False)
 
 
 async def test_produce_says_that_it_gets_no_producer_id(rejecting, monkeypatch):

@@ -7,10 +7,10 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
+from brokerdemo.broker.controller.controller_loop import ControllerLoop
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.fence import Fence
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
-from brokerdemo.broker.reassignment.controller_loop import ControllerLoop
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.model import CLUSTER, Value
 from brokerdemo.znodes import Config, MasterEpoch, Topic, TopicRequest, Worker

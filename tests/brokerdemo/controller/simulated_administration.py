@@ -17,9 +17,9 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.controller.controller_loop import ControllerLoop
 from brokerdemo.broker.metadata.controller_context import read_draining
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache, topic_id_bytes
-from brokerdemo.broker.reassignment.controller_loop import ControllerLoop
 from brokerdemo.broker.serving.request_handlers import reassignments, topics
 from brokerdemo.cluster import cluster_state
 from brokerdemo.cluster.operations import drain

@@ -219,7 +219,7 @@ def test_a_new_controller_sees_brokers_that_register_during_its_first_plans(monk
         cluster.server.put(znodes.topic_path("u"), topic.encode())
         await trio.sleep(SLACK_S)
         monkeypatch.setattr("brokerdemo.controller.controller.STEPS_MAX", 1)
-        monkeypatch.setattr("brokerdemo.broker.reassignment.controller_loop.FEW_PARTITIONS", few_partitions)
+        monkeypatch.setattr("brokerdemo.broker.controller.controller_loop.FEW_PARTITIONS", few_partitions)
         for broker in list(cluster.running):
             await cluster.kill(broker, 0)
         cluster.events.clear()

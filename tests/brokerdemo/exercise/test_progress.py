@@ -4,7 +4,7 @@ import pytest
 
 from brokerdemo.cli.exercise import report
 from brokerdemo.errors import ClusterError
-from brokerdemo.exercise.progress import Progress
+from brokerdemo.exercise.progress import ProgressFile
 
 PASSED = '{"at": "2026-01-01T10:00:00", "exercise": "07_lock", "did": "checked", "verdict": "passed", "seed": 3}'
 
@@ -16,8 +16,8 @@ PASSED = '{"at": "2026-01-01T10:00:00", "exercise": "07_lock", "did": "checked",
 )
 def test_an_entry_is_appended_to_a_file_that_an_editor_has_saved(content, tmp_path):
     (file := tmp_path / "progress.ndjson").write_bytes(content)
-    Progress(file).add("07_lock", "predicted", choice="a\u2028b", right=False)
-    done = Progress(file).of("07_lock")
+    ProgressFile(file).add("07_lock", "predicted", choice="a\u2028b", right=False)
+    done = ProgressFile(file).of("07_lock")
     assert (done.passed, done.prediction["choice"]) == (True, "a\u2028b")
 
 

@@ -15,7 +15,7 @@ from coordination import errors
 from coordination.connect_string import parse
 from coordination.errors import ConnectionLossError
 from coordination.tools.shell.zkcli_client import Client
-from coordination.tools.shell.zkcli_session import Event, Session, State, WatchesToSetAgain
+from coordination.tools.shell.zkcli_session import Event, Session, SessionState, WatchesToSetAgain
 from coordination.wire import opcodes, replies
 from coordination.wire.jute import FrameBuffer
 from coordination.wire.records import Acl, ConnectResponse
@@ -127,7 +127,7 @@ def test_an_unknown_session_is_reported_as_expired(zk: ForkedServer) -> None:
 
 def test_an_unreachable_server_in_the_list_is_skipped(zk: ForkedServer) -> None:
     with Client(parse(f"127.0.0.1:1,{zk.connect},127.0.0.1:1")).start(WAIT_S) as client:
-        assert client.state is State.CONNECTED
+        assert client.state is SessionState.CONNECTED
 
 
 @contextmanager

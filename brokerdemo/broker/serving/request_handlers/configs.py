@@ -251,7 +251,9 @@ Config = Mapping[str, str]
 @handles(ALTER_CONFIGS)
 async def alter_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     """Replace all settings of each resource. Settings that the request omits revert to their defaults."""
-    await _alter(apis, request, pending, lambda asked, _: {one.name: _text(one.name, one.value) for one in asked})
+    await _alter(
+        apis, request, pending, lambda asked, _: {config.name: _text(config.name, config.value) for config in asked}
+    )
 
 
 @handles(INCREMENTAL_ALTER_CONFIGS)
@@ -262,21 +264,23 @@ async def incremental_alter_configs(apis: KafkaApis, request: Request, pending: 
 
 def _changed(operations: list[ConfigChange], present: Config) -> Config:
     config = dict(present)
-    for one in operations:
-        if one.config_operation == ConfigOperation.DELETE:
-            config.pop(one.name, None)
+    for operation in operations:
+        if operation.config_operation == ConfigOperation.DELETE:
+            config.pop(operation.name, None)
             continue
-        text = _text(one.name, one.value)
-        if one.config_operation in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT):
-            if one.name not in SETTINGS or SETTINGS[one.name].parse.type is not ConfigType.LIST:
-                raise rejections.not_a_list(one.name, ConfigOperation(one.config_operation).name)
+        text = _text(operation.name, operation.value)
+        if operation.config_operation in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT):
+            if operation.name not in SETTINGS or SETTINGS[operation.name].parse.type is not ConfigType.LIST:
+                raise rejections.not_a_list(operation.name, ConfigOperation(operation.config_operation).name)
             changed = text.split(",")
-            words = config.get(one.name, SETTINGS[one.name].default).split(",")
+            words = config.get(operation.name, SETTINGS[operation.name].default).split(",")
             kept = [word for word in words if word and word not in changed]
-            text = ",".join([*kept, *changed] if one.config_operation == ConfigOperation.APPEND else kept)
-        elif one.config_operation != ConfigOperation.SET:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, f"there is no operation {one.config_operation} on a setting")
-        config[one.name] = text
+            text = ",".join([*kept, *changed] if operation.config_operation == ConfigOperation.APPEND else kept)
+        elif operation.config_operation != ConfigOperation.SET:
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST, f"there is no operation {operation.config_operation} on a setting"
+            )
+        config[operation.name] = text
     return config
 
 
@@ -295,7 +299,7 @@ async def _alter(
         result = AlterConfigsResourceResponse(resource_type=asked.resource_type, resource_name=asked.resource_name)
         responses.append(result)
         with errors_in(result):
-            names = [one.name for one in asked.configs]
+            names = [config.name for config in asked.configs]
             if len(set(names)) < len(names):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "the request contains the same setting twice")
             scope, znode = await scope_of(apis, asked.resource_type, asked.resource_name)

@@ -54,7 +54,7 @@ def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse
     """Respond with the coordinator of each key. Create its internal topic or wait for an election if necessary."""
     body: FindCoordinatorRequest = request.body
     found = _find(apis, body, pending.listener)
-    if not apis.knows_cluster() or any(one.error_code for one in found):
+    if not apis.knows_cluster() or any(result.error_code for result in found):
         return _find_later(apis, body, pending)
     pending.answer(FindCoordinatorResponse.of(found))
     return None
@@ -63,7 +63,7 @@ def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse
 async def _find_later(apis: KafkaApis, body: FindCoordinatorRequest, pending: PendingResponse) -> None:
     def elected() -> bool:
         partitions = (_partition_of(apis, body.key_type, key) for key in body.all_keys)
-        return not any(one is not None and apis.metadata.awaits_election(one) for one in partitions)
+        return not any(partition is not None and apis.metadata.awaits_election(partition) for partition in partitions)
 
     if await apis.disconnect_if_fenced(pending):
         return

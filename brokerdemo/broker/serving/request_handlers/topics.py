@@ -61,8 +61,7 @@ from brokerdemo.kafka.api.topics import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.observe.events import some
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 from brokerdemo.replication.leader_epochs import NO_OFFSET
 from brokerdemo.replication.partition import Role
 from brokerdemo.settings.definitions import (

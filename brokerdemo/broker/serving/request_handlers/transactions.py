@@ -13,9 +13,9 @@ from brokerdemo.coordinator.transaction import (
     NO_PRODUCER,
     Producer,
     Reply,
-    State,
     Transaction,
     TransactionStateManager,
+    TxnState,
     by_topic,
 )
 from brokerdemo.internal_topics import OFFSETS_TOPIC
@@ -322,7 +322,7 @@ def list_transactions(apis: KafkaApis, request: Request, pending: PendingRespons
             ListTransactionsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, transaction_states=[])
         )
         return
-    states = {state.title for state in State}
+    states = {state.title for state in TxnState}
     now_ms = wall_ms()
     found = [
         ListedTransaction(

@@ -13,7 +13,7 @@ from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordi
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.serving.request_handlers.group_offsets import offset_fetch
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
-from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, ClassicState
 from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat
 from brokerdemo.coordinator.group.group import Join, Write
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
@@ -72,8 +72,8 @@ async def test_a_new_coordinator_knows_what_the_last_one_stored(broker: Broker) 
 async def test_a_rebalance_is_measured_across_a_failed_round(broker: Broker, monkeypatch) -> None:
     broker.reads(1, 0)
     shard, broker.replicas.channel = await broker.shard(), Mock()
-    rounds = [(100, State.COMPLETING_REBALANCE, True), (300, State.PREPARING_REBALANCE, False)]
-    for now_ms, state, stands_still in (*rounds, (900, State.STABLE, False)):
+    rounds = [(100, ClassicState.COMPLETING_REBALANCE, True), (300, ClassicState.PREPARING_REBALANCE, False)]
+    for now_ms, state, stands_still in (*rounds, (900, ClassicState.STABLE, False)):
         monkeypatch.setattr(f"{GroupCoordinatorService.__module__}.monotonic_ms", Mock(return_value=now_ms))
         group = Mock(ClassicGroup, group_id="g", members=["a"], state=state, stands_still=stands_still)
         broker.groups._note_standstill(shard, group)

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, ClassicState
 from brokerdemo.coordinator.group.group import Join
 from brokerdemo.kafka.api.group_membership import (
     HeartbeatRequest,
@@ -117,5 +117,5 @@ class Members:
         ids = {name: self.last(name).member_id for name in names}
         for name in names:
             self.sync(name)
-        assert self.group.state is State.STABLE
+        assert self.group.state is ClassicState.STABLE
         return ids

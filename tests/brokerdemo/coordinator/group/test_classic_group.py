@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, ClassicState
 from brokerdemo.kafka.api.group_membership import SyncGroupRequest, SyncGroupRequestAssignment, encode_assignment
 from brokerdemo.kafka.errors import ErrorCode
 
@@ -18,7 +18,7 @@ def test_one_member_gets_what_the_leader_assigns() -> None:
     assert (joined.error_code, joined.generation_id, joined.leader) == (0, 1, joined.member_id)
     members.sync("a")
     assert members.last("a").assignment == joined.member_id.encode()
-    assert members.group.state is State.STABLE
+    assert members.group.state is ClassicState.STABLE
 
 
 def test_a_second_member_makes_the_first_join_again() -> None:
@@ -102,7 +102,7 @@ def test_an_unused_member_id_delays_a_rebalance_by_at_most_a_session_timeout() -
     members.join("b", version=4)
     members.join("c")
     members.join("a", ids["a"])
-    assert members.group.state is State.PREPARING_REBALANCE
+    assert members.group.state is ClassicState.PREPARING_REBALANCE
     members.pass_ms(SESSION_MS)
     assert members.last("a").generation_id == 2
 
@@ -147,14 +147,14 @@ def test_the_leaders_departure_makes_another_member_lead() -> None:
     members.join("b", ids["b"])
     assert members.last("b").leader == ids["b"]
     assert members.leave(ids["b"]) is ErrorCode.NONE
-    assert (members.group.state, members.stored.generation, members.stored.members) == (State.EMPTY, 4, [])
+    assert (members.group.state, members.stored.generation, members.stored.members) == (ClassicState.EMPTY, 4, [])
 
 
 def test_an_unchanged_member_that_rejoins_gets_the_current_generation() -> None:
     members = Members()
     ids = members.stable("a", "b")
     members.join("b", ids["b"])
-    assert (members.last("b").generation_id, members.group.state) == (2, State.STABLE)
+    assert (members.last("b").generation_id, members.group.state) == (2, ClassicState.STABLE)
 
 
 def test_a_member_that_gave_partitions_up_starts_a_rebalance() -> None:
@@ -162,7 +162,7 @@ def test_a_member_that_gave_partitions_up_starts_a_rebalance() -> None:
     members = Members()
     ids = members.stable("a", "b")
     members.join("b", ids["b"], protocols={"range": b"topics, and what it still owns"})
-    assert members.group.state is State.PREPARING_REBALANCE
+    assert members.group.state is ClassicState.PREPARING_REBALANCE
     members.join("a", ids["a"])
     assert members.last("b").generation_id == 3
 
@@ -198,7 +198,7 @@ def test_when_partitions_have_no_consumer(reads_on: bool) -> None:
     assert not members.group.stands_still, "the first member has not heard of it"
     owned = b"\0\0\0\1" + b"\0\1t" + b"\0\0\0\1\0\0\0\0" if reads_on else b"\0\0\0\0"
     members.join("a", a, protocols={"range": b"\0\1" + b"\0\0\0\0" + b"\xff\xff\xff\xff" + owned})
-    assert members.group.state is State.COMPLETING_REBALANCE
+    assert members.group.state is ClassicState.COMPLETING_REBALANCE
     assert members.group.stands_still is not reads_on
     members.sync("a")
     assert not members.group.stands_still
@@ -214,7 +214,7 @@ def static(members: Members, *names: str) -> dict[str, str]:
         members.join(name, members.last(name).member_id, instance=name)
     for name in names:
         members.sync(name, instance=name)
-    assert members.group.state is State.STABLE
+    assert members.group.state is ClassicState.STABLE
     return {name: members.last(name).assignment.decode() for name in names}
 
 
@@ -227,7 +227,7 @@ def test_a_static_member_that_restarts_keeps_its_partitions_without_a_rebalance(
         joined = members.last(name)
         assert joined.generation_id == 2
         assert joined.member_id != ids[name]
-        assert members.group.state is State.STABLE
+        assert members.group.state is ClassicState.STABLE
         if version < 9:
             assert joined.leader != joined.member_id, "an old client would assign partitions"
         else:
@@ -293,7 +293,7 @@ def test_an_assignment_that_cannot_be_stored_is_given_to_no_member() -> None:
     members.store_error = ErrorCode.NOT_COORDINATOR
     members.sync("a")
     assert (members.last("a").error_code, members.last("a").assignment) == (ErrorCode.NOT_COORDINATOR, b"")
-    assert members.group.state is State.PREPARING_REBALANCE
+    assert members.group.state is ClassicState.PREPARING_REBALANCE
 
 
 def test_only_the_first_assignment_of_a_generation_is_stored() -> None:

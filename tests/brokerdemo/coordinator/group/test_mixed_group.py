@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, ClassicState
 from brokerdemo.coordinator.group.group import Join
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
 from brokerdemo.coordinator.group.records import GroupKey, GroupValue, read, records_of
@@ -186,7 +186,7 @@ def test_a_conversion_gives_away_no_partition_that_is_still_being_revoked(
 def test_a_group_that_was_classic_in_generation_0_is_loaded_with_its_last_protocol(coordinator: Coordinator) -> None:
     waiting = ClassicConsumer(coordinator, "waiting")
     waiting.group.pending["about to join"] = SESSION_MS
-    waiting.group.state = State.PREPARING_REBALANCE
+    waiting.group.state = ClassicState.PREPARING_REBALANCE
     assert waiting.join() is None
     first, second = Consumer(coordinator, "first", "orders"), Consumer(coordinator, "second", "orders")
     first.beat()
@@ -225,7 +225,7 @@ def test_an_empty_group_takes_either_protocol(coordinator: Coordinator, classic:
     coordinator.commit()
     coordinator.die()
     assert isinstance(classic.group, ClassicGroup)
-    assert classic.group.state is State.EMPTY
+    assert classic.group.state is ClassicState.EMPTY
 
 
 @pytest.mark.parametrize("metadata", [b"", encode_subscription(["orders"])], ids=["opaque", "like a subscription"])

@@ -14,8 +14,8 @@ from brokerdemo.coordinator.transaction import (
     NO_PRODUCER,
     Answer,
     Producer,
-    State,
     Transaction,
+    TxnState,
     Write,
     read,
     transaction_record,
@@ -118,7 +118,7 @@ class History:
             stored = transaction.stored
             assert stored is not None
             self.unmarked = set(stored.partitions)
-            marker = TxnMarker(stored.state is State.PREPARE_COMMIT, self.epoch)
+            marker = TxnMarker(stored.state is TxnState.PREPARE_COMMIT, self.epoch)
             self.messages += [partial(self.mark, where, stored.producer, marker) for where in stored.partitions]
 
     def mark(self, where: tuple[str, int], producer: Producer, marker: TxnMarker) -> None:
@@ -252,7 +252,7 @@ class History:
         known = partition.producers.producers.get(producer.id)
         if known is None or known.epoch != producer.epoch or known.transaction_offset < 0:
             stored = self.transaction.stored
-            if stored is None or stored.producer != producer or stored.state is not State.ONGOING:
+            if stored is None or stored.producer != producer or stored.state is not TxnState.ONGOING:
                 return
             if where not in stored.partitions:
                 return

@@ -9,10 +9,10 @@ from brokerdemo.coordinator.transaction import (
     WAIT_MS,
     DataLoss,
     Producer,
-    State,
     Stored,
     Transaction,
     TransactionStateManager,
+    TxnState,
     read,
     transaction_record,
 )
@@ -29,9 +29,9 @@ def test_a_commit() -> None:
     assert coordinator.add(producer, P0) is ErrorCode.NONE
     assert coordinator.add(producer, P0, P1) is ErrorCode.NONE
     assert coordinator.end(producer, committed=True) is ErrorCode.NONE
-    assert (coordinator.stored.state, coordinator.stored.partitions) == (State.PREPARE_COMMIT, {P0, P1})
+    assert (coordinator.stored.state, coordinator.stored.partitions) == (TxnState.PREPARE_COMMIT, {P0, P1})
     coordinator.mark()
-    assert (coordinator.stored.state, coordinator.stored.partitions) == (State.COMPLETE_COMMIT, frozenset())
+    assert (coordinator.stored.state, coordinator.stored.partitions) == (TxnState.COMPLETE_COMMIT, frozenset())
     assert coordinator.end(producer, committed=True) is ErrorCode.NONE, "the first answer may have been lost"
     assert coordinator.end(producer, committed=False) is ErrorCode.INVALID_TXN_STATE
 
@@ -44,7 +44,7 @@ def test_the_next_transaction_waits_for_the_markers_of_the_last_one() -> None:
     assert coordinator.add(producer, P1) is None
     coordinator.mark()
     assert coordinator._told("add") is ErrorCode.NONE
-    assert (coordinator.stored.state, coordinator.stored.partitions) == (State.ONGOING, {P1})
+    assert (coordinator.stored.state, coordinator.stored.partitions) == (TxnState.ONGOING, {P1})
 
 
 def test_slow_markers_make_the_client_retry() -> None:
@@ -62,7 +62,7 @@ def test_a_new_instance_aborts_the_transaction_of_the_last_one_and_fences_it() -
     first = coordinator.init()
     coordinator.add(first, P0)
     assert coordinator.init("second") == NO_PRODUCER, "it waits for the markers"
-    assert (coordinator.stored.state, coordinator.stored.producer.epoch) == (State.PREPARE_ABORT, 1)
+    assert (coordinator.stored.state, coordinator.stored.producer.epoch) == (TxnState.PREPARE_ABORT, 1)
     assert coordinator.add(first, P1) is ErrorCode.PRODUCER_FENCED
     assert coordinator.end(first, committed=True) is ErrorCode.PRODUCER_FENCED
     coordinator.mark()
@@ -74,9 +74,9 @@ def test_a_transaction_that_takes_too_long_is_aborted() -> None:
     producer = coordinator.init()
     coordinator.add(producer, P0)
     coordinator.pass_ms(TIMEOUT_MS - 1)
-    assert coordinator.stored.state is State.ONGOING
+    assert coordinator.stored.state is TxnState.ONGOING
     coordinator.pass_ms(1)
-    assert coordinator.stored.state is State.PREPARE_ABORT
+    assert coordinator.stored.state is TxnState.PREPARE_ABORT
     coordinator.mark()
     assert coordinator.end(producer, committed=True) is ErrorCode.PRODUCER_FENCED
 
@@ -127,12 +127,12 @@ def test_nothing_is_decided_that_is_not_stored() -> None:
     coordinator.pass_ms(TIMEOUT_MS)
     coordinator.store_error = ErrorCode.NONE
     coordinator.pass_ms(RETRY_MS)
-    assert coordinator.stored.state is State.PREPARE_ABORT
+    assert coordinator.stored.state is TxnState.PREPARE_ABORT
     coordinator.store_error = ErrorCode.COORDINATOR_NOT_AVAILABLE
     coordinator.mark()
     coordinator.store_error = ErrorCode.NONE
     coordinator.pass_ms(RETRY_MS)
-    assert coordinator.stored.state is State.COMPLETE_ABORT
+    assert coordinator.stored.state is TxnState.COMPLETE_ABORT
 
 
 def test_a_deposed_coordinator_fails_waiting_requests() -> None:
@@ -146,7 +146,7 @@ def test_a_deposed_coordinator_fails_waiting_requests() -> None:
 
 
 def test_the_next_coordinator_completes_a_decided_transaction() -> None:
-    stored = Stored(Producer(7, 3), TIMEOUT_MS, State.PREPARE_COMMIT, frozenset({P0, P1}), 5, 4, Producer(7, 2))
+    stored = Stored(Producer(7, 3), TIMEOUT_MS, TxnState.PREPARE_COMMIT, frozenset({P0, P1}), 5, 4, Producer(7, 2))
     shard = TransactionStateManager(partition_of("id", 8))
     shard.note([transaction_record("id", stored), Record(b"\x00\x01", b"\x00\x09?")])
     assert shard.load() == 1, f"a record of {TRANSACTIONS_TOPIC} in another version is left alone"

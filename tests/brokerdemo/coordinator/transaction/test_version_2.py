@@ -9,9 +9,9 @@ from brokerdemo.coordinator.transaction import (
     WAIT_MS,
     DataLoss,
     Producer,
-    State,
     Stored,
     Transaction,
+    TxnState,
     read,
     transaction_record,
 )
@@ -50,7 +50,7 @@ def test_a_request_can_be_repeated_but_cannot_reach_the_next_transaction(committ
     assert coordinator.add(first, P0) is ErrorCode.PRODUCER_FENCED
     assert coordinator.add(first.successor, P0) is ErrorCode.NONE
     assert end(coordinator, first, committed) == (ErrorCode.PRODUCER_FENCED, NO_PRODUCER)
-    assert coordinator.stored.state is State.ONGOING
+    assert coordinator.stored.state is TxnState.ONGOING
 
 
 def test_without_an_open_transaction_a_producer_may_abort_but_not_commit():
@@ -123,6 +123,6 @@ def test_a_recovering_producer_is_not_fenced_by_the_slow_abort_of_its_own_transa
     assert init() == (ErrorCode.CONCURRENT_TRANSACTIONS, NO_PRODUCER)
     coordinator.mark()
     assert init() == init() == (ErrorCode.NONE, continues_as)
-    assert coordinator.stored.state is State.COMPLETE_ABORT
+    assert coordinator.stored.state is TxnState.COMPLETE_ABORT
     coordinator.init("new instance")
     assert init() == (ErrorCode.PRODUCER_FENCED, NO_PRODUCER)

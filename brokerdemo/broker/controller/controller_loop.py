@@ -23,13 +23,13 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
+from brokerdemo.broker.controller.lost_brokers import LostBrokers
 from brokerdemo.broker.election.controller_election import ControllerElection
 from brokerdemo.broker.election.controller_epoch import ControllerEpochs
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.fence import Fence
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import ControllerContext, translate
-from brokerdemo.broker.reassignment.lost_brokers import LostBrokers
 from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
 from brokerdemo.controller.model import Multi, Plan, Set
 from brokerdemo.settings.definitions import controller_settings

@@ -7,7 +7,7 @@ import pytest
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.reassignment import controller_loop
+from brokerdemo.broker.controller import controller_loop
 from brokerdemo.broker.replicas import metadata_watch
 from brokerdemo.controller import controller
 from tests.brokerdemo.broker.conftest import Cluster

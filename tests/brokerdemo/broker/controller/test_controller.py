@@ -6,8 +6,8 @@ import pytest
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.controller import controller_loop
 from brokerdemo.broker.membership import controlled_shutdown
-from brokerdemo.broker.reassignment import controller_loop
 from brokerdemo.znodes import Config, MasterEpoch, ReassignRequest, ReplicaAssignment, Topic, TopicRequest
 
 

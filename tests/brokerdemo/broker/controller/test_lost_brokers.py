@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from brokerdemo import znodes
-from brokerdemo.broker.reassignment.lost_brokers import LostBrokers
+from brokerdemo.broker.controller.lost_brokers import LostBrokers
 from tests.brokerdemo.broker.conftest import Cluster
 
 LOSS = znodes.lost_broker_path(3)
