@@ -13,8 +13,8 @@ from tests.brokerdemo.cli.conftest import Cli
 def test_the_cluster_gets_the_racks(cli: Cli, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
     racks, cluster_options = [], program_options.cluster_options
 
-    def stop_before_the_start(*arguments: Any) -> None:
-        racks.append(cluster_options(*arguments).racks)
+    def stop_before_the_start(*arguments: Any, **keywords: Any) -> None:
+        racks.append(cluster_options(*arguments, **keywords).racks)
         raise ClusterError(Code.CONFLICT, "no cluster is needed", "", "")
 
     monkeypatch.setattr(program_options, "cluster_options", stop_before_the_start)
