@@ -28,6 +28,7 @@ from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.saved_progress import SavedProgress
 from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.kafka.request_faults import INPUT, Point
+from brokerdemo.settings.assignments import parse_assignments
 
 BROKERS = 3
 SESSION_TIMEOUT_MS = 10_000
@@ -132,7 +133,7 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
         given = given.with_behaviour(found)
     for name, value in asdict(given).items():
         is_given = given.command or value != defaults[name]
-        if is_given and name != "jobs" and value != getattr(options, name):
+        if is_given and name != "jobs" and _meaning(name, value) != _meaning(name, getattr(options, name)):
             changed = _NAMES_IN_ERRORS.get(name, f"--{name.replace('_', '-')}")
             why = "the finished points would not be comparable with the others"
             raise ClusterError(Code.USAGE, f"--resume: {changed} is not as in that exploration", why, do)
@@ -143,6 +144,11 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
         raise ClusterError(Code.USAGE, what, "", "restore the input, or explore without --resume")
     exploration.directory, exploration.points, exploration.outcomes = directory, saved.points, saved.outcomes
     return exploration, options
+
+
+def _meaning(name: str, value: Any) -> object:
+    """Return an option's value for a comparison. Texts of settings are the same despite comments and line ends."""
+    return parse_assignments(value) if name == "set" else value
 
 
 def save_progress(exploration: Exploration, options: Options) -> None:

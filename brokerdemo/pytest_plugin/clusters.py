@@ -144,7 +144,7 @@ class Clusters:
                 for _ in launcher.start(options):
                     pass
                 self.running.append(name)
-            brokers = Brokers(name, _open(stack, ClusterSpec(options, is_running=self._keep)))
+            brokers = Brokers(name, aio=_open(stack, ClusterSpec(options, is_running=self._keep)))
             if like_kafka is None and (session_timeout is None or options.certificates):
                 self._with_our_timing.add(name)
             brokers.isolate, brokers._load_per_s = isolate, described.load_per_s

@@ -81,6 +81,12 @@ def test_a_resumed_exploration_has_its_options_and_finished_points(interrupted, 
     assert (interrupted.directory / "progress.json").stat().st_mode & 0o077 == 0
 
 
+def test_settings_that_an_earlier_release_has_saved_with_their_comment_are_the_same(interrupted):
+    save_progress(interrupted, replace(OPTIONS, set="KAFKA_BROKER_ID: 1  # the only one"))
+    resumed, _ = resumed_exploration(replace(OPTIONS, set="KAFKA_BROKER_ID: 1 "), str(interrupted.directory))
+    assert resumed.outcomes == interrupted.outcomes
+
+
 @pytest.mark.parametrize(
     ("given", "file", "content", "text"),
     [
