@@ -75,6 +75,12 @@ class OffsetIndex(_Index):
 
     _entry, _key_type = struct.Struct(">ii"), "i"
 
+    def read(self, limit: int = NO_LIMIT) -> None:
+        """Load the file's entries, or none if they do not increase. The segment then rebuilds the damaged index."""
+        super().read(limit)
+        if any(column.tolist() != sorted(column) for column in (self._keys, self._values)):
+            self.clear()
+
     def add(self, key: int, value: int) -> None:
         assert value > self.last[1], "positions increase"
         super().add(key, value)

@@ -440,3 +440,17 @@ def test_a_truncation_that_leaves_a_producer_ahead_of_the_log_fails_an_assertion
     monkeypatch.setattr("brokerdemo.storage.producer_snapshots.StoredProducers.replay", Mock())
     with pytest.raises(AssertionError, match="only a stored batch can have a duplicate"):
         log.truncate_to(0)
+
+
+def test_an_offset_index_whose_entries_do_not_increase_is_rebuilt(open_log: Open) -> None:
+    log = open_log()
+    for _ in range(30):
+        append(log, b"v" * 5000)
+    log.close()
+    (path,) = Path(log.directory).glob("*.index")
+    entries = bytearray(path.read_bytes())
+    entries[8 * 18 + 5] ^= 0x10  # the position of offset 19 now lies beyond the file
+    path.write_bytes(entries)
+    log = open_log()
+    log.truncate_to(19)
+    assert log.log_end_offset == 19
