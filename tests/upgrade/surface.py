@@ -139,7 +139,9 @@ def _modules(names: Iterable[str]) -> Iterator[str]:
 
 
 def _module(module: Any, path: str) -> Iterator[str]:
-    own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
+    # A name that has moved out of an internal module still works there if that module imports it.
+    origins = ("brokerdemo.", "coordination.") if path in INTERNAL_MODULES else (f"{module.__name__}.",)
+    own = [name for name, value in vars(module).items() if f"{getattr(value, '__module__', '')}.".startswith(origins)]
     for name in getattr(module, "__all__", own):
         if not name.startswith("_"):
             yield from _object(getattr(module, name), f"{path}.{name}")
