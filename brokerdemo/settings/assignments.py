@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.settings.definitions import LOWER_BOUNDS, SETTINGS, WITHOUT_EFFECT
+from brokerdemo.settings.definitions import LOWER_BOUNDS, REPLICA_SELECTOR, SETTINGS, WITHOUT_EFFECT
 from brokerdemo.settings.group_timing import check_heartbeat_interval
 from brokerdemo.settings.legacy import check_legacy
 from brokerdemo.settings.model import BROKER, CLUSTER, Settings, Values, as_text
@@ -113,6 +113,8 @@ def _is_ignored(scope: str, name: str, text: str) -> bool:
             return False
     if rule := classify(name, text):
         return not rule.refusal
+    if name == REPLICA_SELECTOR.name:
+        return not text  # it applies only to the whole cluster, but a broker's empty value asks for nothing
     # Each image has variables of its own, and Kafka ignores the settings that it does not know.
     return is_variable(name) and not _is_misspelled(name)
 

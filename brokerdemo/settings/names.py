@@ -5,7 +5,7 @@ import re
 HIDDEN = "***"
 NAME = r"[\w.-]+"
 """A regular expression for the name of a setting, in any spelling."""
-_SECRET_NAME = re.compile(r"passw|passphrase|secret|credential|jaas|(\bpass|\bpwd|key|token|license|user\.info)$")
+_SECRET_NAME = re.compile(r"pas+w|passphrase|secret|credential|jaas|(\bpass|\bpwd|key|token|license|user\.info)$")
 _SECRET_IN_VALUE = re.compile(r"(password|secret|token)\w{0,99}\s*=|://[^\s/@:]*:[^\s/@]*@", re.IGNORECASE)
 
 

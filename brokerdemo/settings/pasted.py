@@ -164,7 +164,9 @@ def _split_entries(text: str) -> list[_Entry]:
 
 def _read_entry(entry: _Entry) -> Iterator[tuple[str, str]]:
     if entry.is_section and entry.rest:
-        raise _UnreadableError(entry.first, "; paste only the block with the broker's settings, such as `environment`")
+        raise _UnreadableError(
+            entry.first, "; paste only the block with the broker's settings, such as `environment` or `config`"
+        )
     if entry.first.startswith("<<"):
         raise _UnreadableError(entry.first, "; paste the lines that it refers to")
     return _read_yaml(entry) if entry.is_yaml else _read_property(entry)

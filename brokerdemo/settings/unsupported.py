@@ -78,7 +78,9 @@ _SECURITY_WORDS = re.compile(
 
 _MISSING_FEATURES = (
     Unsupported("group.share.enable", "share groups are not supported"),
-    Unsupported("group.coordinator.rebalance.protocols", "share groups are not supported", when="share"),
+    Unsupported(
+        "group.coordinator.rebalance.protocols", "share groups are not supported; remove `share`", when="share"
+    ),
     Unsupported("group.max.size group.consumer.max.size", "a limit on the size of groups is not supported"),
     Unsupported("max.connection*", "a limit on connections is not supported"),
     Unsupported("remote.log.storage.system.enable", "tiered storage is not supported"),
@@ -141,7 +143,7 @@ _IGNORED = (
         zookeeper.max.in.flight.requests zookeeper.metadata.migration.min.batch.size zookeeper.sync.time.ms
     """),
     # A client can notice these.
-    Unsupported(" ".join(IGNORED_IF_INVALID), differs="only a valid value for the whole cluster is applied"),
+    Unsupported(" ".join(IGNORED_IF_INVALID), differs="the value is invalid, or is not set for the whole cluster"),
     Unsupported("errors.deadletterqueue.* group.share.* share.*", differs="there are no share groups"),
     Unsupported("group.streams.* streams.*", differs="there are no streams groups"),
     Unsupported("group.coordinator.new.enable", instead="group.coordinator.rebalance.protocols"),

@@ -202,7 +202,7 @@ def test_a_near_miss_or_possible_security_is_refused(text: str, says: str, cli: 
 def test_what_an_earlier_release_ignored_is_still_accepted(scope: str, name: str, text: str) -> None:
     stored, note = select(scope, {name: text})
     assert stored == {}
-    assert f"{name} (only a valid value for the whole cluster is applied)" in note
+    assert f"{name} (the value is invalid, or is not set for the whole cluster)" in note
 
 
 def test_the_warning_says_what_will_differ() -> None:
@@ -240,3 +240,12 @@ def test_an_error_names_only_the_first_settings(cli: Cli) -> None:
     ran = cli(["up", "--print-config", "--set", "\n".join(lines)])
     assert "colour.124 and 875 more" in " ".join(ran.err.split())
     assert len(ran.err) < 6000
+
+
+def test_a_misspelled_password_is_hidden(cli: Cli) -> None:
+    ran = cli("up --print-config --set ssl.keystore.pasword=hunter2 --set ssl.protocol=TLS")
+    assert "hunter2" not in ran.out + ran.err
+
+
+def test_an_empty_replica_selector_is_ignored_for_one_broker() -> None:
+    assert select("broker", {"replica.selector.class": ""}).config == {}
