@@ -10,7 +10,7 @@ import typer
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import as_model, lines_of, orphan_lines
+from brokerdemo.cluster.health import as_model, damaged_last_leaders, lines_of, orphan_lines
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import JSON, describe_given_up
@@ -101,6 +101,7 @@ def restart(
             started = error.result.get("restarted", ())
             _print_restarted(row for row in started if "process" in row or row["registered_ms"] is not None)
             _print_report(error.result.get("report"))
+            _explain_kafkas_election(error)
         raise
     warn_of_lost_records(reply.get("given_up", ()))
     restarted: Sequence[JSON] = reply["restarted"]  # brokers and coordination servers
@@ -122,6 +123,16 @@ def restart(
         )
     _print_restarted(restarted)
     _print_report(reply.get("report"))
+
+
+def _explain_kafkas_election(error: ClusterError) -> None:
+    """Say what offline partitions wait for under Kafka 4's election, and suggest no restart that loses records."""
+    with suppress(ClusterError):
+        if (status := opt.client().call(verbs.status())).get("like_kafka"):
+            for line in lines_of(condition for condition in offline(as_model(status)) if condition.last_leader):
+                screen.say(line)
+            if damaged_last_leaders(status):
+                error.do = "brokerdemo status"
 
 
 def _print_report(report: "StopReport | None") -> None:

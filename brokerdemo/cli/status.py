@@ -164,10 +164,11 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
 
 
 def _next_steps(found: "Status") -> list[str]:
-    """Suggest the commands that repair this host's processes, except those that `_moves` has suggested."""
+    """Suggest the commands that repair this host's processes, except those that earlier lines have advice for."""
     faults = found.get("faults", ())
     timed = {fault["target"] for fault in faults if "left_ms" in fault}
     covered = {due["broker"] for due in found.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
+    covered |= health.damaged_last_leaders(found)
     states: dict[int | str, str] = dict.fromkeys(health.paused_servers(found), "paused")
     for broker in found["brokers"]:
         if broker.get("local", True) and broker["id"] not in covered and "resumes_in_ms" not in broker:

@@ -10,7 +10,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import degraded
-from brokerdemo.observe.fault_kinds import processes_are
+from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
@@ -131,10 +131,12 @@ def describe(
     rows = []
     for partition in topic["partitions"]:
         missing = [broker for broker in partition["replicas"] if broker not in partition["isr"]]
-        trouble = "offline " if partition["leader"] < 0 else ""
-        if missing:
-            trouble += f"{processes_are(missing)} not in sync"
-        rows.append((partition["partition"], *cells_of(partition), trouble))
+        troubles = ["offline"] if partition["leader"] < 0 else []
+        if troubles and (awaited := partition.get("waiting_for")):
+            troubles.append(f"waiting for {processes_name(awaited)}")
+        elif missing:
+            troubles.append(f"{processes_are(missing)} not in sync")
+        rows.append((partition["partition"], *cells_of(partition), ", ".join(troubles)))
     screen.print_table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", ""), rows, right=(0, 1, 2))
     for setting in config:
         screen.out(f"config {setting}")

@@ -56,6 +56,10 @@ class ClusterState:
     """The czxid of each topic's znode, which tells a topic from an earlier one with the same name."""
     stale_isr: dict[TopicPartition, set[int]] = field(default_factory=dict)
     """The registered brokers that an ISR lists from an earlier incarnation. The controller has yet to handle them."""
+    last_leaders: dict[TopicPartition, tuple[int, int]] = field(default_factory=dict)
+    """For each partition that is offline under Kafka 4's election: its last leader, and the broker epoch it led in."""
+    loss_epochs: dict[TopicPartition, int] = field(default_factory=dict)
+    """Under Kafka 4's election: the leader epoch of each replicated partition's latest unclean election."""
 
     @property
     def racks(self) -> dict[int, str]:
@@ -140,13 +144,13 @@ async def read(
 
 def _add_partitions(state: ClusterState, name: str, topic: TopicView, view: ControllerView) -> None:
     """Add the partitions of a topic to `state`."""
-    live, intact_since = view.live, view.intact_since
+    live, intact_since, has_eligible_leaders = view.live, view.intact_since, view.has_eligible_leaders
     # Equal values are decoded to the same object, so a large topic has only a few dozen cases to convert.
     cases: dict[tuple[int, int], tuple[Partition, set[int]]] = {}
     for number, assigned in topic.topic.partitions.items():
         stored, _version = topic.states.get(number, (NO_STATE, 0))
         if (case := (id(assigned), id(stored))) not in cases:
-            by_kafkas_rule = eligible_leaders.awaited(stored) if view.has_eligible_leaders else ()
+            by_kafkas_rule = eligible_leaders.awaited(stored) if has_eligible_leaders else ()
             partition = Partition(
                 assigned.replicas,
                 stored.leader,
@@ -163,6 +167,10 @@ def _add_partitions(state: ClusterState, name: str, topic: TopicView, view: Cont
         state.partitions[key], stale = cases[case]
         if stale:
             state.stale_isr[key] = stale
+        if has_eligible_leaders and stored.last_leader is not None:
+            state.last_leaders[key] = stored.last_leader, stored.last_in_sync_epoch(stored.last_leader)
+        if stored.elr is not None and stored.loss_epoch and len(assigned.replicas) > 1:
+            state.loss_epochs[key] = stored.loss_epoch
 
 
 async def _owner_of_master(zk: coordination.Client) -> Leadership | None:

@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, cast
 
 from brokerdemo.observe.events import JSON, in_display_order, partition_name
-from brokerdemo.observe.fault_kinds import are_cut, without_further_parts
-from brokerdemo.observe.model.entities import Broker, Leadership, Partition, Process, Server, ServerRole
+from brokerdemo.observe.fault_kinds import LOSE_DISK, are_cut, without_further_parts
+from brokerdemo.observe.model.entities import Broker, LastLeader, Leadership, Partition, Process, Server, ServerRole
 from brokerdemo.observe.model.outages import Cause, cause_of
 from brokerdemo.observe.model.settings import MIN_ISR, TOPIC_CONFIGS
 from brokerdemo.observe.model.state import State
@@ -130,10 +130,38 @@ def lines_of(selected: Iterable[t.Condition]) -> list[str]:
     lines = []
     for condition in selected:
         lines.append(say(condition, most=4))
-        if isinstance(condition, t.Offline) and (names := in_display_order(condition.electable)):
-            chosen = names if len(names) <= NAMED_MAX else sorted({TopicPartition.parse(name).topic for name in names})
-            lines.append(f"  to continue without those records: brokerdemo elect --unclean {' '.join(chosen)}")
+        if isinstance(condition, t.Offline) and condition.last_leader:
+            lines += _advice_for_kafkas_election(condition, condition.last_leader)
+        elif isinstance(condition, t.Offline) and condition.electable:
+            lines.append(f"  to continue without those records: {_elect_command(condition.electable)}")
     return lines
+
+
+def _elect_command(partitions: Sequence[str]) -> str:
+    names = in_display_order(partitions)
+    chosen = names if len(names) <= NAMED_MAX else sorted({TopicPartition.parse(name).topic for name in names})
+    return f"brokerdemo elect --unclean {' '.join(chosen)}"
+
+
+def _advice_for_kafkas_election(offline: t.Offline, last_leader: LastLeader) -> Iterator[str]:
+    """Yield what the last leader's election would destroy, and which broker an unclean election would choose."""
+    if last_leader.damage:
+        damage = "has lost its disk" if last_leader.damage == LOSE_DISK else "has had a power cut"
+        yield f"  broker {last_leader.broker} {damage}: if it is elected, the other replicas delete what it has lost"
+        yield f"  to keep what they have, start them and elect one of them while broker {last_leader.broker} is down"
+    by_replicas = zip(offline.candidates, offline.electable, strict=True)
+    for (first, has_rival), names in conditions.grouped(((live[0], len(live) > 1), name) for live, name in by_replicas):
+        # A command that lists topics also covers partitions with another first replica.
+        who = f"broker {first}" if len(names) <= NAMED_MAX else f"each first live replica, such as broker {first},"
+        yield f"  to elect {who} and lose the records that it lacks: {_elect_command(names)}"
+        if has_rival:
+            yield f"    another live replica may have more records; to elect the next one, stop broker {first} first"
+
+
+def damaged_last_leaders(status: "Status") -> set[int]:
+    """Return the brokers whose return can make the other replicas of an offline partition delete records."""
+    last_leaders = (condition.last_leader for condition in conditions.offline(as_model(status)))
+    return {last_leader.broker for last_leader in last_leaders if last_leader and last_leader.damage}
 
 
 def orphan_lines(status: "Status") -> list[str]:

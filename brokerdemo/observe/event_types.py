@@ -179,6 +179,10 @@ class PartitionStatus(TypedDict):
     """From `status`, if `leader` is -1 because the elected leader is dead, fenced or unregistered: that broker."""
     min_isr: NotRequired[int]
     """From `status`, if a replica is out of sync or a fault is in effect: the effective `min.insync.replicas`."""
+    last_leader: NotRequired[int]
+    """From `status`, if the partition is offline and Kafka 4's election applies (`--like-kafka`): its last leader."""
+    last_leader_damage: NotRequired[str]
+    """`lose-disk` or `power-cut`, if `kill` has done that to `last_leader` since it led the partition."""
 
 
 LostBy: TypeAlias = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]

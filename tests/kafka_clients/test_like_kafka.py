@@ -80,6 +80,8 @@ def test_a_partition_waits_for_an_eligible_replica_and_not_for_its_killed_leader
     brokers.event("partition_offline", since=fault.seq, topic="orders", waiting_for=[follower])
     (orders,) = brokers.view().status["topics"]
     assert orders["partitions"][0]["waiting_for"] == [follower]
+    assert orders["partitions"][0]["last_leader"] == leader
+    assert "last_leader_damage" not in orders["partitions"][0]
 
     brokers.restart(follower)
     assert brokers.event("leader_started", since=fault.seq, topic="orders")["broker"] == follower

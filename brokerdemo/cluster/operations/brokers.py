@@ -46,8 +46,9 @@ from brokerdemo.cluster.targets import NoDeadBrokerError, brokers_among
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import GivenUp
-from brokerdemo.observe.events import in_display_order
+from brokerdemo.observe.event_types import GivenUp, RecordsGivenUp, is_a
+from brokerdemo.observe.events import describe_given_up, in_display_order
+from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements.conditions import would_block
@@ -60,6 +61,7 @@ SHARE_SCHEDULED_WITHIN_MS = 500
 # other, but a longer wait may need another `restart` to end it.
 KEEP_LOCKS_S = 2.0
 REPORT_WAIT_AFTER_S = 3.0
+OFFSETS_WITHIN_S = 5.0  # for the comparison of the logs after an election
 DRAIN_WITHIN_MS = 120_000.0
 EXPIRY_MARGIN_MS = 2_000  # a coordination server looks for expired sessions once per tick
 
@@ -75,8 +77,9 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
     The brokers restart concurrently, or one at a time with `rolling`. Each stays down for `down_for_ms`, and returns
     on other ports with `new_port`. With `undo_new_ports`, it returns on the ports that it had so many changes ago.
     """
+    since = context.log.last_seq
     try:
-        targets, _state = await context.find_targets(request.targets())
+        targets, before = await context.find_targets(request.targets())
     except NoDeadBrokerError:
         return {"restarted": []}
     if request.flag("clean") and any(isinstance(target, str) for target in targets):
@@ -106,12 +109,32 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
     finally:
         if restart.stop is not None:
             context.stops.follow(restart.stop)
+        await _warn_of_elections(context, request, before, since)
     if restart.stop is not None:
         await _wait_for_leaders(context)
         await context.sampler.before_report()
     if ids and not restart.done:
         raise ClusterError(Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", "brokerdemo status")
     return restart.reply
+
+
+async def _warn_of_elections(context: ClusterContext, request: Request, before: ClusterState, since: int) -> None:
+    """Warn of the records that Kafka 4's elections have given up since the state `before` and the event `since`."""
+    elections = context.coordination.last_known.loss_epochs.items() - before.loss_epochs.items()
+    unknown = {str(key) for key, _leader_epoch in elections}
+    given_up: list[GivenUp] = []
+    with trio.move_on_after(OFFSETS_WITHIN_S):
+        while unknown:
+            await context.log.wait_change(since)
+            for event in context.log.kept(since):
+                since = event["seq"]
+                if is_a(event, RecordsGivenUp) and event.get("elected") in unknown:
+                    unknown.remove(event["elected"])
+                    given_up += event["records"]
+    for sentence in describe_given_up(given_up):
+        request.step("warning", sentence)
+    if unknown:
+        request.step("warning", f"any records that the new leaders lack are given up: {some(sorted(unknown))}")
 
 
 @dataclass(slots=True)
@@ -302,7 +325,10 @@ def _behind(state: ClusterState, broker: int) -> str:
         return ""
     missing = f"broker {broker} to join the ISR of {some(in_display_order(names))}"
     held = [partition for partition in state.partitions.values() if broker in partition.replicas]
-    if awaited := sorted({other for partition in held for other in partition.waiting_for} - {broker}):
+    awaited = sorted({other for partition in held for other in partition.waiting_for} - {broker})
+    if len(awaited) > 1 and state.last_leaders:
+        missing += f"; some of its partitions are offline until one or more of {processes_name(awaited)} return"
+    elif awaited:
         missing += f"; some of its partitions are offline until these brokers return: {', '.join(map(str, awaited))}"
     return missing
 

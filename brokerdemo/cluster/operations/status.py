@@ -75,9 +75,9 @@ async def status(context: ClusterContext, request: Request) -> Status:
         else {"id": None, "epoch": None},
         "brokers": brokers,
         "listeners": _listeners(state),
-        "topics": _explained(state.topics_json(), known),
+        "topics": _explained(state.topics_json(), known, read),
         "replica_moves_due": _replica_moves_due(context, state),
-        "internal_topics": _explained(state.topics_json(internal=True), known),
+        "internal_topics": _explained(state.topics_json(internal=True), known, read),
         "prober": None
         if prober is None
         else {
@@ -103,6 +103,9 @@ async def status(context: ClusterContext, request: Request) -> Status:
     }
     if context.options.hides_faults:
         reply["faults"] = []
+        for topic in [*reply["topics"], *reply["internal_topics"]]:
+            for partition in topic["partitions"]:
+                partition.pop("last_leader_damage", None)
         for broker in reply["brokers"]:
             broker["state"] = "suspect" if broker["state"] == "paused" else broker["state"]
     elif context.ensemble is None and any(server["state"] == "paused" for server in servers.values()):
@@ -130,7 +133,7 @@ def degraded(known: State) -> Degraded:
     }
 
 
-def _explained(topics: list[TopicStatus], known: State) -> list[TopicStatus]:
+def _explained(topics: list[TopicStatus], known: State, read: ClusterState) -> list[TopicStatus]:
     """Add the fields that explain why a partition accepts no writes."""
     is_disturbed = known.faults or any(broker.state != "live" for broker in known.brokers.values())
     for topic in topics:
@@ -141,6 +144,10 @@ def _explained(topics: list[TopicStatus], known: State) -> list[TopicStatus]:
                 entry["elected_leader"] = partition.leader
             if is_disturbed or len(partition.isr) < len(partition.replicas):
                 entry["min_isr"] = known.settings.min_isr(key, partition)
+            if partition.leader == NO_LEADER and key in read.last_leaders:
+                entry["last_leader"], led_in_epoch = read.last_leaders[key]
+                if (damage := known.damages.get(entry["last_leader"])) and damage.broker_epoch >= led_in_epoch:
+                    entry["last_leader_damage"] = damage.kind
     return topics
 
 

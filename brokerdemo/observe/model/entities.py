@@ -88,6 +88,20 @@ class OwnRegistration(NamedTuple):
     epoch: int
 
 
+class Damage(NamedTuple):
+    """`kill` has deleted data of a broker. `kind` is `lose-disk` or `power-cut`."""
+
+    kind: str
+    broker_epoch: int
+
+
+class LastLeader(NamedTuple):
+    """The broker that Kafka 4 elects once no eligible replica is left, and the kind of its `Damage`, if any."""
+
+    broker: int
+    damage: str | None = None
+
+
 class Server(NamedTuple):
     """A coordination server. A standalone server has no role."""
 
@@ -149,6 +163,8 @@ class Partition(NamedTuple):
     isr_stamp: IsrStamp = IsrStamp()
     written_ns: int = 0
     """The time of the latest evidence of a write to its znodes. A read that began earlier may be outdated."""
+    last_leader: LastLeader | None = None
+    """Known only from `status`, and only for an offline partition to which Kafka 4's election applies."""
 
     @property
     def moving(self) -> bool:
@@ -204,6 +220,8 @@ class Partition(NamedTuple):
             isr=tuple(stored["isr"]), adding=adding, removing=removing,
             waiting_for=tuple(stored.get("waiting_for", ())), is_assigned=True,
             original=tuple(broker for broker in replicas if broker not in adding) if adding or removing else (),
+            last_leader=LastLeader(stored["last_leader"], stored.get("last_leader_damage"))
+            if "last_leader" in stored else None,
         )  # fmt: skip
 
 

@@ -13,6 +13,7 @@ from brokerdemo.observe.model.deleted_topics import DeletedTopics
 from brokerdemo.observe.model.entities import (
     Broker,
     ConditionChange,
+    Damage,
     EnsembleLeader,
     Leadership,
     OwnRegistration,
@@ -41,6 +42,8 @@ class State:
         self.is_like_kafka = False
         self.brokers: dict[int, Broker] = {}
         self.own_registrations: dict[int, OwnRegistration] = {}
+        self.damages: dict[int, Damage] = {}
+        """The latest damage to each broker's data."""
         self.removed: frozenset[int] = frozenset()
         """The ids of the brokers that were removed. Partitions keep their replicas on them until those are moved."""
         self.servers: dict[str, Server] = {}

@@ -7,7 +7,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
 from brokerdemo.observe.events import JSON
-from brokerdemo.observe.model.entities import ServerRole
+from brokerdemo.observe.model.entities import LastLeader, ServerRole
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import GivenUp, OutageEffect
@@ -403,6 +403,10 @@ class Offline(NamedTuple):
     subjects: Names
     waiting_for: Processes
     electable: Names
+    last_leader: LastLeader | None = None
+    """None unless Kafka 4's election applies. Its `damage` is None if no partition has another replica."""
+    candidates: tuple[tuple[int, ...], ...] = ()
+    """For each of `electable`: its registered replicas, of which Kafka's unclean election chooses the first."""
 
 
 class Unwritable(NamedTuple):

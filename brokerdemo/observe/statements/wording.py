@@ -470,6 +470,19 @@ def _waited(wait: t.LongestWait) -> str:
     return f"{'at least ' if wait.is_waiting else ''}{readable_ms(wait.ms)}"
 
 
+def _awaited(offline: t.Offline) -> str:
+    """Word the brokers that offline partitions wait for, and what their return brings about."""
+    brokers = processes_name(offline.waiting_for)
+    if offline.last_leader is None:
+        return f"{brokers}, which may have records that no live broker has"
+    if offline.waiting_for == (offline.last_leader.broker,):
+        return f"{brokers}, the last leader, which is elected whatever it has lost"
+    last_resort = f"the last leader, broker {offline.last_leader.broker}, is elected whatever it has lost"
+    if len(offline.waiting_for) == 1:
+        return f"{brokers}; if it returns from a kill or crash, {last_resort}"
+    return f"{brokers}; one is enough unless it was killed or crashed; otherwise all must return, and {last_resort}"
+
+
 def _condition(condition: t.Condition, most: int) -> str:
     """Word a present condition. Each case is the sentence of one type of statement."""
     match condition:
@@ -479,9 +492,8 @@ def _condition(condition: t.Condition, most: int) -> str:
             return f"{processes_name(processes)} {_inflect(f'[is|are] {_STATES.get(state, state)}', processes)}"
         case Missing():
             return _WORDS[condition]
-        case t.Offline(names, brokers):
-            offline = f"{partitions(names, most)} {_inflect('[is|are]', names)} offline"
-            return f"{offline}, waiting for {processes_name(brokers)}, which may have records that no live broker has"
+        case t.Offline(names):
+            return f"{partitions(names, most)} {_inflect('[is|are]', names)} offline, waiting for {_awaited(condition)}"
         case t.Unwritable(names, effect, reason):
             return f"{partitions(names, most)} {_inflect(_EFFECTS[effect], names)}: {reason}"
         case t.PartitionsAre(names, partition_state, brokers):

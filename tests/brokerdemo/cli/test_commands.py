@@ -264,6 +264,18 @@ def test_config_get(fake: Fake, cli: Cli) -> None:
     assert "also holds old, which the brokers do not recognize" in ran.err
 
 
+@pytest.mark.parametrize(
+    ("waiting_for", "says"), [([2], "offline, waiting for broker 2"), ([], "offline, brokers 2,3 are not in sync")]
+)
+def test_describe_says_what_an_offline_partition_waits_for(
+    waiting_for: list[int], says: str, fake: Fake, cli: Cli
+) -> None:
+    offline = {"partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [2, 3, 1], "isr": [1]}
+    topic = {"name": "t", "partitions": [offline | {"waiting_for": waiting_for}], "config": {}}
+    fake.answers["topics_describe"] = lambda request: topic
+    assert cli("topics describe t").lines[1].endswith(f"  {says}")
+
+
 def test_topics(fake: Fake, cli: Cli) -> None:
     topic = {**STATUS["topics"][0], "config": {"reassign.delay.ms": "0"}}
     fake.answers["topics_list"] = lambda request: {"topics": [topic]}

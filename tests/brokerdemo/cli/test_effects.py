@@ -193,3 +193,17 @@ def test_down_keeps_the_directory_of_the_data_option(home: Path, cli: Cli, tmp_p
     shell("down")
     assert any(b"paid" in segment.read_bytes() for segment in tmp_path.glob("brokers/1/data/t-0/*.log"))
     assert list(tmp_path.glob("coordination/**/log.*"))
+
+
+def test_a_last_leader_without_its_disk_is_announced_and_its_restart_reports_the_loss(cli: Cli) -> None:
+    options = UpOptions(name="kafkas", brokers=3, topics=(), base_port=0, like_kafka=True, certificates=True)
+    with fresh_cluster(options) as name:
+        shell = shell_of(cli, name)
+        shell("topics create orders -p 1 -r 2")
+        shell("produce orders", "a\nb\nc\n")
+        leader, follower = partitions(shell, "orders")[0]["replicas"]
+        shell(f"kill {follower}")
+        shell(f"kill {leader} --lose-disk --no-wait")
+        assert f"broker {leader} has lost its disk" in shell(f"restart {follower}", code=5).err
+        warning = f"the unclean election of broker {leader} gave up records: orders/0 offsets 0 to 2"
+        assert warning in shell(f"restart {leader}").err

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake
+from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake, Rejection
 
 
 def test_status_table(fake: Fake, cli: Cli) -> None:
@@ -122,3 +122,61 @@ def test_status_names_the_brokers_that_a_partition_waits_for(fake: Fake, cli: Cl
         "!   to continue without those records: brokerdemo elect --unclean t/0",
         "  next: brokerdemo restart 2,3",
     ]
+
+
+def _offline_like_kafka(fake: Fake, dead: set[int], **partition: Any) -> None:
+    """Let `t/0`, on brokers 2, 3 and 1, be offline under Kafka 4's election. Broker 1 was its last leader."""
+    brokers = [{**row, "state": "dead" if row["id"] in dead else "live"} for row in STATUS["brokers"]]
+    offline = {"partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [2, 3, 1], "isr": [1], "last_leader": 1}
+    topic = {"name": "t", "partitions": [offline | partition], "config": {}}
+    fake.answers["status"] = lambda request: STATUS | {"like_kafka": True, "brokers": brokers, "topics": [topic]}
+
+
+def test_status_names_the_broker_that_kafkas_unclean_election_chooses(fake: Fake, cli: Cli) -> None:
+    _offline_like_kafka(fake, {2}, waiting_for=[2])
+    assert cli("status").lines[-4:] == [
+        (
+            "! t/0 is offline, waiting for broker 2; if it returns from a kill or crash, "
+            "the last leader, broker 1, is elected whatever it has lost"
+        ),
+        "!   to elect broker 3 and lose the records that it lacks: brokerdemo elect --unclean t/0",
+        "!     another live replica may have more records; to elect the next one, stop broker 3 first",
+        "  next: brokerdemo restart 2",
+    ]
+
+
+def test_status_says_when_one_eligible_replica_is_enough(fake: Fake, cli: Cli) -> None:
+    _offline_like_kafka(fake, {1, 2}, waiting_for=[1, 2])
+    out = cli("status").out
+    assert "brokers 1,2; one is enough unless it was killed or crashed; otherwise all must return" in out
+    assert "another live replica" not in out
+
+
+def test_status_does_not_suggest_restarting_a_last_leader_without_its_disk(fake: Fake, cli: Cli) -> None:
+    _offline_like_kafka(fake, {1, 3}, waiting_for=[1], last_leader_damage="lose-disk")
+    assert cli("status").lines[-5:] == [
+        "! t/0 is offline, waiting for broker 1, the last leader, which is elected whatever it has lost",
+        "!   broker 1 has lost its disk: if it is elected, the other replicas delete what it has lost",
+        "!   to keep what they have, start them and elect one of them while broker 1 is down",
+        "!   to elect broker 2 and lose the records that it lacks: brokerdemo elect --unclean t/0",
+        "  next: brokerdemo restart 3",
+    ]
+
+
+def test_status_suggests_restarting_a_damaged_last_leader_that_is_the_only_replica(fake: Fake, cli: Cli) -> None:
+    _offline_like_kafka(fake, {1}, replicas=[1], waiting_for=[1], last_leader_damage="power-cut")
+    ran = cli("status")
+    assert "other replicas" not in ran.out
+    assert ran.lines[-1] == "  next: brokerdemo restart 1"
+
+
+def test_a_restart_that_fails_warns_of_a_damaged_last_leader(fake: Fake, cli: Cli) -> None:
+    def restart(request: dict[str, Any]) -> None:
+        raise Rejection(5, "broker 2 is not in sync", do="brokerdemo restart 1", result={"restarted": []})
+
+    _offline_like_kafka(fake, {1, 3}, waiting_for=[1], last_leader_damage="power-cut")
+    fake.answers["restart"] = restart
+    ran = cli("restart 2")
+    assert ran.code == 5
+    assert "broker 1 has had a power cut: if it is elected, the other replicas delete" in ran.err
+    assert "brokerdemo restart 1" not in ran.err

@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.fault_kinds import kind_of
-from brokerdemo.observe.model.entities import Process, Server, Silence
+from brokerdemo.observe.model.entities import Damage, Process, Server, Silence
 from brokerdemo.observe.model.updates.transition import Transition
 
 _SIGNALLED: Final = {"KILL": Process.DEAD, "STOP": Process.PAUSED, "TERM": Process.STOPPING, "INT": Process.STOPPING}
@@ -40,6 +40,8 @@ def _on_fault_injected(step: Transition, event: ev.FaultInjected) -> None:
         step.put_server(target, state.servers.get(target, Server())._replace(process=process))
     elif process is not None and isinstance(target, int):
         _on_broker_signalled(step, target, process)
+        if (damage := event.get("damage")) and (registration := state.own_registrations.get(target)):
+            state.damages[target] = Damage(damage, registration.epoch)
     _update_silences(step, event)
 
 
