@@ -84,7 +84,7 @@ _MISSING_FEATURES = (
     Unsupported("group.max.size group.consumer.max.size", "a limit on the size of groups is not supported"),
     Unsupported("max.connection*", "a limit on connections is not supported"),
     Unsupported("remote.log.storage.system.enable", "tiered storage is not supported"),
-    Unsupported("eligible.leader.replicas.enable", "eligible leader replicas come only with --like-kafka"),
+    Unsupported("eligible.leader.replicas.enable", "eligible leader replicas are turned on by --like-kafka instead"),
     Unsupported("errors.deadletterqueue.auto.create.topics.enable", "share groups are not supported"),
     Unsupported("transaction.two.phase.commit.enable", "two-phase commit is not supported"),
     Unsupported("transaction.partition.verification.enable", "turning this check off is not supported"),
