@@ -107,11 +107,10 @@ def restart(
     restarted: Sequence[JSON] = reply["restarted"]  # brokers and coordination servers
     if brokers := {process["broker"] for process in restarted if "broker" in process}:
         status = opt.client().call(verbs.status())
-        if not status.get("external"):
-            # A broker that lost its disk may be in the last ISR, yet unable to lead.
-            for line in lines_of(offline(as_model(status))):
-                screen.say(line)
-            _wait_for_shares(brokers, status)
+        # A broker that lost its disk may be in the last ISR, yet unable to lead.
+        for line in lines_of(offline(as_model(status))):
+            screen.say(line)
+        _wait_for_shares(brokers, status)
     if as_json:
         screen.emit(reply, schema="brokerdemo.restart/1")
         return
@@ -128,11 +127,11 @@ def restart(
 def _explain_kafkas_election(error: ClusterError) -> None:
     """Say what offline partitions wait for under Kafka 4's election, and suggest no restart that loses records."""
     with suppress(ClusterError):
-        if (status := opt.client().call(verbs.status())).get("like_kafka"):
-            for line in lines_of(condition for condition in offline(as_model(status)) if condition.last_leader):
-                screen.say(line)
-            if damaged_last_leaders(status):
-                error.do = "brokerdemo status"
+        status = opt.client().call(verbs.status())
+        for line in lines_of(condition for condition in offline(as_model(status)) if condition.last_leader):
+            screen.say(line)
+        if damaged_last_leaders(status):
+            error.do = "brokerdemo status"
 
 
 def _print_report(report: "StopReport | None") -> None:

@@ -304,6 +304,5 @@ def heal(
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
         screen.say(f"  {processes_are(dead)} still dead: brokerdemo restart dead")
-    servers = [] if status.get("external") else paused_servers(status)
-    if paused := [*(broker["id"] for broker in local if broker["state"] == "paused"), *servers]:
+    if paused := [*(broker["id"] for broker in local if broker["state"] == "paused"), *paused_servers(status)]:
         screen.say(f"  {processes_are(paused)} still paused: brokerdemo resume all")

@@ -120,15 +120,13 @@ def _check_readable(settings: Mapping[str, Setting]) -> None:
         return
     # These are imported late, because most commands do not need the definitions of the settings.
     from brokerdemo.settings.assignments import as_written, check_initial_settings, select, unreadable_error
-    from brokerdemo.settings.definitions import chosen_defaults
     from brokerdemo.settings.model import CLUSTER
     from brokerdemo.settings.pasted import read_pasted
 
     pasted = read_pasted(text)
     if pasted.unreadable:
         options = parse_settings({name: settings[name] for name in settings.keys() & {"like-kafka", "kafka-version"}})
-        defaults = chosen_defaults(options.kafka_version, like_kafka=options.like_kafka)
-        invalid = check_initial_settings(select(CLUSTER, pasted.settings).config, defaults, stored={})
+        invalid = check_initial_settings(select(CLUSTER, pasted.settings).config, options.default_settings, stored={})
         error = unreadable_error(pasted.unreadable, as_written(invalid, pasted.settings))
         raise ClusterError(error.code, f"{_place('set', origin)}: {error.what}", error.why, error.do)
 

@@ -55,7 +55,10 @@ def _topics_as_model(status: "Status") -> State:
 
 def as_model(status: "Status") -> State:
     """Return the model's state that a status shows, so that the model's rules apply."""
-    state, service, controller = _topics_as_model(status), status["coordination"], status["controller"]
+    state = _topics_as_model(status)
+    if status.get("external"):  # Kafka's protocol shows neither processes nor a coordination service
+        return state
+    service, controller = status["coordination"], status["controller"]
     state.is_like_kafka = status.get("like_kafka", False)
     state.is_connected = service["state"] == "connected"
     state.controller = None if controller["id"] is None else Leadership(controller["id"], controller["epoch"] or 0)
@@ -85,7 +88,7 @@ def _suspect_process(broker: "BrokerStatus") -> Process:
 
 def outages(status: "Status") -> dict[TopicPartition, Cause]:
     """Return why partitions take no writes with `acks=all`. The status of an external cluster shows fewer causes."""
-    state = _topics_as_model(status) if status.get("external") else as_model(status)
+    state = as_model(status)
     return {
         key: cause for key, partition in sorted(state.partitions.items()) if (cause := cause_of(state, key, partition))
     }
@@ -184,7 +187,8 @@ def under_replicated(status: "Status") -> list[str]:
 
 
 def paused_servers(status: "Status") -> list[str]:
-    service = status["coordination"]
+    """Return the names of the paused coordination servers. An external cluster has none."""
+    service: JSON = status.get("coordination", {})
     members = [name for name, member in service.get("members", {}).items() if member["state"] == "paused"]
     return ["coordination"] if service.get("is_paused") else members
 

@@ -19,10 +19,11 @@ from brokerdemo.listeners import (
 )
 from brokerdemo.observe.events import NO_FENCE
 from brokerdemo.plurals import plural
-from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS
+from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS, SHUTDOWN_DELAY_S
 
 if TYPE_CHECKING:
     from brokerdemo.settings.assignments import Selection
+    from brokerdemo.settings.model import Value
 
 DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
@@ -442,11 +443,9 @@ class UpOptions:
         """
         # These are imported late, because most commands do not need the definitions of the settings.
         from brokerdemo.settings.assignments import as_written, check_initial_settings
-        from brokerdemo.settings.definitions import chosen_defaults
         from brokerdemo.settings.rejected import explain, shortened
 
-        defaults = chosen_defaults(self.kafka_version, like_kafka=self.like_kafka)
-        invalid = check_initial_settings(self.selected_settings.config, defaults, stored)
+        invalid = check_initial_settings(self.selected_settings.config, self.default_settings, stored)
         rejected = as_written(invalid, dict(self.settings))
         if len(rejected) > 1:
             what, why = f"{len(rejected)} settings cannot be set for the cluster", "\n".join(explain(rejected))
@@ -458,12 +457,32 @@ class UpOptions:
             )
 
     @property
+    def default_settings(self) -> "dict[str, Value]":
+        """The defaults of the cluster settings that these options choose."""
+        from brokerdemo.settings.definitions import chosen_defaults
+
+        return chosen_defaults(self.kafka_version, like_kafka=self.like_kafka)
+
+    @property
     def selected_settings(self) -> "Selection":
         """The `settings` to store, and a note about those that have no effect."""
-        from brokerdemo.settings.assignments import select
-        from brokerdemo.settings.model import CLUSTER
+        return self.select_settings("cluster", dict(self.settings))
 
-        return select(CLUSTER, dict(self.settings), like_kafka=self.like_kafka)
+    def select_settings(self, scope: str, settings: Mapping[str, Any]) -> "Selection":
+        """Return those settings of a kind of scope that this cluster stores, and a note about any without effect."""
+        from brokerdemo.settings.assignments import select
+
+        return select(scope, settings, like_kafka=self.like_kafka)
+
+    @property
+    def restart_awaits_expiry(self) -> bool:
+        """True if a killed broker starts again only after its session has expired, as in KRaft mode."""
+        return self.like_kafka and not self.certificates
+
+    @property
+    def shutdown_delay_s(self) -> float:
+        """How long a stopping broker waits for Kafka's permission to exit, after it has handed over its partitions."""
+        return SHUTDOWN_DELAY_S if self.like_kafka else 0
 
     def _check_listeners(self) -> None:
         """Raise ValueError unless every broker can have the listeners of `advertise`."""

@@ -54,7 +54,6 @@ from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements.conditions import would_block
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.plurals import some
-from brokerdemo.settings.like_kafka import SHUTDOWN_DELAY_S
 
 SHARE_SCHEDULED_WITHIN_MS = 500
 # How long `restart` keeps its locks while it waits for the brokers to get in sync. Restarts normally run one after the
@@ -244,8 +243,7 @@ class _Restart:
 
     async def _start(self, broker: LocalBroker) -> "_Started":
         """Start a broker, and wait until it has registered."""
-        options = self.context.options
-        if options.like_kafka and not options.certificates and not self.request.flag("at_once"):
+        if self.context.options.restart_awaits_expiry and not self.request.flag("at_once"):
             await _wait_until_session_expired(self.context, broker.broker_id)
         if self.request.flag("new_port"):
             await self.context.give_new_ports(broker)
@@ -378,7 +376,7 @@ async def _for_each(step: Callable[[T], Awaitable[None]], items: Iterable[T]) ->
 
 
 async def _stop(context: ClusterContext, brokers: list[LocalBroker], request: Request) -> None:
-    grace_s = GRACE_S + (SHUTDOWN_DELAY_S if context.options.like_kafka else 0)
+    grace_s = GRACE_S + context.options.shutdown_delay_s
     await context.brokers.stop(brokers, grace_s=grace_s, on_stopped=lambda name: request.step("stopped", name))
 
 

@@ -27,7 +27,6 @@ from brokerdemo.settings.definitions import (
     SETTINGS,
     UNCLEAN_LEADER_ELECTION,
     check_listeners,
-    chosen_defaults,
     start_values,
 )
 from brokerdemo.settings.group_timing import check_timing
@@ -116,9 +115,7 @@ def _effective(context: ClusterContext, scope: str, by_znode: Mapping[str, Value
     kind, _, name = scope.partition(":")
     broker = int(name) if kind == BROKER else -1
     member = context.brokers.by_id.get(broker)
-    options = context.options
-    start = chosen_defaults(options.kafka_version, like_kafka=options.like_kafka)
-    start[SESSION_TIMEOUT_MS.name] = options.session_timeout_ms
+    start = context.options.default_settings | {SESSION_TIMEOUT_MS.name: context.options.session_timeout_ms}
     if member is not None:
         start |= start_values(member.start_settings)
     return Settings.of(start, by_znode, broker)
@@ -151,7 +148,7 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     given = {name: value for name, value in asked.items() if value is not None}
     if request.flag("check", True):
         await checked(context, scope, given)
-    config, note = select(scope.partition(":")[0], given, like_kafka=context.options.like_kafka)
+    config, note = context.options.select_settings(scope.partition(":")[0], given)
     # No valid setting has a secret. The brokers reject the others by name, so no znode or event needs their values.
     texts = {name: text if name in SETTINGS else without_secret(name, text) for name, text in config.items()}
     wanted = {name: None for name, value in asked.items() if value is None} | texts
