@@ -114,7 +114,7 @@ class _Certification:
         return deployment, judge
 
     def _note_throttle(self, throttle_ms: int) -> None:
-        self._is_throttled = self._options.cluster.external is not None
+        self._is_throttled = self._options.cluster.has_quotas
 
     def _add(self, outcome: Outcome) -> None:
         outcome.is_throttled = self._is_throttled

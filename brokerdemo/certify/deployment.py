@@ -19,8 +19,6 @@ from brokerdemo.certify.user_commands import decoder, failure_of
 from brokerdemo.client import real_time as time
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.client.client_config import parse_bootstrap
-from brokerdemo.client.connection import PLAIN_PORT
-from brokerdemo.client.security_settings import Login
 from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.external.requirements import FILES, REQUEST_LOGS
 from brokerdemo.harness.clients import request_log_reader
@@ -66,7 +64,7 @@ class Deployment:
         self.stop_within_s = options.stop_within_ms / 1000
         self.bootstrap = parse_bootstrap(cluster.bootstrap)
         self.feeder = feeder = Feeder(options, self.within_s)
-        self.traffic = Traffic(options, self.bootstrap, _login(options), admin)
+        self.traffic = Traffic(options, self.bootstrap, options.cluster.login, admin)
         decode = decoder(options.decode) if isinstance(options.decode, str) else options.decode
         templates = () if options.feed.is_numbered else options.feed.templates
         samples = (b" ".join(filter(None, template)) for template in templates)
@@ -175,7 +173,7 @@ class Deployment:
         if self.options.deliver:
             await self.feeder.offer_each(self.users_feed(), self._note_accepted)
         else:
-            await self.feeder.write_to(self.bootstrap, _login(self.options))
+            await self.feeder.write_to(self.bootstrap, self.options.cluster.login)
 
     def users_feed(self) -> Callable[[int], Awaitable[str]]:
         """Return a function that gives the user's feed the record with an index, and returns any refusal."""
@@ -250,7 +248,10 @@ async def deployed(
     await cluster.steady(within=WITHIN)
     if options.imitates_kafka:
         await _replicate_new_topics(cluster)
-    async with connected(parse_bootstrap(cluster.bootstrap), _login(options)) as admin, trio.open_nursery() as nursery:
+    async with (
+        connected(parse_bootstrap(cluster.bootstrap), options.cluster.login) as admin,
+        trio.open_nursery() as nursery,
+    ):
         deployment = Deployment(cluster, options, directory, variables, admin, workspace)
         nursery.start_soon(deployment.traffic.follow_group)
         if options.is_counted:
@@ -261,10 +262,6 @@ async def deployed(
             with trio.CancelScope(shield=True):
                 await deployment.program.stop(min(deployment.stop_within_s, STOP_WITHIN_S / 3))
         nursery.cancel_scope.cancel()
-
-
-def _login(options: CertifyOptions) -> Login:
-    return options.cluster.external.login if options.cluster.external else PLAIN_PORT
 
 
 async def _replicate_new_topics(cluster: Cluster) -> None:

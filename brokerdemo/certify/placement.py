@@ -29,7 +29,7 @@ async def separate_output_leader(cluster: Cluster, admin: AdminClient, used: Use
         position for position in used.inputs if position.partition == number % len(view.topic(position.topic))
     ]
     busy = {used.coordinator, *(view.leader(*partition) for partition in matching_inputs)}
-    if cluster.external:
+    if cluster._lacks("coordination"):
         busy.add(view.controller)  # the loss of Kafka's active controller would add an election of the quorum
     successor = next((broker for broker in view.isr(topic, number) if broker not in busy), None)
     if view.leader(topic, number) not in busy or successor is None:

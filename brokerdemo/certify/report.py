@@ -83,8 +83,10 @@ class Report:
         """Format one row of the table, followed by its failures and advice."""
         if outcome.skipped:
             return [f"{outcome.fault:<19}{self.paint(f'skipped: {outcome.skipped}', 'dim')}"]
-        advice = [f"{self.paint(x.setting, 'strong')}: {x.why}" if x.setting else x.why for x in outcome.advice]
-        return [f"{self._numbers(outcome)}  {self._status(outcome)}", *(f"    {x}" for x in outcome.notes() + advice)]
+        lines = outcome.notes()
+        for advice in outcome.advice:
+            lines.append(f"{self.paint(advice.setting, 'strong')}: {advice.why}" if advice.setting else advice.why)
+        return [f"{self._numbers(outcome)}  {self._status(outcome)}", *(f"    {line}" for line in lines)]
 
     def _numbers(self, outcome: Outcome) -> str:
         count, activity = outcome.count, outcome.findings.activity
@@ -209,7 +211,7 @@ class Report:
             "outage_warning": on_outages(self.outcomes) or None,
             "unseen": list(self._unseen()),
             "directory": str(self.directory),
-            **({"throttled": self._is_throttled} if self.options.cluster.external else {}),
+            **({"throttled": self._is_throttled} if self.options.cluster.has_quotas else {}),
             **({} if self.drill is None else {"drill": self.drill}),
         }
 

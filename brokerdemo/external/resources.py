@@ -1,4 +1,8 @@
-"""The topics and settings of a run on an external cluster, and the journal that undoes them."""
+"""The topics and settings of a run on an external cluster, and the journal that undoes them.
+
+`AdminClient` makes the changes, as it does for the commands. Unlike a command, a run then waits until its observer has
+seen them: another broker's metadata may be newer, and a fault is measured against what the observer knew before.
+"""
 
 from collections.abc import Collection, Mapping
 from functools import partial

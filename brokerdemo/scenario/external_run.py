@@ -40,12 +40,12 @@ def last_result(external: ExternalOptions, name: str, directory: Path) -> Mappin
     places = [directory, *sorted((state_dir.home() / "runs").glob(f"{name}-*"), reverse=True)]
     for place in places:
         try:
-            found = json.loads((place / "result.json").read_text(encoding="utf-8"))
+            result = json.loads((place / "result.json").read_text(encoding="utf-8"))
         except (OSError, ValueError):
             continue
-        same = found["name"] == name and found["environment"].get("bootstrap") == external.bootstrap
-        if same and found["status"] == "passed" and found["metrics"]:
-            return dict(found)
+        is_same = result["name"] == name and result["environment"].get("bootstrap") == external.bootstrap
+        if is_same and result["status"] == "passed" and result["metrics"]:
+            return dict(result)
     return {}
 
 

@@ -8,6 +8,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, Self, TypeVar
 
+from brokerdemo.client.connection import PLAIN_PORT
+from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
@@ -49,6 +51,16 @@ class ClusterSpec:
     def lacks(self, need: str) -> bool:
         """Return True if the cluster cannot meet a need, such as `"network"`. See `external/requirements.py`."""
         return self.external is not None and need in ONLY_HERE
+
+    @property
+    def login(self) -> Login:
+        """How our own clients log in. Our brokers always have a listener that needs no login."""
+        return self.external.login if self.external else PLAIN_PORT
+
+    @property
+    def has_quotas(self) -> bool:
+        """True if the brokers may throttle a client without a fault."""
+        return self.external is not None
 
     @property
     def has_kafka_timing(self) -> bool:
