@@ -45,18 +45,18 @@ def list_(as_json: opt.Json = False) -> None:
     """List the built-in scenarios and those in ./scenarios."""
     from brokerdemo.scenario import declare
 
-    found: list[Scenario] = []
+    scenarios: list[Scenario] = []
     for path in declare.files():
         try:
-            found += declare.load_file(path)
+            scenarios += declare.load_file(path)
         except ClusterError as error:
             # One broken file must not hide the others.
             screen.warn(f"{error.what}: {error.why}")
     if as_json:
-        screen.emit({"scenarios": [_described(scenario) for scenario in found]}, schema="brokerdemo.scenarios/1")
+        screen.emit({"scenarios": [_described(scenario) for scenario in scenarios]}, schema="brokerdemo.scenarios/1")
         return
-    width = max((len(scenario.name) for scenario in found), default=0)
-    for scenario in found:
+    width = max((len(scenario.name) for scenario in scenarios), default=0)
+    for scenario in scenarios:
         screen.out(f"{screen.look().paint(scenario.name.ljust(width), 'strong')}  {scenario.title}")
 
 
@@ -204,15 +204,15 @@ def run(
         external=external_flags.parse(),
         self_test=self_test,
     )
-    found = [scenario for name in names for scenario in declare.find(name)]
+    scenarios = [scenario for name in names for scenario in declare.find(name)]
     if on or bootstrap:
         option = "--on" if on else "--bootstrap"
         external_options.refuse_for_running_cluster(option, kafka_version=kafka_version, like_kafka=like_kafka)
     else:
-        found = _with_behaviour(found, kafka_version, like_kafka)
+        scenarios = _with_behaviour(scenarios, kafka_version, like_kafka)
     if dry_run and wanted.external is not None:
         runs = 1 if self_test or wanted.only_run else wanted.repeat
-        raise typer.Exit(max([_dry_run(scenario, wanted.external, runs, as_json) for scenario in found], default=0))
+        raise typer.Exit(max([_dry_run(scenario, wanted.external, runs, as_json) for scenario in scenarios], default=0))
     codes = []
     results: list[Result] = []
     if junit:
@@ -221,8 +221,8 @@ def run(
         # Only a run can say in which state it has left an external cluster.
         left = "" if bootstrap else f"; the scenario's cluster is {'as it was' if on else 'gone'}"
         with cleaning_up_first(f"\nStopped{left}."):
-            for scenario in found:
-                if len(found) > 1 and wanted.out:
+            for scenario in scenarios:
+                if len(scenarios) > 1 and wanted.out:
                     wanted = replace(wanted, out=Path(out) / scenario.name)
                 codes.append(_run_one(scenario, wanted, as_json, results, like_kafka))
                 if results[-1].not_restored:

@@ -54,19 +54,19 @@ def status(
     if watch:
         _follow(wide=wide, as_json=as_json)
         return
-    found = opt.client().call(verbs.status())
-    _show(found, wide=wide, as_json=as_json)
-    if check and (problems := _problems(found)):
+    reply = opt.client().call(verbs.status())
+    _show(reply, wide=wide, as_json=as_json)
+    if check and (problems := _problems(reply)):
         raise PrintedError(
             Code.UNHEALTHY, "the cluster is not healthy", "\n".join(problems), "brokerdemo status --wide"
         )
 
 
-def _problems(found: "Status") -> list[str]:
-    if not found.get("external"):
-        return health.problems(found) + health.under_replicated(found)
-    down = (ProcessesAre((broker["id"],), broker["state"]) for broker in found["brokers"] if broker["state"] != "live")
-    return health.lines_of(down) + health.under_replicated(found)
+def _problems(reply: "Status") -> list[str]:
+    if not reply.get("external"):
+        return health.problems(reply) + health.under_replicated(reply)
+    down = (ProcessesAre((broker["id"],), broker["state"]) for broker in reply["brokers"] if broker["state"] != "live")
+    return health.lines_of(down) + health.under_replicated(reply)
 
 
 def ps(as_json: opt.Json = False) -> None:
@@ -80,11 +80,11 @@ def bootstrap(brokers: Sequence["BrokerProcess"]) -> str:
     return ",".join(host_and_port(host, port) for host, port in addresses)
 
 
-def _show(found: "Status", *, wide: bool, as_json: bool) -> None:
+def _show(reply: "Status", *, wide: bool, as_json: bool) -> None:
     if as_json:
-        screen.emit({**found, "bootstrap": bootstrap(found["brokers"])})
+        screen.emit({**reply, "bootstrap": bootstrap(reply["brokers"])})
         return
-    for line in _lines(found, wide=wide):
+    for line in _lines(reply, wide=wide):
         screen.out(line)
 
 
@@ -93,14 +93,14 @@ def _follow(*, wide: bool, as_json: bool) -> None:
     screen.stop_when_output_ends()
     client = opt.client()
     since = client.call(verbs.events())["last_seq"]
-    found = client.call(verbs.status())
+    reply = client.call(verbs.status())
     redraw = screen.look().interactive and not as_json
 
     def draw() -> None:
         if redraw:
-            screen.redraw(_lines(found, wide=wide))
+            screen.redraw(_lines(reply, wide=wide))
         else:
-            _show(found, wide=wide, as_json=as_json)
+            _show(reply, wide=wide, as_json=as_json)
 
     try:
         with (
@@ -109,20 +109,20 @@ def _follow(*, wide: bool, as_json: bool) -> None:
         ):
             draw()
             for _ in answers:
-                found = client.call(verbs.status())
+                reply = client.call(verbs.status())
                 draw()
     finally:
         if redraw:
-            _show(found, wide=wide, as_json=False)  # leave the last status on the terminal
+            _show(reply, wide=wide, as_json=False)  # leave the last status on the terminal
 
 
-def _lines(found: "Status", *, wide: bool) -> list[str]:
+def _lines(reply: "Status", *, wide: bool) -> list[str]:
     """Format the status as lines. `wide` adds broker columns and the partition table."""
-    if found.get("external"):
-        return _external_lines(cast("ExternalStatus", found), wide=wide)
+    if reply.get("external"):
+        return _external_lines(cast("ExternalStatus", reply), wide=wide)
     paint = screen.look().paint
-    controller, service, prober = found["controller"], found["coordination"], found.get("prober")
-    states = [health.state_of(broker) for broker in found["brokers"]]
+    controller, service, prober = reply["controller"], reply["coordination"], reply.get("prober")
+    states = [health.state_of(broker) for broker in reply["brokers"]]
     always = ("live", "dead") if "fenced" in states else ("live", "suspect", "dead")
     counts = "  ".join(
         paint(f"{states.count(state)} {state}", role if state in states else "dim")
@@ -132,10 +132,10 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
     who = f"controller {controller['id']} (epoch {controller['epoch']})"
     if controller["id"] is None:
         who = paint("no controller", "bad")
-    partitions = health.partitions_of(found["topics"])
+    partitions = health.partitions_of(reply["topics"])
     under, offline = health.degraded(partitions.values())
     lines = [
-        f"{paint(found['cluster'], 'strong')}   up {clock(found['uptime_ms'])}   {who}   {counts}",
+        f"{paint(reply['cluster'], 'strong')}   up {clock(reply['uptime_ms'])}   {who}   {counts}",
         f"partitions {len(partitions)}   "
         + paint(f"under-replicated {under}", "warn" if under else "dim")
         + "   "
@@ -148,46 +148,46 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
     if prober:
         reached = prober.get("reached_per_s")
         limited = "" if reached is None else paint(f"   only {reached:g}/s are reached; the rest is skipped", "warn")
-        at_least = "at least " if found.get("faults") and not limited else ""  # it writes faster during a fault
+        at_least = "at least " if reply.get("faults") and not limited else ""  # it writes faster during a fault
         lines.append(f"prober {at_least}{prober['rate_per_s']:g} writes/s to {prober['topic']}{limited}")
-        lines += [paint(text, "bad") for text in health.lines_of(health.stalled(found))]
-    lines += [paint(f"UNSAFE  {text}", "bad") for text in found.get("unsafe", ())]
-    lines += _broker_lines(found["brokers"], controller["id"], wide=wide)
-    if remote := [str(broker["id"]) for broker in found["brokers"] if not broker.get("local", True)]:
+        lines += [paint(text, "bad") for text in health.lines_of(health.stalled(reply))]
+    lines += [paint(f"UNSAFE  {text}", "bad") for text in reply.get("unsafe", ())]
+    lines += _broker_lines(reply["brokers"], controller["id"], wide=wide)
+    if remote := [str(broker["id"]) for broker in reply["brokers"] if not broker.get("local", True)]:
         lines.append(paint(f"on another host: {noun_for(len(remote), 'broker')} {', '.join(remote)}", "dim"))
-    partitions |= health.partitions_of(found.get("internal_topics", []))
+    partitions |= health.partitions_of(reply.get("internal_topics", []))
     if wide and partitions:
         lines += _partition_lines(partitions)
-    if problems := health.problems(found) + health.orphan_lines(found):
+    if problems := health.problems(reply) + health.orphan_lines(reply):
         lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
-    return lines + _moves(found) + _next_steps(found)
+    return lines + _moves(reply) + _next_steps(reply)
 
 
-def _next_steps(found: "Status") -> list[str]:
+def _next_steps(reply: "Status") -> list[str]:
     """Suggest the commands that repair this host's processes, except those that earlier lines have advice for."""
-    faults = found.get("faults", ())
+    faults = reply.get("faults", ())
     timed = {fault["target"] for fault in faults if "left_ms" in fault}
-    covered = {due["broker"] for due in found.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
-    covered |= health.damaged_last_leaders(found)
-    states: dict[int | str, str] = dict.fromkeys(health.paused_servers(found), "paused")
-    for broker in found["brokers"]:
+    covered = {due["broker"] for due in reply.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
+    covered |= health.damaged_last_leaders(reply)
+    states: dict[int | str, str] = dict.fromkeys(health.paused_servers(reply), "paused")
+    for broker in reply["brokers"]:
         if broker.get("local", True) and broker["id"] not in covered and "resumes_in_ms" not in broker:
             states[broker["id"]] = broker["state"]
     commands = health.repairs({fault["target"] for fault in faults} - covered - timed, states, faults)
     return [screen.typeable(f"  next: {'     '.join(commands)}")] if commands else []
 
 
-def _external_lines(found: "ExternalStatus", *, wide: bool) -> list[str]:
+def _external_lines(reply: "ExternalStatus", *, wide: bool) -> list[str]:
     """Format the status of an external cluster that a scenario or a test is using."""
-    paint, controller = screen.look().paint, found["controller"]
-    partitions = health.partitions_of([*found["topics"], *found["internal_topics"]])
+    paint, controller = screen.look().paint, reply["controller"]
+    partitions = health.partitions_of([*reply["topics"], *reply["internal_topics"]])
     under, offline = health.degraded(partitions.values())
-    rows = [(b["id"], b["state"], host_and_port(b["host"], b["port"])) for b in found["brokers"]]
+    rows = [(b["id"], b["state"], host_and_port(b["host"], b["port"])) for b in reply["brokers"]]
     head, *brokers = screen.table(("ID", "STATE", "ADDRESS"), rows, right=(0,))
     return [
         f"{paint('external cluster', 'strong')}   controller {controller['id'] if controller else 'unknown'}",
         f"partitions {len(partitions)}   under-replicated {under}   offline {offline}",
-        f"topics of the run: {', '.join(found['run_topics']) or 'none'}",
+        f"topics of the run: {', '.join(reply['run_topics']) or 'none'}",
         "",
         paint(head, "dim"),
         *brokers,
@@ -209,20 +209,20 @@ def _role(member: "MemberStatus") -> str:
     return f"leader (epoch {member['epoch']})" if role == "leader" else role
 
 
-def _moves(found: "Status") -> list[str]:
+def _moves(reply: "Status") -> list[str]:
     """Describe the replica moves, and suggest how to bring back a lost broker before its replicas move."""
     paint = screen.look().paint
-    lines = [paint(f"  {text}", "accent") for text in health.lines_of(health.planned(found, health.as_model(found)))]
-    for number, due in enumerate(found.get("replica_moves_due", ())):  # these are the first lines
-        if due["reason"] == "broker_lost" and (commands := _repairs(found, due["broker"])):
+    lines = [paint(f"  {text}", "accent") for text in health.lines_of(health.planned(reply, health.as_model(reply)))]
+    for number, due in enumerate(reply.get("replica_moves_due", ())):  # these are the first lines
+        if due["reason"] == "broker_lost" and (commands := _repairs(reply, due["broker"])):
             lines[number] += screen.typeable(f": {', then '.join(commands)}")
     return lines
 
 
-def _repairs(found: "Status", broker: int) -> list[str]:
+def _repairs(reply: "Status", broker: int) -> list[str]:
     """Return the commands that would bring a lost broker back. There are none for a broker of another host."""
-    local = [listed for listed in found["brokers"] if listed["id"] == broker and listed.get("local", True)]
-    return health.repairs([broker], {listed["id"]: listed["state"] for listed in local}, found.get("faults", ()))
+    local = [listed for listed in reply["brokers"] if listed["id"] == broker and listed.get("local", True)]
+    return health.repairs([broker], {listed["id"]: listed["state"] for listed in local}, reply.get("faults", ()))
 
 
 def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide: bool) -> list[str]:

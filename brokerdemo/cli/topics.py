@@ -62,7 +62,7 @@ def create(
 
     Waits until every partition has a leader.
     """
-    found = ask(
+    reply = ask(
         verbs.topics_create(
             name=name,
             partitions=opt.whole(partitions, "--partitions", 1, opt.INT32_MAX),
@@ -74,25 +74,25 @@ def create(
         client_config,
     )
     if as_json:
-        screen.emit(found, schema="brokerdemo.topic/1")
+        screen.emit(reply, schema="brokerdemo.topic/1")
     else:
         size = plural(int(partitions), "partition")
-        screen.out(f"topic {name}: {size}, replication factor {rf}, ready after {found['ms']:.1f} ms")
+        screen.out(f"topic {name}: {size}, replication factor {rf}, ready after {reply['ms']:.1f} ms")
 
 
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
     """List topics and the health of their partitions."""
-    found = ask(verbs.topics_list(), bootstrap, client_config)
+    reply = ask(verbs.topics_list(), bootstrap, client_config)
     if as_json:
-        screen.emit(found, schema="brokerdemo.topics/1")
+        screen.emit(reply, schema="brokerdemo.topics/1")
         return
-    if not found["topics"]:
+    if not reply["topics"]:
         visible = " that this user may see" if client_config else ""
         screen.say(f"no topics{visible}.   create one: brokerdemo topics create orders -p 6 -r 3")
         return
     rows = [
         (topic["name"], len(parts), _replication_factor(parts), *degraded(parts))
-        for topic in found["topics"]
+        for topic in reply["topics"]
         for parts in [topic["partitions"]]
     ]
     screen.print_table(("TOPIC", "PARTITIONS", "RF", "UNDER-REPLICATED", "OFFLINE"), rows, right=(1, 2, 3, 4))
@@ -183,14 +183,14 @@ def alter(
     if not count and not settings:
         raise opt.usage("nothing to change", example)
     within_ms = opt.duration_ms(within, "--within")
-    found: dict[str, Any] = {"name": name}
+    reply: dict[str, Any] = {"name": name}
     if settings:
         call = verbs.config_set(scope=f"topic:{name}", settings=settings, within_ms=within_ms)
-        found["settings"] = ask(call, bootstrap, client_config)["settings"]
+        reply["settings"] = ask(call, bootstrap, client_config)["settings"]
     if count:
         from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
 
-        found["partitions"] = count
+        reply["partitions"] = count
         what, do = f"topic {name} cannot get more partitions", opt.command("topics", "describe", name)
 
         async def add_partitions(admin: "AdminClient") -> None:
@@ -199,9 +199,9 @@ def alter(
 
         kafka_admin.ask(bootstrap, client_config, what, do, add_partitions, within_ms, name)
     if as_json:
-        screen.emit(found, schema="brokerdemo.topic_altered/1")
+        screen.emit(reply, schema="brokerdemo.topic_altered/1")
         return
-    for key, value in found.get("settings", {}).items():
+    for key, value in reply.get("settings", {}).items():
         screen.out(f"topic {name}: {key}" + (f"={value}" if value is not None else " unset"))
     if count:
         screen.out(f"topic {name}: {plural(count, 'partition')}, each with a leader")
@@ -219,9 +219,9 @@ def delete(
     if not yes:
         opt.confirm(f"Delete topic {name}?", opt.command("topics", "delete", name, "-y"))
     within_ms = opt.duration_ms(within, "--within")
-    found = ask(verbs.topics_delete(name=name, within_ms=within_ms), bootstrap, client_config)
+    reply = ask(verbs.topics_delete(name=name, within_ms=within_ms), bootstrap, client_config)
     if as_json:
-        screen.emit(found, schema="brokerdemo.topic_deleted/1")
+        screen.emit(reply, schema="brokerdemo.topic_deleted/1")
     else:
         screen.out(f"topic {name} is gone")
 
@@ -232,13 +232,13 @@ def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json
     Moves as few replicas as possible, and waits until the moves are complete.
     """
     within_ms = opt.duration_ms(within, "--within")
-    found = opt.client().call(
+    reply = opt.client().call(
         verbs.topics_rebalance(within_ms=within_ms), lambda answer: screen.say(f"  {answer['step']['detail']}")
     )
     if as_json:
-        screen.emit(found, schema="brokerdemo.rebalance/1")
+        screen.emit(reply, schema="brokerdemo.rebalance/1")
         return
-    for name, replicas in found["partitions"].items():
+    for name, replicas in reply["partitions"].items():
         screen.out(f"{name}  replicas {screen.ids(replicas)}")
-    moved = f"{plural(found['moves'], 'replica')} moved in {found['ms']:.0f} ms"
-    screen.out(moved if found["partitions"] else "nothing to move: replicas and leaders are spread evenly already")
+    moved = f"{plural(reply['moves'], 'replica')} moved in {reply['ms']:.0f} ms"
+    screen.out(moved if reply["partitions"] else "nothing to move: replicas and leaders are spread evenly already")

@@ -37,10 +37,10 @@ class ScenarioFile(pytest.File):
         from brokerdemo.scenario.declare import load_file
 
         try:
-            found = load_file(self.path)
+            scenarios = load_file(self.path)
         except ClusterError as error:
             raise self.CollectError(str(error)) from error
-        for scenario in found:
+        for scenario in scenarios:
             yield ScenarioItem.from_parent(self, name=scenario.name, scenario=scenario)
 
 
@@ -120,8 +120,8 @@ def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]
         if item.config.getoption("--brokers-bootstrap") or item.config.getoption("--zookeeper"):
             from brokerdemo.errors import Code, cause
 
-            if (found := cause(error)) is not None and found.code == Code.SCENARIO_BROKEN:
-                pytest.skip(found.what)
+            if (reason := cause(error)) is not None and reason.code == Code.SCENARIO_BROKEN:
+                pytest.skip(reason.what)
         raise
 
 
@@ -135,27 +135,27 @@ def pytest_runtest_makereport(
     """Add the `brokers` section to a failed test before its cluster is healed, and warn of crashes in a passed one."""
     report = yield
     # `item.funcargs` lacks the cluster if a fixture that depends on it has failed, such as one that starts a service.
-    found = item.stash.get(IN_USE, None)
+    brokers = item.stash.get(IN_USE, None)
     if call.when == "teardown":
-        if found is not None:
+        if brokers is not None:
             del item.stash[IN_USE]
         return report
     if report.failed and (zookeeper := item.stash.get(ZOOKEEPER_IN_USE, None)) is not None:
         _add_report(
             item, report, "zookeeper", lambda test, reports: zookeeper._explain(test, report.longreprtext, reports)
         )
-    if found is None and has_cluster(item, "session_brokers"):
-        found = item.session.stash.get(IN_USE, None)
-    if found is not None and call.when == "call":
-        summary.add(item.config, *(f"warning: {item.nodeid}: {overrun}" for overrun in found.aio._overruns))
-        crashes = [crash for service in found.services for crash in service._take_crashes()]
+    if brokers is None and has_cluster(item, "session_brokers"):
+        brokers = item.session.stash.get(IN_USE, None)
+    if brokers is not None and call.when == "call":
+        summary.add(item.config, *(f"warning: {item.nodeid}: {overrun}" for overrun in brokers.aio._overruns))
+        crashes = [crash for service in brokers.services for crash in service._take_crashes()]
         if report.passed and not item.stash.get(VARIANT, ""):  # an explored fault may allow a service to exit
             for crash in crashes:
                 summary.warn_of_test(item, f"a service crashed during this test: {crash}")
-    if report.failed and found is not None:
-        kept = f"\n{summary.kept(found.name)}" if item.config.getoption("--brokers-keep") else ""
+    if report.failed and brokers is not None:
+        kept = f"\n{summary.kept(brokers.name)}" if item.config.getoption("--brokers-keep") else ""
         _add_report(
-            item, report, "brokers", lambda test, reports: found.explain(test, reports, report.longreprtext), kept
+            item, report, "brokers", lambda test, reports: brokers.explain(test, reports, report.longreprtext), kept
         )
     return report
 
