@@ -80,7 +80,8 @@ class Incident(list[Member]):
 
     def add(self, member: Member) -> None:
         if self.over_ns >= member.t0_ns:
-            member.incident_ns = self[-1].incident_ns
+            # A restart that has had to wait for its turn is dated before the members that have overtaken it.
+            member.incident_ns = min(member.t0_ns, self[-1].incident_ns)
         member.incident = self
         self.append(member)
 

@@ -44,6 +44,15 @@ def test_a_restart_beside_a_dead_broker_shares_the_summary_of_the_kill():
     assert log.moments() == (30, None), "a stop changes no moment of a fault"
 
 
+def test_a_restart_that_was_asked_for_before_a_kill_and_began_after_it_has_a_report():
+    """A restart is dated to its command, but is logged only when no other command is changing its broker."""
+    log = killed_leader()
+    log.add(-5, "stop_began", stop="s1", action="restart", brokers=[3], counts_acks=True)
+    exit_(log, 300, 3)
+    assert log.text("s1") == log.text("f1")
+    assert "3       restart    305 ms" in log.text("s1")
+
+
 def test_a_harmless_fault_does_not_deny_the_outage_of_a_restart():
     log = Log()
     log.inject(0, "cut", 4, peers=["client:shop"], **COUNTED)
