@@ -3,9 +3,9 @@
 Each rule names one harm, and requires its consequence. A correct program repeats writes too.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.harness.zookeeper.history import Call, Operation
@@ -122,29 +122,20 @@ def _has_taken_queue_item(retry: _Retry) -> bool:
     return was_read and not is_ephemeral
 
 
-class _Harm(NamedTuple):
-    applies: Callable[[_Retry], bool]
-    description: str
-
-
-_HARMS: Final = (
-    _Harm(
-        _created_second_sequential_znode,
-        "it created a second sequential znode; before a retry, look for the first by a unique id in its name",
+_HARMS: Final = {
+    _created_second_sequential_znode: (
+        "it created a second sequential znode; before a retry, look for the first by a unique id in its name"
     ),
-    _Harm(
-        _took_own_znode_for_a_rivals,
+    _took_own_znode_for_a_rivals: (
         "it failed with NodeExists, although the znode is the program's own; compare the znode's "
-        "ephemeralOwner or its data with your own",
+        "ephemeralOwner or its data with your own"
     ),
-    _Harm(_applied_change_twice, f"the change was applied twice, as kazoo's Counter does; {_STORE_AN_ID}"),
-    _Harm(
-        _took_own_write_for_a_conflict, f"it failed with BadVersion because of the program's own write; {_STORE_AN_ID}"
-    ),
-    _Harm(_took_own_delete_for_a_rivals, f"it failed with NoNode because of the program's own delete, {_CLAIM_FIRST}"),
-    _Harm(_deleted_next_queue_item, f"it deleted another znode, {_CLAIM_FIRST}"),
-)
-"""At most one of them applies, because they differ in the verb or in the error of the retry."""
+    _applied_change_twice: f"the change was applied twice, as kazoo's Counter does; {_STORE_AN_ID}",
+    _took_own_write_for_a_conflict: f"it failed with BadVersion because of the program's own write; {_STORE_AN_ID}",
+    _took_own_delete_for_a_rivals: f"it failed with NoNode because of the program's own delete, {_CLAIM_FIRST}",
+    _deleted_next_queue_item: f"it deleted another znode, {_CLAIM_FIRST}",
+}
+"""The harm that each rule finds. At most one applies, because they differ in the verb or in the error of the retry."""
 
 
 def harm_of_repeat(run: ZooKeeperObservations, repeat: Call, following: Sequence[Call], evidence: Evidence) -> str:
@@ -171,7 +162,7 @@ def harm_of_repeat(run: ZooKeeperObservations, repeat: Call, following: Sequence
         run=run,
         evidence=evidence,
     )
-    return next((harm.description for harm in _HARMS if harm.applies(retry)), "")
+    return next((harm for applies, harm in _HARMS.items() if applies(retry)), "")
 
 
 def _operations_on(path: str, calls: Sequence[Call]) -> list[Operation]:
