@@ -57,10 +57,10 @@ class KafkaObservations(RunContext):
 
     def fed(self, indexes: range, now_ns: int) -> None:
         """Record that these records have been written to the input topic, or handed to the feed command."""
-        is_second_batch = len(self.input.feeds_ns) == 1
+        is_second_batch = self.input.last_feed_ns > 0 and self.input.first_batch_done_ns is None
         if is_second_batch:
             self.input.first_batch_done_ns = self.activity.active_ns + 1  # so that the last request counts as earlier
-        self.input.feeds_ns.append(now_ns)
+        self.input.last_feed_ns = now_ns
         self.input.records_fed = indexes.stop
         self._got_input(now_ns)
 

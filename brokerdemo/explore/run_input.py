@@ -26,8 +26,8 @@ class RunInput:
     """
     records_fed: int = 0
     """The number of records that have been written to the input topic, or handed to the feed command."""
-    feeds_ns: list[int] = field(default_factory=list)
-    """When each input batch was fed."""
+    last_feed_ns: int = 0
+    """When the latest input batch was fed, or 0."""
     first_batch_done_ns: int | None = None
     """When the program last made progress before its second input batch, if there was one."""
     offers: Offers = field(default_factory=Offers)
@@ -82,11 +82,6 @@ class RunInput:
     @property
     def _remaining_ends(self) -> list[int]:
         return [end for end in self.batch_ends if end > self.records_fed]
-
-    @property
-    def last_feed_ns(self) -> int:
-        """When the latest input batch was fed, or 0."""
-        return max(self.feeds_ns, default=0)
 
     @property
     def is_offering(self) -> bool:
