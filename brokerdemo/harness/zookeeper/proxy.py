@@ -12,7 +12,7 @@ import math
 import socket
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from itertools import count, groupby
 from typing import NamedTuple
@@ -149,11 +149,9 @@ class Proxy:
         if session := self.history.sessions.pop(session_id, None):
             await close_session(self.responsive_hosts(), session_id, session.password, timeout_s=_EXPIRE_WITHIN_S)
 
-    @asynccontextmanager
-    async def isolated(self, session_id: int) -> AsyncIterator[None]:
-        """Keep the client of a session from reconnecting, and from noticing that its connection has ended."""
-        async with self._isolation[session_id]:
-            yield
+    def isolated(self, session_id: int) -> trio.Lock:
+        """Return a lock that keeps a session's client from reconnecting, and from noticing its connection's end."""
+        return self._isolation[session_id]
 
     async def wait_while_isolated(self, session_id: int) -> None:
         if session_id in self._isolation:
