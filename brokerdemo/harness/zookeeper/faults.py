@@ -27,7 +27,7 @@ from brokerdemo.harness.zookeeper.members import Members
 from brokerdemo.harness.zookeeper.points import RequestCounter, ZooKeeperPoint, name_and_path
 from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
 from brokerdemo.harness.zookeeper.recent_traffic import RecentTraffic
-from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action
+from brokerdemo.kafka.request_faults import Action
 from brokerdemo.plurals import plural
 from coordination import connect_string
 
@@ -248,7 +248,7 @@ class Injector:
                 if point.action is Action.EXPIRE:
                     await self._proxy.expire(call.session)
                 elif fault.pid is not None:
-                    await trio.sleep((point.ms or KILL_CLIENT_AFTER_MS) / 1000)
+                    await trio.sleep(point.duration_ms / 1000)
                     with suppress(ProcessLookupError):
                         kill = os.killpg if os.getpgid(fault.pid) == fault.pid else os.kill
                         kill(fault.pid, signal.SIGKILL)
