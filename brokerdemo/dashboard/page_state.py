@@ -105,9 +105,7 @@ class PageState:
                     self._show_partition(key)
                 case BrokerChange(broker):
                     self._show_broker(broker)
-                    self._show_problems(
-                        key for key, partition in self._state.partitions.items() if broker in partition.replicas
-                    )
+                    self._show_problems(self._state.affected_by(change))
                 case ServerChange(name):
                     self._show_server(name)
                 case ControllerChange():

@@ -311,10 +311,7 @@ class Outages:
         for change in changes:
             if isinstance(change, PartitionChange):
                 affected[change.key] = None
-            elif isinstance(change, BrokerChange):
-                partitions = self._state.partitions.items()
-                affected |= {key: None for key, partition in partitions if change.broker in partition.replicas}
-            elif isinstance(change, ConditionChange):
+            elif isinstance(change, BrokerChange | ConditionChange):
                 affected |= dict.fromkeys(self._state.affected_by(change))
         return affected
 

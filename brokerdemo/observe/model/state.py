@@ -12,6 +12,7 @@ from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.model.deleted_topics import DeletedTopics
 from brokerdemo.observe.model.entities import (
     Broker,
+    BrokerChange,
     ConditionChange,
     Damage,
     EnsembleLeader,
@@ -102,8 +103,10 @@ class State:
             groups.setdefault(TopicPartition(OFFSETS_TOPIC, partition_of(group, partitions)), []).append(group)
         return groups
 
-    def affected_by(self, change: ConditionChange) -> Iterable[TopicPartition]:
+    def affected_by(self, change: BrokerChange | ConditionChange) -> Iterable[TopicPartition]:
         """Return the partitions whose outages may depend on a change. A topic's setting concerns only its own."""
+        if isinstance(change, BrokerChange):
+            return [key for key, partition in self.partitions.items() if change.broker in partition.replicas]
         event = change.evidence
         if is_a(event, ev.ConfigWritten):
             return ()  # it has no effect until a broker applies it
