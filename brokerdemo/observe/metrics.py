@@ -5,21 +5,19 @@ If a value cannot be known, they return the reason as a string instead of a numb
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
+from typing import Final, Literal, NamedTuple, cast
 
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import BaseEvent, ProcessExited, RecordsChecked, is_a
 from brokerdemo.observe.events import JSON
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.entities import PartitionChange
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
-from brokerdemo.observe.statements import wording
+from brokerdemo.observe.statements import measurements, wording
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import TopicPartition
-
-if TYPE_CHECKING:
-    from brokerdemo.observe.fault_report import FaultReport
 
 Kind = Literal["ms", "count", "rate"]
 Value = float | str
@@ -123,16 +121,12 @@ def of_fault(report: JSON) -> dict[str, Value]:
     return values
 
 
-def of_moments(fault: "FaultReport") -> dict[str, Value]:
+def of_moments(fault: FaultReport) -> dict[str, Value]:
     """Compute `writable_ms` and `replicated_ms` from the report of a fault."""
     if "moments" not in fault:
         return dict.fromkeys(("writable_ms", "replicated_ms"), NOT_CHECKED)
     moments = fault["moments"]
-    writable_ms, replicated_ms = moments["writable_ms"], moments["replicated_ms"]
-    # A network or disk fault can stop writes again after the first recovery. The end of the last outage counts.
-    # Each of these outages is `(begin_ms, end_ms)`, and `end_ms` is None while it lasts.
-    if later := moments.get("later_outages"):
-        writable_ms = later[-1][1]
+    writable_ms, replicated_ms = measurements.end_ms(moments), moments["replicated_ms"]
     partitions = [name for outage in moments["outages"] for name in outage["partitions"]]
     outage = f"{wording.partitions(partitions)} had an outage" if partitions else "this moment had not been reached"
     unwritable = moments.get("not_measured", f"at the end, {outage}; wait with `await cluster.writable(fault)`")
@@ -143,7 +137,7 @@ def of_moments(fault: "FaultReport") -> dict[str, Value]:
     }
 
 
-def _no_first_ack(fault: "FaultReport", why: str) -> str:
+def _no_first_ack(fault: FaultReport, why: str) -> str:
     """Return why a fault has no `first_ack_ms`. `why` is the reason for which its other stages are missing."""
     if fault["stages_ms"]["serving"] is None:
         return why
@@ -155,7 +149,7 @@ def _no_first_ack(fault: "FaultReport", why: str) -> str:
     return "the broker led none of the partitions that the prober writes to"
 
 
-def _no_wait(fault: "FaultReport", why: str) -> str:
+def _no_wait(fault: FaultReport, why: str) -> str:
     """Return why a fault has no `unavailable_ms`. `why` is the reason for which its stages are missing."""
     # A running prober is asked for its check when the fault settles. Only from then on does a missing result mean
     # that there was no prober.

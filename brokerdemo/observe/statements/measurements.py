@@ -56,7 +56,7 @@ def verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
         return RecoveryVerdict.NOT_CHECKED, None
 
     # There was no outage. A fault that lasts can still cause one.
-    ends = [(_since_first(reports, report, ms), moments) for report, moments in checked if (ms := _end_ms(moments))]
+    ends = [(_since_first(reports, report, ms), moments) for report, moments in checked if (ms := end_ms(moments))]
     if not ends:
         return RecoveryVerdict.NO_OUTAGE_SO_FAR if any(map(is_lasting, reports)) else RecoveryVerdict.NO_OUTAGE, 0.0
 
@@ -103,8 +103,10 @@ def _has_leaders_that_take_writes(report: FaultReport) -> bool:
     return bool(report.get("recovered")) and not is_rejecting
 
 
-def _end_ms(moments: MomentsReport) -> float | None:
+def end_ms(moments: MomentsReport) -> float | None:
     """Return when a fault's last outage ended: 0 if there was none, and None if it goes on."""
+    # A network or disk fault can stop writes again after the first recovery. The end of the last outage counts.
+    # Each of these outages is `(begin_ms, end_ms)`, and `end_ms` is None while it lasts.
     later = moments.get("later_outages")
     return later[-1][1] if later else moments["writable_ms"]
 
