@@ -1,9 +1,10 @@
 """Derives the present conditions of a cluster from the model's state."""
 
 from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
+from brokerdemo.observe.event_types import Outage
 from brokerdemo.observe.events import is_internal
 from brokerdemo.observe.model.entities import NO_LEADER, Broker, LastLeader, Partition, Process
 from brokerdemo.observe.model.outages import Cause, cause_of
@@ -11,9 +12,6 @@ from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import why
 from brokerdemo.topic_partition import TopicPartition
-
-if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import Outage
 
 _K = TypeVar("_K", bound=Hashable)
 _V = TypeVar("_V")
@@ -114,7 +112,7 @@ def would_block(state: State, brokers: Sequence[int], known: Container[str] = ()
     return t.WouldBlock(tuple(needed), tuple(sorted(set[int]().union(*needed.values())))) if needed else None
 
 
-def of_outages(outages: Iterable["Outage"]) -> list[t.Unwritable | t.PartitionsAre]:
+def of_outages(outages: Iterable[Outage]) -> list[t.Unwritable | t.PartitionsAre]:
     """Return the conditions for the outages of a report or a check. Those of users' partitions come first."""
     reasons = (
         ((outage.get("cause") == Cause.STALLED.name.lower(), outage["effect"], outage["why"]), name)

@@ -4,18 +4,8 @@ The controller and each replica report the same election, and their events arriv
 what it already knows if that is later: a leader by its leader epoch, and an ISR by its `IsrStamp`.
 """
 
-from typing import TYPE_CHECKING
-
+from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.model.entities import NO_LEADER, UNKNOWN_EPOCH, IsrStamp, Partition
-
-if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import (
-        FollowerStarted,
-        IsrChanged,
-        LeaderStarted,
-        PartitionOffline,
-        PartitionStatus,
-    )
 
 
 def with_leader(known: Partition, leader: int, leader_epoch: int, t_ns: int) -> Partition:
@@ -31,7 +21,7 @@ def with_leader(known: Partition, leader: int, leader_epoch: int, t_ns: int) -> 
     )
 
 
-def with_started_replica(known: Partition, event: "LeaderStarted | FollowerStarted") -> Partition:
+def with_started_replica(known: Partition, event: ev.LeaderStarted | ev.FollowerStarted) -> Partition:
     """Return the partition after a broker has begun to lead or to follow it.
 
     Example: broker 2 reports that it leads in epoch 4 before the controller's report of that election arrives. Its
@@ -50,7 +40,7 @@ def with_started_replica(known: Partition, event: "LeaderStarted | FollowerStart
     return known._replace(started={**known.started, broker: epoch})
 
 
-def with_written_isr(known: Partition, event: "IsrChanged | PartitionOffline") -> Partition:
+def with_written_isr(known: Partition, event: ev.IsrChanged | ev.PartitionOffline) -> Partition:
     """Return the partition after the controller or its leader has written an ISR, unless a later ISR is known.
 
     Example: the controller removes broker 3 in epoch 4, and the leader adds it again in the same epoch. If the
@@ -93,7 +83,7 @@ def with_finished_move(known: Partition) -> Partition:
     return known._replace(replicas=replicas, adding=(), removing=(), original=())
 
 
-def with_znodes(known: Partition, stored: "PartitionStatus", t_ns: int) -> Partition:
+def with_znodes(known: Partition, stored: ev.PartitionStatus, t_ns: int) -> Partition:
     """Return the partition as a read of its znodes has found it."""
     read = known.with_json(stored)
     # A state that exists may already have been written by its leader, so the controller's report must not replace it.
