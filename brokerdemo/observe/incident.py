@@ -84,24 +84,22 @@ def _is_step_of_restart(observed: Observed, turns: Sequence[Absence], failed: se
 
 def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that `timeline` lists."""
-    return [
-        observed
-        for observed in summary_of(model.history_between(begin_ns, end_ns), model.state)
-        if not _is_for_replays(observed)
-    ]
+    return _without_replay_steps(summary_of(model.history_between(begin_ns, end_ns), model.state))
 
 
 def all_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that `timeline --verbose` lists: each step, also of internal topics."""
     history, state = model.history_between(begin_ns, end_ns), model.state
     dated = dated_in(history, state)
-    changes = merged_in([*dated, *new_coordinators(dated, state)], history, state)
-    return [observed for observed in changes if not _is_for_replays(observed)]
+    return _without_replay_steps(merged_in([*dated, *new_coordinators(dated, state)], history, state))
 
 
-def listed_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
-    """Return the changes in a period that the live page lists: each step, but few of internal topics."""
-    changes = observed_in(model.history_between(begin_ns, end_ns), model.state)
+def listed_changes(model: ClusterModel, begin_ns: int) -> list[Observed]:
+    """Return the changes since `begin_ns` that the live page lists: each step, but few of internal topics."""
+    return _without_replay_steps(observed_in(model.history_between(begin_ns, inf), model.state))
+
+
+def _without_replay_steps(changes: list[Observed]) -> list[Observed]:
     return [observed for observed in changes if not _is_for_replays(observed)]
 
 
