@@ -184,17 +184,11 @@ def _results(timeline: Timeline, reports: Reports, incident: IncidentReport | No
             results.insert(0, t.FaultBegan((timeline.fault["target"],), timeline.fault))
     # The prober is the subject only while nobody else writes.
     has_writers = bool(answers.gaps(reports))
-    pending = [
-        statement._replace(later_faults=_whole_faults(statement.later_faults, incident))
-        if isinstance(statement, t.Replicated)
-        else statement
-        for statement in measurements.pending(reports)
-    ]
-    results += [
-        statement
-        for statement in pending
-        if not (has_writers and t.variant_of(statement) is t.PartitionState.PROBER_WAITS)
-    ]
+    for statement in measurements.pending(reports):
+        if isinstance(statement, t.Replicated):
+            results.append(statement._replace(later_faults=_whole_faults(statement.later_faults, incident)))
+        elif not (has_writers and t.variant_of(statement) is t.PartitionState.PROBER_WAITS):
+            results.append(statement)
     results.append(answers.prober(reports, recovery.overlapping))
     return [result for result in results if result]
 
