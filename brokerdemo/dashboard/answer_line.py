@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from brokerdemo.dashboard.captions import title_of
-from brokerdemo.dashboard.page_state import Values
+from brokerdemo.dashboard.page_state import Values, page_ms
 from brokerdemo.observe.broker_stops import cells
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.fault_report import StopReport
@@ -43,7 +43,7 @@ def stop_summary(report: StopReport) -> Values:
     return {
         "name": f"{report['action']} {processes_name([row['broker'] for row in report['stops']])}",
         "faults": [report["stop"]],
-        "t_ms": round(report["t_ns"] / 1e6, 3),
+        "t_ms": page_ms(report["t_ns"]),
         "answers": answer_line(statements),
         **harm_of(losses),
         "lost": sum(loss.records for loss in losses) or None,

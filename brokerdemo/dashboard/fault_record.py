@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from brokerdemo.dashboard.answer_line import answer_line, harm_of
 from brokerdemo.dashboard.captions import opening, title_of
-from brokerdemo.dashboard.page_state import Values
+from brokerdemo.dashboard.page_state import Values, page_ms
 from brokerdemo.dashboard.quiz import Clients, questions
 from brokerdemo.dashboard.replay import Frame, Start, frames_of, steps
 from brokerdemo.dashboard.traffic import has_writers, update_delays
@@ -138,7 +138,7 @@ class FaultRecord:
     def summary(self, now_ns: int | None = None, producers: Mapping[str, ProducerSample] | None = None) -> Values:
         """Return the entry in the page's list of faults, as of the latest event, or of a live sample at `now_ns`."""
         reports = self._reports(now_ns)
-        for users in (report["users"] for report in reports if "users" in report):
+        for users in answers.users_of(reports):
             update_delays(users, self.id, producers or {})
         first, incident = reports[0], self._faults[0].incident
         recovery = measurements.recovery(
@@ -163,7 +163,7 @@ class FaultRecord:
             "happened": title_of(opening(reports)),
             "target": first["target"],
             "faults": [fault.id for fault in self._faults],
-            "t_ms": round(first["t_ns"] / 1e6, 3),
+            "t_ms": page_ms(first["t_ns"]),
             # How the cluster has recovered.
             "outcome": outcome,
             "recovered": all(report["recovered"] for report in reports),
@@ -195,7 +195,7 @@ class FaultRecord:
         of_users: list[t.Statement | None] = [measurements.given_up(reports), self._client]
         if isinstance(loss, t.RecordsLost):
             of_users = [loss]  # it includes what those two say about users' partitions
-        of_users += answers.later_losses([report["users"] for report in reports if "users" in report])
+        of_users += answers.later_losses(answers.users_of(reports))
         counts = (count for count in (*of_users, measurements.records(reports)) if count is not None)
         return [count for count in counts if not isinstance(count, t.RecordsChecked) or _count_of(count)]
 
@@ -209,7 +209,7 @@ class FaultRecord:
         gaps = (frame for frame in frames if frame.caption and isinstance(frame.caption.statement, t.ProducerGap))
         return {
             "fault": self.id,
-            "t0_ms": round(self._faults[0].t0_ns / 1e6, 3),
+            "t0_ms": page_ms(self._faults[0].t0_ns),
             "acks": next((check["acks"] for check in reversed(checks) if check.get("acks")), []),
             "topic": checks[0].get("topic") if checks else PROBER_TOPIC,
             "waited_ms": wait.ms if wait else None,

@@ -136,7 +136,7 @@ class PageState:
         """Show what concerns the whole cluster: its phase, its settings, and the faults of brokers and links."""
         state = self._state
         if (started := state.started) is not None:
-            cluster = {"name": started["cluster"], "state": state.phase, "started_ms": _ms(started["t_ns"])}
+            cluster = {"name": started["cluster"], "state": state.phase, "started_ms": page_ms(started["t_ns"])}
             if warnings := state.settings.safety_off.now:
                 cluster["unsafe"] = " ".join(f"{text}." for text in warnings)
             self._set("cluster", {**cluster, "session_timeout_ms": started["session_timeout_ms"]})
@@ -155,7 +155,7 @@ class PageState:
         ranges: defaultdict[str, list[Values]] = defaultdict(list)
         for t_ns, lost in losses:
             offsets = {"from": lost["first"], "to": lost["last"] + 1}
-            ranges[lost["partition"]].append({**offsets, "is_exact": lost["is_exact"], "at_ms": _ms(t_ns)})
+            ranges[lost["partition"]].append({**offsets, "is_exact": lost["is_exact"], "at_ms": page_ms(t_ns)})
         for name, own in ranges.items():
             self._set(f"lost {name}", own)
 
@@ -203,7 +203,7 @@ class PageState:
         shown = {
             "state": state,
             "port": known.port,
-            "session": silence and {"until_ms": _ms(silence.until_ns), "timeout_ms": silence.timeout_ms},
+            "session": silence and {"until_ms": page_ms(silence.until_ns), "timeout_ms": silence.timeout_ms},
             "faults": faults,
             "away": state in ("dead", "paused") or CUT_OFF in faults.values(),
         }
@@ -242,7 +242,8 @@ class PageState:
         return is_remote and not partition.started
 
 
-def _ms(t_ns: int) -> float:
+def page_ms(t_ns: int) -> float:
+    """Convert a monotonic time to the milliseconds that the page uses."""
     return round(t_ns / NS_PER_MS, 3)
 
 

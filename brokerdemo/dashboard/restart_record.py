@@ -9,10 +9,9 @@ from typing import Any, Final
 
 from brokerdemo.dashboard.captions import READING_S, Caption, losses_in, title_of
 from brokerdemo.dashboard.fault_record import EVENTS_PER_FAULT_MAX
-from brokerdemo.dashboard.page_state import Values
+from brokerdemo.dashboard.page_state import Values, page_ms
 from brokerdemo.dashboard.replay import Frame, Start, applied, in_order, steps
 from brokerdemo.dashboard.restarts import Step, progress_of
-from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.statements.wording import explain
@@ -57,7 +56,7 @@ class RestartRecord:
         shown = [frame._replace(caption=captions.get(number)) for number, frame in enumerate(frames[: last + 1])]
         return {
             "fault": self.id,
-            "t0_ms": round(t0_ns / NS_PER_MS, 3),
+            "t0_ms": page_ms(t0_ns),
             "acks": [],
             "waited_ms": None,
             "before": before,

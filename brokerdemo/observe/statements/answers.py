@@ -32,12 +32,13 @@ HEARTBEAT_MS: Final = 5_000
 
 def answers(reports: Reports) -> list[t.Measurement]:
     """Return both answers."""
-    users, lost = _users(reports), loss(reports)
+    users, lost = users_of(reports), loss(reports)
     losses: list[t.Measurement] = [*([lost] if lost else []), *later_losses(users)]
     return [*losses, *partitions_out(reports), *_groups_out(users), *_of_producers(reports)]
 
 
-def _users(reports: Reports) -> list[UsersReport]:
+def users_of(reports: Reports) -> list[UsersReport]:
+    """Return the field `users` of each report that has it."""
     return [report["users"] for report in reports if "users" in report]
 
 
@@ -45,7 +46,7 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
     """Return the worst answers among the runs of a scenario, each with its run, or None if it holds for all."""
     worst: list[tuple[int | None, t.Measurement]] = []
     losses = {number: loss(reports) for number, reports in runs.items()}
-    later = [(number, loss) for number in runs for loss in later_losses(_users(runs[number]))]
+    later = [(number, loss) for number in runs for loss in later_losses(users_of(runs[number]))]
     if lost := [(number, loss) for number, loss in losses.items() if isinstance(loss, t.RecordsLost)] + later:
         worst.append(max(lost, key=lambda pair: pair[1].records))
     elif no_losses := [loss for loss in (NoLoss.NOT_JUDGED, NoLoss.SO_FAR, NoLoss.FINAL) if loss in losses.values()]:
@@ -62,7 +63,7 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
 
 def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
     """Return how many acknowledged records of users' partitions are lost."""
-    if not (users := _users(reports)):
+    if not (users := users_of(reports)):
         return None
     if lost := _distinct(loss for report in users for loss in report["lost"]):
         return total_of(lost.values())
@@ -107,7 +108,7 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
 
     The outages that began after the recovery come last. A statement without partitions says that none was out.
     """
-    users, led = _users(reports), frozenset(name for fault in faults_among(reports) for name in fault.get("led", ()))
+    users, led = users_of(reports), frozenset(name for fault in faults_among(reports) for name in fault.get("led", ()))
     during = _statements_of([report["outages"] for report in users], users, led)
     during = [outage._replace(omits_slow_writes=_has_slow_fault(reports)) for outage in during]
     if not during and _has_spared_users(reports):
@@ -151,7 +152,7 @@ def _similar_outages(outages: Mapping[str, PartitionOutage]) -> list[tuple[Parti
 
 def written_partitions(reports: Reports) -> set[str]:
     """Return the partitions that users' producers wrote to during these faults."""
-    return {name for users in _users(reports) for name in users.get("written", ())}
+    return {name for users in users_of(reports) for name in users.get("written", ())}
 
 
 def _important_first(
@@ -206,7 +207,7 @@ def _has_slow_fault(reports: Reports) -> bool:
 
 def gaps(reports: Reports) -> list[t.ProducerGap]:
     """Return the longest wait of each of the users' producers, the longest first. There is none if none was writing."""
-    users = _users(reports)
+    users = users_of(reports)
     # While a partition is out, no wait is final: the producer may have a record for it that no broker has seen.
     may_grow = any(outage["is_ongoing"] for report in users for outage in report["outages"].values())
     may_grow |= any("stop" in report and measurements.is_lasting(report) for report in reports)
@@ -239,7 +240,7 @@ def silence_of(producer: str, silence: Silence) -> t.ProducerSilent:
 
 def _silences(reports: Reports) -> Iterator[t.ProducerSilent]:
     """Yield the present or else the longest silence of each producer, unless its longest wait says the same."""
-    users, waits_ms = _users(reports), {gap.producer: gap.ms for gap in gaps(reports)}
+    users, waits_ms = users_of(reports), {gap.producer: gap.ms for gap in gaps(reports)}
     of_faults = [report.get("silences", {}) for report in users]
     for name in sorted(set[str]().union(*of_faults)):
         silences = (report[name] for report in of_faults if name in report)
