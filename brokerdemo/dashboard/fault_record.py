@@ -141,9 +141,8 @@ class FaultRecord:
         for users in answers.users_of(reports):
             update_delays(users, self.id, producers or {})
         first, incident = reports[0], self._faults[0].incident
-        recovery = measurements.recovery(
-            reports, [member.id for member in incident[-NAMED_FAULTS_MAX:] if isinstance(member, Fault)]
-        )
+        fault_ids = [member.id for member in incident[-NAMED_FAULTS_MAX:] if isinstance(member, Fault)]
+        recovery = measurements.recovery(reports, fault_ids)
         outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
         stages = _stages(reports, recovery)
 

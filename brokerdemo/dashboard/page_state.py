@@ -121,10 +121,9 @@ class PageState:
         if self.values.get("cluster", {}).get("state") in (None, "stopped"):
             return False
         self.values["cluster"] = self.values["cluster"] | {"state": "stopped"}
-        for key in (
-            *(f"broker {broker}" for broker in self._state.brokers),
-            *(f"server {s}" for s in self._state.servers),
-        ):
+        brokers = [f"broker {broker}" for broker in self._state.brokers]
+        servers = [f"server {name}" for name in self._state.servers]
+        for key in brokers + servers:
             self.values[key] = self.values[key] | {"state": "dead", "session": None}
         return True
 

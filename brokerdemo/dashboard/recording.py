@@ -79,9 +79,8 @@ class Recording:
             report = self.model.stop_report(stop, now_ns)
             if "users" in report:
                 update_delays(report["users"], stop.id, producers)
-            summary = stop_summary(report) | {
-                "complete": stop.id in self._restarts and self._restarts[stop.id].is_complete
-            }
+            summary = stop_summary(report)
+            summary["complete"] = stop.id in self._restarts and self._restarts[stop.id].is_complete
             if summary != self._summaries.get(key := f"stop {stop.id}"):
                 changes[key] = self._summaries[key] = summary
         return changes
@@ -209,15 +208,9 @@ def page_with(
         by_id = {**recording.replays(), **recording.restart_replays()}
         replays |= {prefix + name: replay for name, replay in by_id.items()}
     # The page expects every field, even if it is empty.
-    outcome = {
-        "status": status,
-        "message": message,
-        "thresholds": thresholds,
-        "comparison": comparison,
-    }
-    return _page(
-        title, {"title": title, "values": values, "replays": replays, "fault": fault, "external": external, **outcome}
-    )
+    recorded = {"title": title, "values": values, "replays": replays, "fault": fault, "external": external}
+    outcome = {"status": status, "message": message, "thresholds": thresholds, "comparison": comparison}
+    return _page(title, {**recorded, **outcome})
 
 
 def _page(title: str, data: Mapping[str, Any]) -> str:

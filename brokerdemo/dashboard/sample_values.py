@@ -119,9 +119,8 @@ class SampleValues:
         new |= {f"producer {name}": producer for name, producer in sample["producers"].items()}
         if demo_clients:
             # The supervisor forgets a dead consumer when it adds another, but the group keeps it as a member.
-            new |= self._demo_members_as_dead(sample) | {
-                f"demo {name}": client for name, client in demo_clients.items()
-            }
+            new |= self._demo_members_as_dead(sample)
+            new |= {f"demo {name}": client for name, client in demo_clients.items()}
         self._brokers = [logs["broker"] for logs in sample["logs"]]
         old, self.values, self._sampled_ns = self.values, new, t_ns
         return differences(old, new)
@@ -191,10 +190,8 @@ class SampleValues:
 
     def _with_letters(self, name: str, group: GroupSample) -> Values:
         members = sorted(group["members"], key=lambda member: member["client_id"])
-        return {
-            **group,
-            "members": [{**member, "letter": self._letters.of(name, member["member_id"])} for member in members],
-        }
+        lettered = [{**member, "letter": self._letters.of(name, member["member_id"])} for member in members]
+        return {**group, "members": lettered}
 
 
 def _writes_of(brokers: Sequence[BrokerLogs]) -> Iterator[tuple[str, Values]]:

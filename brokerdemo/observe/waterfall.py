@@ -219,9 +219,8 @@ def _axis(total_ms: float, bottom: int) -> list[str]:
     for ms in (step * number for number in range(count + 1)):
         x = LEFT + (PLOT * ms / total_ms if ms else 0)
         drawn.append(f'<line class="grid" x1="{x:.1f}" y1="{TOP - 18}" x2="{x:.1f}" y2="{bottom}"/>')
-        drawn.append(
-            _text(x, bottom + 16, f"{ms / 1000:g} s" if step >= 1000 else f"{ms:g} ms", "dim", anchor="middle")
-        )
+        label = f"{ms / 1000:g} s" if step >= 1000 else f"{ms:g} ms"
+        drawn.append(_text(x, bottom + 16, label, "dim", anchor="middle"))
     return [*drawn, f'<line class="signal" x1="{LEFT}" y1="{TOP - 18}" x2="{LEFT}" y2="{bottom}"/>']
 
 

@@ -311,9 +311,8 @@ class ClusterModel:
         """True while a check of the partitions can change the moments of a fault."""
         # A fault that is still in effect may act late, and `_revise` then withdraws its moments.
         may_be_revised = any(fault.has_moments and fault.is_lasting for fault in self.latest)
-        return self._at_shutdown is None and bool(
-            self._awaiting_writable or self._awaiting_replicated or may_be_revised
-        )
+        awaits_moment = bool(self._awaiting_writable or self._awaiting_replicated)
+        return self._at_shutdown is None and (awaits_moment or may_be_revised)
 
     @property
     def next_decision_ns(self) -> int | None:

@@ -49,10 +49,8 @@ def outages_json(state: State, causes: Mapping[TopicPartition, Cause], now_ns: i
         key, cause, min_isr, due_ns = keys[0], causes[keys[0]], 0, None
         # Only this cause is explained with the minimum, and only it can be ended by moving replicas.
         if cause is Cause.TOO_FEW_IN_SYNC:
-            min_isr, due_ns = (
-                state.settings.min_isr(key, state.partitions[key]),
-                remedies.refilled_ns(state, key, scheduled),
-            )
+            min_isr = state.settings.min_isr(key, state.partitions[key])
+            due_ns = remedies.refilled_ns(state, key, scheduled)
         grouped.setdefault((cause, min_isr, remedies.to_repair(state, key, cause), due_ns), []).extend(keys)
     return [
         {

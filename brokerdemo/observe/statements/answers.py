@@ -92,13 +92,12 @@ def _distinct(lost: Iterable[Lost]) -> dict[object, Lost]:
 def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
     """Add up some ranges of lost offsets. Name the producers' `acks` settings only if every range has them."""
     ranges = list(lost)
+    are_acks_known = all(loss["acks"] for loss in ranges)
     return t.RecordsLost(
         tuple(in_display_order({loss["partition"] for loss in ranges})),
         sum(loss["last"] - loss["first"] + 1 for loss in ranges),
         all(loss["is_exact"] for loss in ranges),
-        tuple(sorted({acks for loss in ranges for acks in loss["acks"]}))
-        if all(loss["acks"] for loss in ranges)
-        else (),
+        tuple(sorted({acks for loss in ranges for acks in loss["acks"]})) if are_acks_known else (),
         has_aborted=any(loss.get("is_aborted") for loss in ranges),
     )
 
@@ -121,9 +120,8 @@ def _statements_of(
     of_reports: Iterable[Mapping[str, PartitionOutage]], users: Sequence[UsersReport], led: frozenset[str]
 ) -> list[t.PartitionsOut]:
     """Return one statement for each group of partitions whose worst outages have a similar length."""
-    mildest_first = sorted(
-        (item for report in of_reports for item in report.items()), key=lambda item: _severity(item[1])
-    )
+    reported = [item for report in of_reports for item in report.items()]
+    mildest_first = sorted(reported, key=lambda item: _severity(item[1]))
     outages = dict(mildest_first)
     total = max((report["partitions"] for report in users), default=0)
     written = {name for report in users for name in report.get("written", ())}

@@ -191,9 +191,8 @@ def _of_truncation(event: ev.LogTruncated, state: State) -> t.Truncated:
     name, begin, end = partition_of(event), event["from_offset"], event["to_offset"]
     # Acknowledged records are tracked only for users' partitions.
     is_counted = state.losses.are_counted and not is_internal(name)
-    return t.Truncated(
-        (name,), event["broker"], end - begin, state.losses.count_among(name, begin, end) if is_counted else None
-    )
+    acknowledged = state.losses.count_among(name, begin, end) if is_counted else None
+    return t.Truncated((name,), event["broker"], end - begin, acknowledged)
 
 
 def _of_event(event: BaseEvent, state: State) -> Listed | None:
@@ -438,11 +437,10 @@ def _combined(group: Sequence[Observed]) -> Observed:
         combined = combined._replace(epoch=None)
     if isinstance(combined, t.Truncated):
         parts = [statement for statement in statements if isinstance(statement, t.Truncated)]
+        combined = combined._replace(records=sum(truncation.records for truncation in parts))
         # By `_merge_key`, all counts are known if one is. `or 0` is only for the type checker.
-        acknowledged = (
-            None if combined.acknowledged is None else sum(truncation.acknowledged or 0 for truncation in parts)
-        )
-        combined = combined._replace(records=sum(truncation.records for truncation in parts), acknowledged=acknowledged)
+        if combined.acknowledged is not None:
+            combined = combined._replace(acknowledged=sum(truncation.acknowledged or 0 for truncation in parts))
     return last._replace(statement=combined)
 
 
