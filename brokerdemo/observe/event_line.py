@@ -142,9 +142,9 @@ def _pairs(settings: JSON) -> str:
 def _changed(event: ev.ConfigApplied) -> str:
     # `changed` is empty if a znode was written with the values that it already had.
     changed: object = event.get("changed")
-    what = _pairs(changed) if isinstance(changed, Mapping) else str(changed or "")
+    settings = _pairs(changed) if isinstance(changed, Mapping) else str(changed or "")
     delay = f"  after {event['delay_ms']:.1f} ms" if "delay_ms" in event else ""
-    return f"{event['znode']}: {what or 'no change'}{delay}"
+    return f"{event['znode']}: {settings or 'no change'}{delay}"
 
 
 def _checked(event: ev.RecordsChecked) -> str:

@@ -38,8 +38,8 @@ def request_diagram(
     if not messages:
         return []
     # `origin` is the index of the message from which times count, and `first` that of the first message shown.
-    if strikes := [index for index, message in enumerate(messages) if message.marked]:
-        origin = strikes[0] if one_program else strikes[-1]
+    if faults := [index for index, message in enumerate(messages) if message.marked]:
+        origin = faults[0] if one_program else faults[-1]
         first = max(0, origin - ROWS_BEFORE)
     else:
         origin = first = max(0, len(messages) - ROWS_BEFORE - ROWS_AFTER)

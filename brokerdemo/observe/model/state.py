@@ -98,8 +98,10 @@ class State:
         """Return these or all known consumer groups, by their partition of `__consumer_offsets`."""
         # The first missing number is the partition count. It is 0 until `__consumer_offsets` has been created.
         partitions = next(number for number in count() if TopicPartition(OFFSETS_TOPIC, number) not in self.partitions)
+        if partitions == 0:
+            return {}
         groups: dict[TopicPartition, list[str]] = {}
-        for group in sorted(self.groups if names is None else names) if partitions else ():
+        for group in sorted(self.groups if names is None else names):
             groups.setdefault(TopicPartition(OFFSETS_TOPIC, partition_of(group, partitions)), []).append(group)
         return groups
 

@@ -35,7 +35,8 @@ def users_report(member: Member, state: State, shown: Sequence[Interval]) -> Use
     harmless_ns = min(incident.recovered_ns + LATE_NS, next_ns)
     lost, gaps, silences = [loss for t_ns, loss in losses if t_ns < harmless_ns], member.gaps, member.silences
     if isinstance(member, Fault):
-        lost += [] if member.counts_acks else _given_up(member, lost)
+        if not member.counts_acks:
+            lost += _given_up(member, lost)
         gaps = {producer: _whole_gap(member, producer) for producer in gaps}
     if until_ns < inf:  # the samples are about its successor now
         silences = {name: as_ended(silence) for name, silence in silences.items()}

@@ -136,7 +136,8 @@ def _without_steps_of(moves: Sequence[_Move], dated: Sequence[Observed]) -> Iter
                     m for m in by_partition[name] if m.began_ns - BURST_NS <= observed.t_ns <= _end_ns(m) + BURST_NS
                 )
                 if own := next((move for move in during if _is_step_of(move, change, is_out=name in out)), None):
-                    own.elections.extend([change] if isinstance(change, t.LeaderChanged) else [])
+                    if isinstance(change, t.LeaderChanged):
+                        own.elections.append(change)
                     continue
         yield observed
 

@@ -57,7 +57,9 @@ def _process_after(fault: ev.FaultInjected) -> Process | None:
 
 def _on_stop_began(step: Transition, event: ev.StopBegan) -> None:
     step.state.losses.are_counted = event["counts_acks"]
-    for broker in event["brokers"] if event["action"] == "pause" else ():
+    if event["action"] != "pause":
+        return
+    for broker in event["brokers"]:
         _on_broker_signalled(step, broker, Process.PAUSED)
         if (known := step.state.broker(broker)).is_registered and (timeout_ms := known.session_timeout_ms):
             silence = Silence(event["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms)
