@@ -330,7 +330,7 @@ class RunFiles:
     def remove(self) -> None:
         """Delete the copies. The shared ones are results of the run, so they move to the working directory."""
         for copy, work_path in self._links():
-            # The program may have replaced the link with a file of its work_path, or have deleted the link or the copy.
+            # The program may have replaced the link with a file of its own, or have deleted the link or the copy.
             if work_path.is_symlink() and copy.exists():
                 work_path.unlink()
                 copy.replace(work_path)
