@@ -419,7 +419,7 @@ class Cluster(ClusterObserver):
         try:
             over = await self._waiter.event(
                 lambda event: event.get("event") == "fault_recovered" and event.get("fault") == fault.id,
-                since=fault.seq, within_ms=within_ms, waited_for=lambda: f"{fault.kind} of {fault.target} to be over",
+                since=fault.seq, within_ms=within_ms, waited_for=f"{fault.kind} of {fault.target} to be over",
             )  # fmt: skip
             if over.get("checking"):
                 await self._waiter.event(
@@ -427,7 +427,7 @@ class Cluster(ClusterObserver):
                         (event.get("event") == "records_checked" and event.get("fault") == fault.id)
                         or (event.get("event") == "process_exited" and event.get("process") == "prober")
                     ),
-                    since=over["seq"], within_ms=within_ms, waited_for=lambda: "the records to be read back",
+                    since=over["seq"], within_ms=within_ms, waited_for="the records to be read back",
                 )  # fmt: skip
         except NotInTime as late:
             raw = await self.timeline(fault.id)

@@ -216,10 +216,10 @@ class ClusterObserver:
         self._require(f"event {name}")
         pattern = {"event": name, **fields}
         wanted = " ".join([name, *(f"{key}={value}" for key, value in fields.items())])
+        since = self._since if since is None else since
         return await self._waiter.event(
-            lambda event: matches(event, pattern),
-            since=self._since if since is None else since, within_ms=parse_ms(within), waited_for=lambda: wanted,
-        )  # fmt: skip
+            lambda event: matches(event, pattern), since=since, within_ms=parse_ms(within), waited_for=wanted
+        )
 
     async def events(self, *, since: int | None = None) -> list[Event]:
         """Return the recorded events, without waiting for new ones.

@@ -121,9 +121,7 @@ class Waiter:
         result = await self._client.call(verbs.events(since=_NEWEST))
         return int(result["last_seq"])
 
-    async def event(
-        self, matches: Callable[[Event], bool], *, since: int, within_ms: float, waited_for: Callable[[], str]
-    ) -> Event:
+    async def event(self, matches: Callable[[Event], bool], *, since: int, within_ms: float, waited_for: str) -> Event:
         """Wait for the first matching event after sequence number `since`, and return it.
 
         Raise NotInTime on timeout.
@@ -139,7 +137,7 @@ class Waiter:
                     seen.append(event)
                     if matches(event):
                         return event
-        raise NotInTime(waited_for(), within_ms, list(seen))
+        raise NotInTime(waited_for, within_ms, list(seen))
 
     async def view(self, look: Callable[[], Awaitable[list[str]]], *, since: int, within_ms: float) -> None:
         """Wait until `look` returns no unmet conditions. It is called at the start, after new events, and periodically.
