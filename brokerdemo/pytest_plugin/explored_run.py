@@ -92,9 +92,10 @@ def explored_run(
             else:
                 fault = _request_fault(brokers, point, client)
                 stack.enter_context(fault)
-            if steps := run.steps_of(point):
+            # The brokers carry out any other fault by themselves, such as a lost response.
+            if point.action in _ENDS_SERVICE or point.request == DESTINATION:
                 thread = stack.enter_context(ThreadPoolExecutor(1))
-                stack.callback(thread.submit(steps, point, fault).result)  # wait for them, and raise their exception
+                stack.callback(thread.submit(run.carry_out, point, fault).result)  # wait for it, and raise its error
         stack.callback(run.has_ended.set)  # this comes first on the way out, and ends the waits of the steps
         yield
 
@@ -125,20 +126,19 @@ class _FaultDriver:
                 self._history.add(entry)
         self._history.observed_until_ns = time.monotonic_ns()
 
-    def steps_of(self, point: Point) -> Callable[[Point, _Fault], None] | None:
-        """Return the method that carries out a fault, or None if the brokers do it all, as for a lost response."""
+    def carry_out(self, point: Point, fault: _Fault) -> None:
+        """Wait until a request triggers a fault of the services or of the destination, and then take its steps."""
+        if not self._wait_until(lambda: fault.struck):
+            return
         if point.action is Action.KILL_CLIENT:
-            return self._kill_services
-        if point.action is Action.STOP_CLIENT:
-            return self._stop_services
-        if point.request == DESTINATION:
-            return self._restart_services_that_exit
-        return None
+            self._kill_services(point, fault)
+        elif point.action is Action.STOP_CLIENT:
+            self._stop_services(point, fault)
+        else:
+            self._restart_services_that_exit(point, fault)
 
     def _kill_services(self, point: Point, fault: _Fault) -> None:
         """Kill the services when the request of a point has been held for its duration, and restart them."""
-        if not self._wait_until(lambda: fault.struck):
-            return
         services = self._running_services()
         self.has_ended.wait(point.duration_ms / 1000)
         for service in services:
@@ -150,8 +150,6 @@ class _FaultDriver:
 
         A service may wait for the response as it shuts down, so the request is released after the point's duration.
         """
-        if not self._wait_until(lambda: fault.struck):
-            return
         services = self._running_services()
         release = threading.Timer(point.duration_ms / 1000, fault.release)
         release.start()
@@ -162,8 +160,6 @@ class _FaultDriver:
 
     def _restart_services_that_exit(self, point: Point, fault: _Fault) -> None:
         """End a fault of the destination when its time is up, and restart once the services that exit because of it."""
-        if not self._wait_until(lambda: fault.struck):
-            return
         end_ns = time.monotonic_ns() + point.ms * NS_PER_MS
         self._wait_until(lambda: self._exited_services() or time.monotonic_ns() > end_ns)
         fault.release()
