@@ -29,6 +29,7 @@ from brokerdemo.settings.model import (
     TOPIC,
     ConfigDef,
     Rejected,
+    Setting,
     Settings,
     Validator,
     Value,
@@ -42,11 +43,7 @@ from brokerdemo.settings.model import (
     short_text,
     version,
 )
-from brokerdemo.settings.startup import (
-    SESSION_TIMEOUT_MS_MAX,
-    SESSION_TIMEOUT_MS_MIN,
-    StartSettings,
-)
+from brokerdemo.settings.startup import SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, StartSettings
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.znodes import PARTITIONS_MAX
 
@@ -243,26 +240,21 @@ REPLICA_LAG_TIME_MAX_MS = SETTINGS.define(
     "replica.lag.time.max.ms", 10_000, integer(100, DAY_MS), (CLUSTER,),
     "A follower that has not caught up for this long is removed from the ISR.",
 )  # fmt: skip
-for _for_all, _number, _range, _of_topic in (
-    ("log.retention.ms", 7 * DAY_MS, integer(-1, INT64_MAX), "retention.ms"),
-    ("log.retention.bytes", -1, integer(-1, INT64_MAX), "retention.bytes"),
-    ("log.segment.bytes", 1 << 30, integer(14, INT32_MAX), "segment.bytes"),
-    ("log.roll.ms", 7 * DAY_MS, integer(1, INT64_MAX), "segment.ms"),
-    ("message.max.bytes", (1 << 20) + 12, integer(0, INT32_MAX), "max.message.bytes"),
-    ("log.flush.interval.messages", INT64_MAX, integer(1, INT64_MAX), "flush.messages"),
-    ("log.flush.interval.ms", INT64_MAX, integer(0, INT64_MAX), "flush.ms"),
-):
-    SETTINGS.define(_for_all, _number, _range, (CLUSTER, BROKER), f"The default of {_of_topic} for all topics.")
-for _name, (_in_ms, _unit_ms) in COARSER_UNITS.items():
-    _lowest = -1 if _in_ms == "log.retention.ms" else 1
-    SETTINGS.define(_name, SETTINGS[_in_ms].default // _unit_ms, integer(_lowest, INT32_MAX), (CLUSTER, BROKER), "")
-RETENTION_MS = SETTINGS.define(
-    "retention.ms", 7 * DAY_MS, integer(-1, INT64_MAX), (TOPIC,),
+
+
+def _define_for_topics(name: str, default: int, parse: Validator[int], does: str, broker_setting: str) -> Setting[int]:
+    """Define a topic setting, and the documented broker setting that is its default for all topics."""
+    SETTINGS.define(broker_setting, default, parse, (CLUSTER, BROKER), f"The default of {name} for all topics.")
+    return SETTINGS.define(name, default, parse, (TOPIC,), does, broker_setting=broker_setting)
+
+
+RETENTION_MS = _define_for_topics(
+    "retention.ms", 7 * DAY_MS, integer(-1, INT64_MAX),
     "Delete a segment when all of its records are older than this; -1 keeps records forever.",
     broker_setting="log.retention.ms",
 )  # fmt: skip
-RETENTION_BYTES = SETTINGS.define(
-    "retention.bytes", -1, integer(-1, INT64_MAX), (TOPIC,),
+RETENTION_BYTES = _define_for_topics(
+    "retention.bytes", -1, integer(-1, INT64_MAX),
     "Delete the oldest segments while a partition is larger than this; -1 means no limit.",
     broker_setting="log.retention.bytes",
 )  # fmt: skip
@@ -270,31 +262,34 @@ LOG_RETENTION_CHECK_INTERVAL_MS = SETTINGS.define(
     "log.retention.check.interval.ms", 300_000, integer(1, DAY_MS), (CLUSTER, BROKER),
     "How often retention is checked. Expired records stay readable until the next check.",
 )  # fmt: skip
-SEGMENT_BYTES = SETTINGS.define(
-    "segment.bytes", 1 << 30, integer(14, INT32_MAX), (TOPIC,),
+SEGMENT_BYTES = _define_for_topics(
+    "segment.bytes", 1 << 30, integer(14, INT32_MAX),
     "The maximum size of a segment file. Retention deletes whole segments.",
     broker_setting="log.segment.bytes",
 )  # fmt: skip
-SEGMENT_MS = SETTINGS.define(
-    "segment.ms", 7 * DAY_MS, integer(1, INT64_MAX), (TOPIC,),
+SEGMENT_MS = _define_for_topics(
+    "segment.ms", 7 * DAY_MS, integer(1, INT64_MAX),
     "Start a new segment when the timestamps in the current one span this long.",
     broker_setting="log.roll.ms",
 )  # fmt: skip
-MAX_MESSAGE_BYTES = SETTINGS.define(
-    "max.message.bytes", (1 << 20) + 12, integer(0, INT32_MAX), (TOPIC,),
+MAX_MESSAGE_BYTES = _define_for_topics(
+    "max.message.bytes", (1 << 20) + 12, integer(0, INT32_MAX),
     "The largest record batch that a producer may send.",
     broker_setting="message.max.bytes",
 )  # fmt: skip
-FLUSH_MESSAGES = SETTINGS.define(
-    "flush.messages", INT64_MAX, integer(1, INT64_MAX), (TOPIC,),
+FLUSH_MESSAGES = _define_for_topics(
+    "flush.messages", INT64_MAX, integer(1, INT64_MAX),
     "Acknowledgements wait for an fsync once this many records are unsynced. With 1, records survive a power cut.",
     broker_setting="log.flush.interval.messages",
 )  # fmt: skip
-FLUSH_MS = SETTINGS.define(
-    "flush.ms", INT64_MAX, integer(0, INT64_MAX), (TOPIC,),
+FLUSH_MS = _define_for_topics(
+    "flush.ms", INT64_MAX, integer(0, INT64_MAX),
     "Sync a record to disk at most this long after it was appended. Acknowledgements do not wait for the sync.",
     broker_setting="log.flush.interval.ms",
 )  # fmt: skip
+for _name, (_in_ms, _unit_ms) in COARSER_UNITS.items():
+    _lowest = -1 if _in_ms == "log.retention.ms" else 1
+    SETTINGS.define(_name, SETTINGS[_in_ms].default // _unit_ms, integer(_lowest, INT32_MAX), (CLUSTER, BROKER), "")
 CLEANUP_POLICY = SETTINGS.define(
     "cleanup.policy", "delete", list_of("delete", "compact"), (TOPIC,),
     "delete: apply retention. compact: keep only the newest record of each key, except in the active segment.",
