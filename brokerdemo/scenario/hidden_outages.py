@@ -74,7 +74,7 @@ def warnings(by_run: Mapping[int, Sequence[RunOutage]], passed: Iterable[Thresho
         lasted = OutageLasted(tuple(partitions), longest.began_ms, longest.length_ms, longest.is_slow)
         run = f" in run {number}" if len(by_run) > 1 else ""
         end = "" if longest.is_over else " until the scenario ended"
-        yield f"{say(lasted)}{run}{end}, although {exceeded.metric} {exceeded.expr} passed"
+        yield f"{say(lasted)}{run}{end}, although {exceeded.label} passed"
     if len(found) > OUTAGES_SHOWN:
         yield f"{len(found)} outages in all lasted longer than {readable_ms(lowest_ms)}"
 

@@ -165,11 +165,15 @@ class Result:
         return "failed" if self.trouble else "passed"
 
     @property
+    def could_not_run(self) -> bool:
+        return self.trouble is not None and self.trouble.kind == "could_not_run"
+
+    @property
     def exit_code(self) -> int:
         """The exit code: 0 if passed, 10 if an assertion or a threshold failed, 11 if the scenario could not run."""
         if self.trouble is None:
             return 0
-        return 11 if self.trouble.kind == "could_not_run" else 10
+        return 11 if self.could_not_run else 10
 
     def samples(self) -> dict[str, list[Sample]]:
         """Return the samples of all runs, by metric."""
@@ -179,6 +183,10 @@ class Result:
                 found.setdefault(metric, []).extend(samples)
         return found
 
+    def _missing(self, metric: str) -> list[NoValue]:
+        """Return the samples of a metric that could not be measured, in all runs."""
+        return [missing for run in self.runs for missing in run.missing.get(metric, ())]
+
     def skipped_verdicts(self) -> list[ThresholdVerdict]:
         """Evaluate the skipped thresholds, so that reports can show their values."""
         samples = self.samples()
@@ -186,7 +194,7 @@ class Result:
 
     def skipped_lines(self) -> list[str]:
         """Return each skipped threshold with its value, as in `writable_ms max<1000 (9120.4)`."""
-        return [f"{v.threshold.metric} {v.threshold.expr} ({_value(v.value)})" for v in self.skipped_verdicts()]
+        return [f"{v.threshold.label} ({_value(v.value)})" for v in self.skipped_verdicts()]
 
     def skipped_json(self) -> list[dict[str, object]]:
         return [{**verdict.as_json(), "passed": None, "skipped": True} for verdict in self.skipped_verdicts()]
@@ -210,9 +218,7 @@ class Result:
     def _hidden_outages(self) -> Iterator[str]:
         """Yield a sentence for each threshold on `recovery_ms` that is met although clients could not write."""
         samples = self.samples().get("writable_ms", [])
-        missing = [
-            missing for run in self.runs for missing in run.missing.get("writable_ms", ()) if missing.why != NOT_CHECKED
-        ]
+        missing = [missing for missing in self._missing("writable_ms") if missing.why != NOT_CHECKED]
         for verdict in self.verdicts:
             threshold = verdict.threshold
             is_limit = threshold.metric == "recovery_ms" and threshold.op in ("<", "<=") and verdict.passed
@@ -222,7 +228,7 @@ class Result:
 
     def changes(self) -> list[str]:
         """Return the lines of a table that compares each metric's median with that of the previous result."""
-        if self.trouble and self.trouble.kind == "could_not_run":
+        if self.could_not_run:
             return []  # its metrics are those of a part of the scenario
         before, now = self.last.get("metrics", {}), self.as_json()["metrics"]
         rows = [
@@ -246,12 +252,7 @@ class Result:
         samples = self.samples()
         thresholds = [t.impossible() for t in self.scenario.thresholds] if self.self_test else self.scenario.thresholds
         self.verdicts = [
-            judge(
-                t,
-                samples.get(t.metric, []),
-                self.scenario.kind_of(t.metric),
-                [missing for run in self.runs for missing in run.missing.get(t.metric, ())],
-            )
+            judge(t, samples.get(t.metric, []), self.scenario.kind_of(t.metric), self._missing(t.metric))
             for t in thresholds
         ]
         self.verdicts = [self._with_scope(verdict) for verdict in self.verdicts]
@@ -260,14 +261,11 @@ class Result:
         breached = [verdict for verdict in self.verdicts if not verdict.passed]
         if not self.runs:
             self.trouble = Trouble("could_not_run", "setup", f"repeat is {self.repeat}, so nothing was run")
-        elif broken or troubles:
+        elif troubles:
             self.trouble = (broken or troubles)[0]
         elif breached:
-            reasons = "; ".join(
-                f"{v.threshold.metric} {v.threshold.expr}: {_value(v.value)}" + (f" ({v.note})" if v.note else "")
-                for v in breached
-            )
-            self.trouble = Trouble("threshold", "thresholds", reasons)
+            reasons = [f"{v.threshold.label}: {_value(v.value)}" + (f" ({v.note})" if v.note else "") for v in breached]
+            self.trouble = Trouble("threshold", "thresholds", "; ".join(reasons))
         self.finished = True
 
     def _with_scope(self, verdict: ThresholdVerdict) -> ThresholdVerdict:
@@ -362,22 +360,19 @@ def _case(name: str, result: CaseResult, text: str, seconds: float = 0) -> Case:
 
 def _test_suite(result: Result) -> Suite:
     """Return a suite with one test case for the scenario's function and one for each threshold."""
-    cases: list[Case] = []
     took_s = sum(run.story_ms for run in result.runs) / 1000
     story = next((run.trouble for run in result.runs if run.trouble), None)
-    if story is None and result.trouble and result.trouble.kind == "could_not_run":
+    if story is None and result.could_not_run:
         story = result.trouble
     tag: CaseResult = "" if story is None else "error" if story.kind == "could_not_run" else "failure"
-    cases.append(_case("story", tag, story.message if story else "", took_s))
+    cases = [_case("story", tag, story.message if story else "", took_s)]
     for verdict in result.verdicts:
         text = f"{_value(verdict.value)} (n={verdict.n}) does not meet {verdict.threshold.expr}"
-        name = f"{verdict.threshold.metric} {verdict.threshold.expr}"
-        cases.append(
-            _case(name, "" if verdict.passed else "failure", text + (f"; {verdict.note}" if verdict.note else ""))
-        )
+        text += f"; {verdict.note}" if verdict.note else ""
+        cases.append(_case(verdict.threshold.label, "" if verdict.passed else "failure", text))
     for verdict in result.skipped_verdicts():
         text = f"{_SKIPPED}; measured {_value(verdict.value)} (n={verdict.n})"
-        cases.append(_case(f"{verdict.threshold.metric} {verdict.threshold.expr}", "skipped", text))
+        cases.append(_case(verdict.threshold.label, "skipped", text))
     if result.not_restored:
         cases.append(_case("cleanup", "error", result.not_restored))
     properties = {"seed": result.seed, "repeat": result.repeat, **result.environment}
@@ -482,8 +477,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
 
 def _thresholds(result: Result, paint: Paint) -> list[str]:
     """List the judged and the skipped thresholds, unless the scenario could not run."""
-    could_not_run = result.trouble is not None and result.trouble.kind == "could_not_run"
-    if could_not_run or not (result.verdicts or result.skipped):
+    if result.could_not_run or not (result.verdicts or result.skipped):
         return []
     found = ["THRESHOLDS"]
     found += [_verdict_line(verdict, paint) for verdict in result.verdicts]
@@ -538,7 +532,7 @@ def _troubles(result: Result, paint: Paint) -> list[str]:
         if run.trouble:
             found += ["", paint(f"run {run.number}, {run.trouble.phase}:", "bad"), *_indent(run.trouble.message)]
     found += [paint(f"warning: {sentence}", "warn") for sentence in result.warnings()]
-    if result.trouble and result.trouble.kind == "could_not_run" and not any(run.trouble for run in result.runs):
+    if result.trouble and result.could_not_run and not any(run.trouble for run in result.runs):
         found += ["", paint(f"{result.trouble.phase}:", "bad"), *_indent(result.trouble.message)]
     return found
 

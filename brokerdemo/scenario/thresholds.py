@@ -66,6 +66,11 @@ class Threshold:
     op: str
     limit: float
 
+    @property
+    def label(self) -> str:
+        """The name of the threshold in reports, such as `recovery_ms max<500`."""
+        return f"{self.metric} {self.expr}"
+
     def impossible(self) -> "Threshold":
         """Return a copy with a limit that no value can meet, for `--self-test`."""
         op, limit = (">", math.inf) if self.op in (">", ">=") else ("<", -math.inf)
