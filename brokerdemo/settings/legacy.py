@@ -18,9 +18,11 @@ def is_removed(name: str, settings: Settings) -> bool:
 
 def check_legacy(values: Values, settings: Settings) -> list[Rejected]:
     """Return those of the parsed `values` that a cluster with these settings rejects because Kafka 4 does."""
+    if settings.get(LEGACY_CONFIGS):
+        return []
     rejected = []
     allow = f"{LEGACY_CONFIGS.name}=true allows it"
-    for name, value in () if settings.get(LEGACY_CONFIGS) else values.items():
+    for name, value in values.items():
         if is_removed(name, settings):
             rejected.append(Rejected(name, as_text(value), f"Kafka 4 has removed this setting; {allow}"))
         elif name.removeprefix("log.") == SEGMENT_BYTES.name and int(value) < SEGMENT_BYTES_MIN:
