@@ -307,5 +307,5 @@ def test_brokers_keep_leaves_the_failed_cluster_as_it_is_and_names_all_under_xdi
         topics = [json.loads(run_command("status", "--cluster", name, "--json").stdout)["topics"] for name in names]
     finally:
         run_command("down", "--all", "-y", "--force")
-    assert ("1 failed, 1 passed" in out, [len(one) for one in topics]) == (True, [1, 0]), out
+    assert ("1 failed, 1 passed" in out, [len(cluster_topics) for cluster_topics in topics]) == (True, [1, 0]), out
     assert all(f"brokerdemo down --cluster {name}" in out for name in names), out

@@ -36,4 +36,4 @@ def test_restarts_and_settings_are_timed_from_their_request_to_their_event(tmp_p
 
     result = runner.run(restarts, runner.RunOptions())
     assert result.trouble is None
-    assert {name: [one.value for one in result.runs[0].samples[name]] for name in expected} == expected
+    assert {name: [sample.value for sample in result.runs[0].samples[name]] for name in expected} == expected

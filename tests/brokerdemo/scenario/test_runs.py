@@ -111,7 +111,7 @@ async with cluster.watch():  # fails unless the runner has enabled the request l
     assert result["metrics"]["recovery_ms"]["n"] == 2
     assert result["metrics"]["recovery_ms"]["unit"] == "ms"
     assert result["metrics"]["epoch_changes"]["total"] == 2
-    assert [len(one["faults"]) for one in result["runs"]] == [1, 1]
+    assert [len(run["faults"]) for run in result["runs"]] == [1, 1]
     assert result["environment"]["session_timeout_ms"] == 1500
     assert json.loads((home / "out" / "result.json").read_text()) == result
     events = [json.loads(line) for line in (home / "out" / "events.ndjson").read_text().splitlines()]
@@ -122,10 +122,10 @@ async with cluster.watch():  # fails unless the runner has enabled the request l
     assert (suite.get("tests"), suite.get("failures"), suite.get("errors")) == ("4", "0", "0")
     assert no_cluster_left()
 
-    first, second = (one["values"]["roll"] for one in result["runs"])
+    first, second = (run["values"]["roll"] for run in result["runs"])
     again = json.loads(call(str(file), "--seed", "7", "--only-run", "2", "--json")[1])
     assert first != second
-    assert [one["values"]["roll"] for one in again["runs"]] == [second]
+    assert [run["values"]["roll"] for run in again["runs"]] == [second]
 
 
 @pytest.mark.processes
@@ -412,7 +412,7 @@ await cluster.replicated(await cluster.kill('follower:t/0'))
 await cluster.heal()"""
     declared = "brokers=3, topics={'t': (1, 2)}, settings={'reassign.delay.ms': '1500'}"
     result = json.loads(call(str(write(home, "move", body, declared)), "--json")[1])
-    assert [("`heal` ended" in one, "(f1)" in one) for one in result["warnings"]] == [(True, True)]
+    assert [("`heal` ended" in warning, "(f1)" in warning) for warning in result["warnings"]] == [(True, True)]
 
 
 @pytest.mark.processes
@@ -485,7 +485,7 @@ def test_scenarios_with_any_name_run_and_share_one_junit_file(call: Call) -> Non
     code, out, err = call(unicodedata.normalize("NFD", "réplica"), "anna's story.py", "--junit", "new/folder/junit.xml")
     assert code == 10, out + err
     suites = ElementTree.parse("new/folder/junit.xml").getroot()
-    assert [(one.get("name"), one.get("failures")) for one in suites] == [
+    assert [(suite.get("name"), suite.get("failures")) for suite in suites] == [
         ("brokerdemo.réplica", "0"),
         ("brokerdemo.注文", "1"),
     ]
@@ -550,7 +550,7 @@ def test_a_name_finds_its_scenario_or_else_all_of_its_file(word: str, names: lis
     story = "@scenario()\nasync def {}(cluster): ...\n".format
     (folder / "failover.py").write_text(HEADER + story("smoke") + story("failover"))
     (folder / "others.py").write_text(HEADER + story("first") + story("kill_master"))
-    assert [(one.name, one.file.parent) for one in find(word)] == [(name, folder) for name in names]
+    assert [(declared.name, declared.file.parent) for declared in find(word)] == [(name, folder) for name in names]
 
 
 def test_a_scenario_must_be_an_async_function() -> None:
