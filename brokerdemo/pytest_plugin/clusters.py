@@ -172,9 +172,8 @@ class Clusters:
             self._has_failed = True
             self._forget(brokers)
             return ""
-        brokers.aio._is_cleaning_up = True
-        trouble = brokers.clean_up()
-        brokers.aio._is_cleaning_up = False
+        with brokers.aio._cleaning_up():
+            trouble = brokers.clean_up()
         if (trouble or brokers._has_lost_brokers()) and not brokers.kept:
             self._forget(brokers)
         return trouble

@@ -70,13 +70,13 @@ def brokers(
     shape = _shape_of(request.node.get_closest_marker("brokers"), brokers_arguments)
     if uses_session := may_request(request, "session_brokers"):
         request.getfixturevalue("session_brokers")
-    found = request.node.stash[IN_USE] = _cluster_of(shape, _broker_clusters, uses_session=uses_session)
-    if found is request.node.stash.get(_HEALED, None):
-        yield found
+    cluster = request.node.stash[IN_USE] = _cluster_of(shape, _broker_clusters, uses_session=uses_session)
+    if cluster is request.node.stash.get(_HEALED, None):
+        yield cluster
         return
-    yield from _one_test(found, _broker_clusters)
+    yield from _one_test(cluster, _broker_clusters)
     got_session = "session_brokers" in request.fixturenames and is_of_plugin(request.node, "session_brokers")
-    if got_session and not found.kept and _broker_clusters.is_session_shape(shape):
+    if got_session and not cluster.kept and _broker_clusters.is_session_shape(shape):
         pytest.fail(
             "the test got a fixture of `session_brokers` by name, so its `brokers` was another cluster\n"
             "  try: add `session_brokers` to the test's arguments",
@@ -112,26 +112,26 @@ def session_brokers(
     Such a test fails until you add `session_brokers` to its arguments.
     """
     _broker_clusters.session_shape = _shape_of(None, brokers_arguments)
-    found = _cluster_of(_broker_clusters.session_shape, _broker_clusters, uses_session=True)
-    found.keep()
-    request.session.stash[IN_USE] = found
+    cluster = _cluster_of(_broker_clusters.session_shape, _broker_clusters, uses_session=True)
+    cluster.keep()
+    request.session.stash[IN_USE] = cluster
     with stable_home():
-        yield found
+        yield cluster
 
 
 @pytest.fixture(autouse=True)
 def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
     # This runs after the session-scoped fixtures, whose topics are kept, and before the test's own fixtures.
-    if (found := _session_value(request, "session_brokers", IN_USE)) is None:
+    if (cluster := _session_value(request, "session_brokers", IN_USE)) is None:
         yield
         return
     clusters = request.getfixturevalue("_broker_clusters")
-    request.node.stash[_HEALED] = found
+    request.node.stash[_HEALED] = cluster
     if isinstance(clusters, ExternalClusters):  # the test's marker applies to the same cluster
         _cluster_of(
             _shape_of(request.node.get_closest_marker("brokers"), clusters.session_shape), clusters, uses_session=True
         )
-    for _ in _one_test(found, clusters):
+    for _ in _one_test(cluster, clusters):
         yield
 
 
@@ -146,15 +146,15 @@ def _session_value(request: pytest.FixtureRequest, name: str, key: pytest.StashK
 @pytest.hookimpl(wrapper=True)
 def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Generator[None, object, object]:
     """Keep what a long-lived fixture creates on the session's cluster, also if a test's body has requested it."""
-    found = request.session.stash.get(IN_USE, None)
+    cluster = request.session.stash.get(IN_USE, None)
     if (
-        found is None
-        or not found._is_in_test
+        cluster is None
+        or not cluster._is_in_test
         or fixturedef.scope == "function"
         or not depends_on(request, fixturedef, "session_brokers")
     ):
         return (yield)
-    with found._outliving_test():
+    with cluster._outliving_test():
         return (yield)
 
 
@@ -233,16 +233,16 @@ def _cluster_of(shape: Mapping[str, Any], clusters: "Clusters", *, uses_session:
         return clusters.for_session(**shape) if uses_session else clusters.get(**shape)
 
 
-def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
+def _one_test(cluster: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
     """Yield the cluster to one test, and undo the test's changes afterwards."""
     require_sockets(unix=True)
     with stable_home():
-        found.begin_test()
-        found.aio._overruns.clear()
-        found._is_in_test = True
-        yield found
-        found._is_in_test = False
-        trouble = clusters.clean_up(found)
+        cluster.begin_test()
+        cluster.aio._overruns.clear()
+        cluster._is_in_test = True
+        yield cluster
+        cluster._is_in_test = False
+        trouble = clusters.clean_up(cluster)
     if trouble:
         clusters.fail_teardown(f"the test left the cluster unable to recover:\n{visible_lines(trouble)}")
 
@@ -269,13 +269,13 @@ def certify(
         with stable_home(), ExitStack() as stack:
             if not isinstance(_broker_clusters, ExternalClusters):
                 with _naming_the_marker(shape):
-                    found, running = _broker_clusters.start(**shape)
+                    cluster, running = _broker_clusters.start(**shape)
                 stack.enter_context(running)
-            elif not (found := _cluster_of(shape, _broker_clusters, uses_session=False))._is_in_test:
-                test = _one_test(found, _broker_clusters)  # unless the test's `brokers` does that
+            elif not (cluster := _cluster_of(shape, _broker_clusters, uses_session=False))._is_in_test:
+                test = _one_test(cluster, _broker_clusters)  # unless the test's `brokers` does that
                 next(test)
                 stack.callback(next, test, None)
-            yield found
+            yield cluster
 
     return Certify(
         request.node, _shape_of(request.node.get_closest_marker("brokers"), {}), new_cluster, tmp_path_factory

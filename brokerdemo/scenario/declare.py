@@ -296,13 +296,13 @@ def load_file(path: Path) -> list[Scenario]:
 def files() -> list[Path]:
     """Return the scenario files in ./scenarios and the built-in ones. A local file shadows a built-in of its name."""
     package = Path(__file__).resolve().parent
-    found: dict[str, Path] = {}
+    by_name: dict[str, Path] = {}
     # The built-in scenarios are at the repository root in a checkout, and inside this package when installed.
     for place in (Path.cwd() / "scenarios", package.parent.parent / "scenarios", package / "scenarios"):
         for path in sorted(place.glob("*.py")):
             if is_scenario_file(path):
-                found.setdefault(path.stem, path)
-    return list(found.values())
+                by_name.setdefault(path.stem, path)
+    return list(by_name.values())
 
 
 def is_scenario_file(path: Path) -> bool:
@@ -319,20 +319,20 @@ def find(word: str) -> list[Scenario]:
     file, _, name = word.rpartition("::")
     if file.endswith(".py"):
         in_file = find(file)
-        if found := [declared for declared in in_file if declared.name == _identifier(name)]:
-            return found
+        if scenarios := [declared for declared in in_file if declared.name == _identifier(name)]:
+            return scenarios
         names = ", ".join(declared.name for declared in in_file)
         raise ClusterError(Code.NOT_FOUND, f"{file} has no scenario {name!r}", f"it has {names}")
     path = Path(word)
     if path.suffix == ".py":
         if not path.is_file():
             raise ClusterError(Code.NOT_FOUND, f"there is no file {word}", "", "brokerdemo scenario list")
-        found = load_file(path)
-        if not found:
+        scenarios = load_file(path)
+        if not scenarios:
             raise ClusterError(
                 Code.SCENARIO_BROKEN, f"{word} declares no scenario", "", "put @scenario(...) above an async function"
             )
-        return found
+        return scenarios
     known, name = files(), _identifier(word)
     named_file = [path for path in known if _identifier(path.stem) == name]
     defining = [path for path in known if re.search(rf"\bdef\s+{re.escape(name)}\b", _identifier(_source(path)))]
@@ -341,8 +341,8 @@ def find(word: str) -> list[Scenario]:
     for path in sorted(
         {*named_file, *defining, *mentioning}, key=lambda p: (p.parent != local, p not in named_file, p)
     ):
-        if found := [declared for declared in load_file(path) if declared.name == name]:
-            return found
+        if scenarios := [declared for declared in load_file(path) if declared.name == name]:
+            return scenarios
     if named_file:
         return find(str(named_file[0]))
     raise ClusterError(

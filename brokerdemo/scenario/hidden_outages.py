@@ -62,21 +62,21 @@ def warnings(by_run: Mapping[int, Sequence[RunOutage]], passed: Iterable[Thresho
     if not (limits := [threshold for threshold in limits if threshold.metric in _WHOLE_RECOVERY] or limits):
         return
     lowest_ms = min(threshold.limit for threshold in limits)
-    found = [
+    too_long = [
         (number, max(group, key=lambda outage: outage.length_ms), {outage.partition for outage in group})
         for number, outages in by_run.items()
         for group in map(_clearest, _overlapping(outage for outage in outages if outage.length_ms > lowest_ms))
     ]
-    found.sort(key=lambda entry: -entry[1].length_ms)
-    for number, longest, partitions in found[:OUTAGES_SHOWN]:
+    too_long.sort(key=lambda entry: -entry[1].length_ms)
+    for number, longest, partitions in too_long[:OUTAGES_SHOWN]:
         too_low = (threshold for threshold in limits if threshold.limit < longest.length_ms)
         exceeded = max(too_low, key=lambda threshold: threshold.limit)
         lasted = OutageLasted(tuple(partitions), longest.began_ms, longest.length_ms, longest.is_slow)
         run = f" in run {number}" if len(by_run) > 1 else ""
         end = "" if longest.is_over else " until the scenario ended"
         yield f"{say(lasted)}{run}{end}, although {exceeded.label} passed"
-    if len(found) > OUTAGES_SHOWN:
-        yield f"{len(found)} outages in all lasted longer than {readable_ms(lowest_ms)}"
+    if len(too_long) > OUTAGES_SHOWN:
+        yield f"{len(too_long)} outages in all lasted longer than {readable_ms(lowest_ms)}"
 
 
 def _clearest(outages: list[RunOutage]) -> list[RunOutage]:

@@ -130,12 +130,12 @@ class Measurement:
     async def _final_timeline(self, fault: str) -> FaultReport:
         """Return a fault's timeline, after waiting briefly for the prober's final check if that is still pending."""
         since = await self._cluster.now()
-        found = await self._cluster.timeline(fault)
-        if found.get("waiting_ms") is not None or found.get("unreadable"):
+        report = await self._cluster.timeline(fault)
+        if report.get("waiting_ms") is not None or report.get("unreadable"):
             with suppress(NotInTime):
                 await self._cluster.event("records_checked", fault=fault, since=since, within="2s")
-            found = await self._cluster.timeline(fault)
-        return found
+            report = await self._cluster.timeline(fault)
+        return report
 
     def _note_waits(self, check: RecordsChecked) -> None:
         """Make the maximum of `unavailable_ms` cover every write, including those outside the awaited faults."""

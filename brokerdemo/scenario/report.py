@@ -177,11 +177,11 @@ class Result:
 
     def samples(self) -> dict[str, list[Sample]]:
         """Return the samples of all runs, by metric."""
-        found: dict[str, list[Sample]] = {}
+        by_metric: dict[str, list[Sample]] = {}
         for run in self.runs:
             for metric, samples in run.samples.items():
-                found.setdefault(metric, []).extend(samples)
-        return found
+                by_metric.setdefault(metric, []).extend(samples)
+        return by_metric
 
     def _missing(self, metric: str) -> list[NoValue]:
         """Return the samples of a metric that could not be measured, in all runs."""
@@ -479,14 +479,14 @@ def _thresholds(result: Result, paint: Paint) -> list[str]:
     """List the judged and the skipped thresholds, unless the scenario could not run."""
     if result.could_not_run or not (result.verdicts or result.skipped):
         return []
-    found = ["THRESHOLDS"]
-    found += [_verdict_line(verdict, paint) for verdict in result.verdicts]
-    found += [_skipped_line(verdict, paint) for verdict in result.skipped_verdicts()]
+    rows = ["THRESHOLDS"]
+    rows += [_verdict_line(verdict, paint) for verdict in result.verdicts]
+    rows += [_skipped_line(verdict, paint) for verdict in result.skipped_verdicts()]
     judges_a_time = any(result.scenario.kind_of(verdict.threshold.metric) == "ms" for verdict in result.verdicts)
     if result.skipped and not judges_a_time:
         example = f'external_thresholds={{"{result.skipped[0].metric}": "max<30000"}}'
-        found.append(paint(f"  no time is judged: add a limit to @scenario, as in {example}", "warn"))
-    return found
+        rows.append(paint(f"  no time is judged: add a limit to @scenario, as in {example}", "warn"))
+    return rows
 
 
 def _chart_of_slowest(result: Result, paint: Paint) -> list[str]:
@@ -510,31 +510,31 @@ def _metrics(result: Result, paint: Paint) -> list[str]:
     shown = [metric for metric in _judged(result.scenario, measured) if measured.get(metric)]
     if not shown:
         return []
-    found = [f"{'METRICS':<20}{'min':>9}{'med':>9}{'p95':>9}{'max':>9}{'n':>5}"]
+    rows = [f"{'METRICS':<20}{'min':>9}{'med':>9}{'p95':>9}{'max':>9}{'n':>5}"]
     for metric in shown:
         row = summary(measured[metric], result.scenario.kind_of(metric))
         numbers = "".join(f"{_short(row[key]):>9}" for key in ("min", "med", "p95", "max"))
         note = "   p95 = max" if is_maximum([sample.value for sample in measured[metric]], 95) else ""
         moment = f"   {MOMENTS[metric]}" if metric in MOMENTS else ""
-        found.append(f"  {metric:<18}{numbers}{row['n']!s:>5}{note}{moment}")
-    found.append(_conditions(result.environment))
+        rows.append(f"  {metric:<18}{numbers}{row['n']!s:>5}{note}{moment}")
+    rows.append(_conditions(result.environment))
     if limited := [event for event in _events(result) if event["event"] == "load_limited" and event["skipped"]]:
         reached = statistics.median(event["reached_per_s"] for event in limited)
         skipped = sum(event["skipped"] for event in limited)
-        found.append(paint(f"  the load fell to about {reached:.0f} writes/s; {skipped} were skipped", "warn"))
-    return [*found, *result.changes()]
+        rows.append(paint(f"  the load fell to about {reached:.0f} writes/s; {skipped} were skipped", "warn"))
+    return [*rows, *result.changes()]
 
 
 def _troubles(result: Result, paint: Paint) -> list[str]:
     """Report why runs have failed, the warnings, and why the scenario could not run if no run shows that."""
-    found: list[str] = []
+    rows: list[str] = []
     for run in result.runs:
         if run.trouble:
-            found += ["", paint(f"run {run.number}, {run.trouble.phase}:", "bad"), *_indent(run.trouble.message)]
-    found += [paint(f"warning: {sentence}", "warn") for sentence in result.warnings()]
+            rows += ["", paint(f"run {run.number}, {run.trouble.phase}:", "bad"), *_indent(run.trouble.message)]
+    rows += [paint(f"warning: {sentence}", "warn") for sentence in result.warnings()]
     if result.trouble and result.could_not_run and not any(run.trouble for run in result.runs):
-        found += ["", paint(f"{result.trouble.phase}:", "bad"), *_indent(result.trouble.message)]
-    return found
+        rows += ["", paint(f"{result.trouble.phase}:", "bad"), *_indent(result.trouble.message)]
+    return rows
 
 
 def _not_restored(result: Result, paint: Paint) -> list[str]:

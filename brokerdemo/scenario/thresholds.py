@@ -141,14 +141,14 @@ def parse_all(
 
     `metrics` are the scenario's custom metrics, which may be used in addition to the built-in ones.
     """
-    found: list[Threshold] = []
+    thresholds: list[Threshold] = []
     for metric, written in declared.items():
         expressions = [str(written)] if isinstance(written, (str, int, float)) else list(written)
-        found += [parse_threshold(metric, expr) for expr in expressions]
-    found += [parse_flag(text) for text in extra]
-    for threshold in found:
+        thresholds += [parse_threshold(metric, expr) for expr in expressions]
+    thresholds += [parse_flag(text) for text in extra]
+    for threshold in thresholds:
         check_known(threshold, metrics)
-    return tuple(found)
+    return tuple(thresholds)
 
 
 def check_known(threshold: Threshold, metrics: Mapping[str, Kind]) -> None:

@@ -69,7 +69,7 @@ def without_comments(text: str) -> str:
     _check_limit(len(text), CHARACTERS_MAX, "characters")
     lines = re.split(r"\r\n|[\r\n]", text.removeprefix("\ufeff"))
     kept = (line for line in lines if not line.lstrip().startswith(("#", "!")))
-    return "\n".join(_QUOTED_OR_COMMENT.sub(lambda found: found[1] or "", line) for line in kept)
+    return "\n".join(_QUOTED_OR_COMMENT.sub(lambda match: match[1] or "", line) for line in kept)
 
 
 def check_count(settings: int) -> None:

@@ -237,10 +237,10 @@ class Cluster(ClusterObserver):
         Raises:
             NotInTime: If the fault is not triggered before `within` expires.
         """
-        strikes = await self._ask(verbs.strikes(rule=fault.id, at_least=1, within_ms=self._timeout_ms(within)))
-        if not strikes["faults"]:
+        reply = await self._ask(verbs.strikes(rule=fault.id, at_least=1, within_ms=self._timeout_ms(within)))
+        if not reply["faults"]:
             raise NotInTime(f"the fault {fault.rule} to strike", self._timeout_ms(within), await self.events())
-        return Fault.of(strikes["faults"][0], strikes["faults"][0]["seq"])
+        return Fault.of(reply["faults"][0], reply["faults"][0]["seq"])
 
     async def _arm(self, rule: Rule, pid: int | None) -> dict[str, Any]:
         self._since = await self.now()
@@ -252,8 +252,8 @@ class Cluster(ClusterObserver):
         within_ms = HEAL_WITHIN_MS + fault.rule.point.ms
         with trio.CancelScope(shield=True, deadline=trio.current_time() + within_ms / 1000):
             await self._ask(verbs.heal(faults=[fault.id]))
-            strikes = await self._ask(verbs.strikes(rule=fault.id, at_least=fault.struck, within_ms=within_ms))
-            fault.faults = tuple(Fault.of(raw, raw["seq"]) for raw in strikes["faults"])
+            reply = await self._ask(verbs.strikes(rule=fault.id, at_least=fault.struck, within_ms=within_ms))
+            fault.faults = tuple(Fault.of(raw, raw["seq"]) for raw in reply["faults"])
 
     def _lasting(self, verb: str, target: int | str, **args: Any) -> FaultBlock:
         return FaultBlock(partial(self.begin, verb, target, **args), self.end, verb)
@@ -304,7 +304,7 @@ class Cluster(ClusterObserver):
         Returns:
             One result for each restarted process.
         """
-        found = await self._do(
+        reply = await self._do(
             verbs.restart(
                 targets=[await self._choose(target)],
                 rolling=rolling,
@@ -314,7 +314,7 @@ class Cluster(ClusterObserver):
                 new_port=new_port or None,
             )
         )
-        done = tuple(Restarted.of(raw, found) for raw in found.get("restarted", ()))
+        done = tuple(Restarted.of(raw, reply) for raw in reply.get("restarted", ()))
         for restart in done:
             for metric, ms in (("rejoin_ms", restart.registered_ms), ("in_sync_ms", restart.in_sync_ms)):
                 if ms is not None:
@@ -430,8 +430,7 @@ class Cluster(ClusterObserver):
                     since=over["seq"], within_ms=within_ms, waited_for="the records to be read back",
                 )  # fmt: skip
         except NotInTime as late:
-            raw = await self.timeline(fault.id)
-            raise NotRecovered(str(late), raw) from None
+            raise NotRecovered(str(late), await self.timeline(fault.id)) from None
         recovery = Recovery.of(await self.timeline(fault.id))
         await self.refresh()
         return recovery
@@ -631,11 +630,11 @@ class Cluster(ClusterObserver):
                 two brokers led a partition in the same epoch.
             ClusterError: If no load is running.
         """
-        found = await self._ask(verbs.check())
+        checked = await self._ask(verbs.check())
         view, events = await self.refresh(), cast("list[event_types.Event]", await self.events(since=0))
-        problems = await trio.to_thread.run_sync(problems_of, found, view.status, events)
+        problems = await trio.to_thread.run_sync(problems_of, checked, view.status, events)
         assert not problems, shown(problems)
-        return Checked(found["acked"], found["lost"], found["duplicates"], found["unavailable_ms"], found)
+        return Checked(checked["acked"], checked["lost"], checked["duplicates"], checked["unavailable_ms"], checked)
 
     async def last_check(self, since_ns: int, *, within_ms: float) -> RecordsChecked:
         """Wait until the prober has no pending writes and has read back its records. Unlike `check`, assert nothing.
@@ -670,9 +669,9 @@ class Cluster(ClusterObserver):
     async def _do(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
         """Send a request that changes the cluster, then refresh the view. Later waits ignore earlier events."""
         self._since = await self.now()
-        found = await self._ask(call)
+        reply = await self._ask(call)
         await self.refresh()
-        return found
+        return reply
 
     async def _do_together(self, calls: Iterable[verbs.Call[Any]]) -> None:
         """Send several requests at once as `_do` does, and refresh the view once."""
@@ -691,8 +690,8 @@ class Cluster(ClusterObserver):
 
     async def _inject(self, call: verbs.Call[FaultsReply]) -> tuple[Fault, ...]:
         self._since = await self.now()
-        found = await self._ask(call)
-        return tuple(Fault.of(raw, self._since) for raw in found["faults"])
+        reply = await self._ask(call)
+        return tuple(Fault.of(raw, self._since) for raw in reply["faults"])
 
     async def _choose(self, target: int | str) -> int | str:
         _check_is_no_fault(target)
@@ -730,8 +729,8 @@ class Config:
 
     async def get(self, scope: str = "cluster") -> dict[str, str]:
         """Return the settings that are explicitly set in `scope`, without defaults and inherited values."""
-        found = await self._cluster._ask(verbs.config_get(scope=scope))
-        return dict(found.get("config") or {})
+        reply = await self._cluster._ask(verbs.config_get(scope=scope))
+        return dict(reply.get("config") or {})
 
     async def in_force(self, scope: str, name: str) -> str:
         """Return the effective value of a setting in `scope`, which may be inherited or the default."""
@@ -749,15 +748,15 @@ class Config:
         cluster, stored = self._cluster, as_changes(settings)
         if cluster._journal is not None:
             cluster._journal.note_settings(scope, stored, await self.get(scope))
-        found = await cluster._do(
+        reply = await cluster._do(
             verbs.config_set(scope=scope, settings=stored, check=False, within_ms=cluster._timeout_ms(within))
         )
         if scope == "cluster" and stored.keys() & SIZE_OF_OFFSETS_TOPIC:
             await cluster._offsets_topic_sized()
-        applied = {int(applied["broker"]): float(applied["delay_ms"]) for applied in found.get("applied", ())}
+        applied = {int(applied["broker"]): float(applied["delay_ms"]) for applied in reply.get("applied", ())}
         for delay_ms in applied.values():
             cluster._record("config_delay_ms", delay_ms, "")
-        return ConfigChange(scope, applied, tuple(found.get("rejected", ())), found.get("warning", ""))
+        return ConfigChange(scope, applied, tuple(reply.get("rejected", ())), reply.get("warning", ""))
 
 
 class _SupervisedResources:

@@ -15,14 +15,14 @@ from brokerdemo.plurals import plural
 SHOWN_MAX = 5
 
 
-def problems_of(found: RecordsChecked, status: Status, events: Iterable[BaseEvent]) -> list[str]:
-    """Return a message for each violated invariant. `found` is the prober's `records_checked` event."""
-    problems = [*found.get("problems", ()), *leaders_of_one_epoch(events)]
-    if found["unreadable"]:
-        problems.append(f"{plural(found['unreadable'], 'acknowledged record')} cannot be read")
+def problems_of(checked: RecordsChecked, status: Status, events: Iterable[BaseEvent]) -> list[str]:
+    """Return a message for each violated invariant. `checked` is the prober's `records_checked` event."""
+    problems = [*checked.get("problems", ()), *leaders_of_one_epoch(events)]
+    if checked["unreadable"]:
+        problems.append(f"{plural(checked['unreadable'], 'acknowledged record')} cannot be read")
     rows = {row["id"]: row for row in status["brokers"]}
-    (topic,) = (topic for topic in (*status["topics"], *status["internal_topics"]) if topic["name"] == found["topic"])
-    for row, end_offset in zip(topic["partitions"], found["end_offsets"], strict=True):
+    (topic,) = (topic for topic in (*status["topics"], *status["internal_topics"]) if topic["name"] == checked["topic"])
+    for row, end_offset in zip(topic["partitions"], checked["end_offsets"], strict=True):
         name = f"{topic['name']}-{row['partition']}"
         logs = {b: Path(data_dir) / name for b in row["isr"] if (data_dir := rows[b].get("data_dir"))}
         if logs:  # an external cluster does not expose its log directories
@@ -33,7 +33,7 @@ def problems_of(found: RecordsChecked, status: Status, events: Iterable[BaseEven
 def leaders_of_one_epoch(events: Iterable[BaseEvent]) -> list[str]:
     """Return a message for each leader epoch in which two different brokers led the same partition."""
     leaders: dict[str, dict[tuple[int, int], int]] = {}  # by topic, then by partition and leader epoch
-    found = []
+    problems = []
     for event in events:
         if is_a(event, TopicDeleted):
             # A recreated topic starts again at epoch 0.
@@ -42,8 +42,8 @@ def leaders_of_one_epoch(events: Iterable[BaseEvent]) -> list[str]:
             topic, partition, epoch = event["topic"], event["partition"], event["leader_epoch"]
             first = leaders.setdefault(topic, {}).setdefault((partition, epoch), event["broker"])
             if first != event["broker"]:
-                found.append(f"{topic}/{partition}: brokers {first} and {event['broker']} both led at epoch {epoch}")
-    return found
+                problems.append(f"{topic}/{partition}: brokers {first} and {event['broker']} both led at epoch {epoch}")
+    return problems
 
 
 def differing_replicas(logs: Mapping[int, Path], end_offset: int) -> list[str]:
@@ -54,8 +54,8 @@ def differing_replicas(logs: Mapping[int, Path], end_offset: int) -> list[str]:
     replicas have: segment boundaries may differ, and retention may have deleted more on one broker.
     """
     batches = {broker: _batches(directory) for broker, directory in logs.items()}
-    start = max((min(found, default=end_offset) for found in batches.values()), default=end_offset)
-    relevant = {b: {o: data for o, data in found.items() if start <= o < end_offset} for b, found in batches.items()}
+    start = max((min(hashes, default=end_offset) for hashes in batches.values()), default=end_offset)
+    relevant = {b: {o: data for o, data in hashes.items() if start <= o < end_offset} for b, hashes in batches.items()}
     first, *others = sorted(relevant)
     problems = []
     for other in others:
@@ -69,15 +69,15 @@ def differing_replicas(logs: Mapping[int, Path], end_offset: int) -> list[str]:
 
 def _batches(directory: Path) -> dict[int, int]:
     """Return a hash of each record batch in a log directory, keyed by base offset."""
-    found = {}
+    hashes = {}
     for segment in sorted(directory.glob("*.log")):
         try:
             data = segment.read_bytes()
         except FileNotFoundError:
             continue  # retention has just deleted it
         for header, batch in record_batch.batches(data):
-            found[header.base_offset] = hash(bytes(batch))
-    return found
+            hashes[header.base_offset] = hash(bytes(batch))
+    return hashes
 
 
 def shown(problems: Sequence[str]) -> str:

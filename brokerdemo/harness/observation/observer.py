@@ -97,9 +97,9 @@ class ClusterObserver:
         Raises:
             AssertionError: If there is currently no controller.
         """
-        found = self.view.controller
-        assert found is not None, "there is no controller now: await cluster.steady() first"
-        return found
+        controller = self.view.controller
+        assert controller is not None, "there is no controller now: await cluster.steady() first"
+        return controller
 
     @property
     def controller_epoch(self) -> int:
@@ -228,10 +228,10 @@ class ClusterObserver:
             since: Return only events after this sequence number. By default, return the events since the last call
                 that changed the cluster, such as `kill`.
         """
-        found: list[Event] = []
+        events: list[Event] = []
         start = self._since if since is None else since
-        await self._client.call(verbs.events(since=start), lambda answer: found.append(answer["event"]))
-        return found
+        await self._client.call(verbs.events(since=start), lambda answer: events.append(answer["event"]))
+        return events
 
     async def now(self) -> int:
         """Return the sequence number of the latest event, for use as `since`."""
