@@ -199,15 +199,6 @@ class AdminClient:
         """Return the last failure of the innermost call that has been running for longer than this, if any."""
         return [wait.why for wait in self._waits if trio.current_time() > wait.since_s + longer_than_s][-1:]
 
-    async def _patiently(self, attempt: Callable[[], Awaitable[T]], answer_within_s: float = ANSWER_WITHIN_S) -> T:
-        """Retry as `_retrying` does, and also if `attempt` loses its connection or takes too long."""
-
-        async def limited() -> T:
-            with _expecting_response(NO_BROKER, answer_within_s):
-                return await attempt()
-
-        return await self._retrying(limited)
-
     async def _retrying(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Await `attempt`, retrying for up to `PATIENCE_S` after `_NoResponseError` and retriable errors."""
         self._waits.append(wait := _Wait(trio.current_time()))
@@ -278,10 +269,14 @@ class AdminClient:
 
         return await self._retrying(ask)
 
+    async def _ask_any(self, api: Api[Any, T], request: object) -> T:
+        """Return the first response from any broker. Raise `_NoResponseError` if none responds in time."""
+        with _expecting_response(NO_BROKER):
+            return await self._connections.ask_any(api, request)
+
     async def _brokers(self) -> MetadataResponse:
         """Return a Metadata response without topics, and learn the brokers' addresses from it."""
-        with _expecting_response(NO_BROKER):
-            metadata = await self._connections.ask_any(METADATA, MetadataRequest(topics=[]))
+        metadata = await self._ask_any(METADATA, MetadataRequest(topics=[]))
         self._connections.learn(metadata)
         return metadata
 
@@ -292,11 +287,10 @@ class AdminClient:
         return await self._retrying(self._cluster)
 
     async def _cluster(self) -> tuple[MetadataResponse, dict[PartitionKey, MetadataResponsePartition]]:
-        with _expecting_response(NO_BROKER):
-            found = await self._connections.metadata(None)
-        return found, {(str(t.name), p.partition_index): p for t in found.topics for p in t.partitions}
+        metadata = await self._metadata_of(None)
+        return metadata, {(str(t.name), p.partition_index): p for t in metadata.topics for p in t.partitions}
 
-    async def _metadata_of(self, topic: str) -> MetadataResponse:
+    async def _metadata_of(self, topic: str | None) -> MetadataResponse:
         with _expecting_response(NO_BROKER):
             return await self._connections.metadata(topic)
 
@@ -585,8 +579,8 @@ class AdminClient:
     async def find_coordinator(self, name: str, key_type: int) -> int:
         """Return the id of the broker that coordinates a group or a transactional id."""
         asked = FindCoordinatorRequest(key=name, key_type=key_type, coordinator_keys=[name])
-        found: Any = await self._patiently(lambda: self._connections.ask_any(FIND_COORDINATOR, asked))
-        (coordinator,) = found.coordinators or [found]
+        response: Any = await self._retrying(partial(self._ask_any, FIND_COORDINATOR, asked))
+        (coordinator,) = response.coordinators or [response]
         _check(coordinator.error_code, coordinator.error_message)
         self._connections.learn_address(coordinator.node_id, (coordinator.host, coordinator.port))
         return int(coordinator.node_id)
