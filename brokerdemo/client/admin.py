@@ -602,21 +602,16 @@ class AdminClient:
                     knows_it = bool(await _describe(coordinator, name) or await _of_other_type(coordinator, name))
                 return broker if knows_it else None
 
-            found = await self._retrying(ask)
-            if found is not None:
-                return found
+            if (group_coordinator := await self._retrying(ask)) is not None:
+                return group_coordinator
         if TRANSACTIONS_TOPIC in topics:
             broker = await self.find_coordinator(name, TRANSACTION)
             asked = DescribeTransactionsRequest(transactional_ids=[name])
-            answer = await self._answer_of(broker, DESCRIBE_TRANSACTIONS, asked)
-            if answer is None or answer.transaction_states[0].error_code != ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
-                return broker
-        return None
-
-    async def _answer_of(self, broker: int, api: Api[Any, Any], request: object) -> Any:
-        """Send a request to one broker and return its response, or None if there is none within `SOON_S`."""
-        with trio.move_on_after(SOON_S), suppress(ConnectionEnded):
-            return await (await self._connections.to_broker(broker)).request(api, request)
+            with trio.move_on_after(SOON_S), suppress(ConnectionEnded):
+                response = await (await self._connections.to_broker(broker)).request(DESCRIBE_TRANSACTIONS, asked)
+                if response.transaction_states[0].error_code == ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
+                    return None
+            return broker
         return None
 
     async def group(self, name: str) -> GroupDescription:

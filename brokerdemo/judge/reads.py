@@ -237,10 +237,6 @@ class Reads:
         index = bisect_right(self._written[partition], offset, key=lambda batch: batch.base_offset)
         return self._written[partition][index - 1].acked_ns if index else 0
 
-    def first_written(self, partition: TopicPartition) -> int | None:
-        """Return the offset of the first batch that was acknowledged since the history began."""
-        return self.first_written_after(partition, 0)
-
     def first_written_after(self, partition: TopicPartition, t_ns: int) -> int | None:
         """Return the offset of the first batch that was acknowledged after this time."""
         # The list is sorted by offset. This relies on a leader acknowledging its batches in that order.
@@ -349,7 +345,7 @@ class Reads:
         """
         self.out_of_range.setdefault(fetched.topic_partition, fetched.offset)
         cursor = self._cursor(entry, fetched.topic_partition, fetched.offset)
-        first = self.first_written(fetched.topic_partition)
+        first = self.first_written_after(fetched.topic_partition, 0)
         # If nothing has been written yet, the fetch after `auto.offset.reset` sets the start. The fetch offset is above
         # `first` if the consumer wanted to begin at a later record, so it is not responsible for those before that.
         if cursor.start is None and first is not None:
