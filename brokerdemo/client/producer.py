@@ -227,6 +227,7 @@ class Producer:
         elif error in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) and batch.count > 1:
             self._split(partition, batch)
         elif not error.retriable:
+            assert response is not None, "a lost connection is retriable"
             # Start a new sequence under a new producer id.
             where = self._where(partition, attempt)
             failure: WriteFailed = {"event": "write_failed", **where, "error": error.name, "records": batch.count}
@@ -326,10 +327,8 @@ class Producer:
         return Batch(partition.number, data, record_batch.read_header(data).crc, len(records), since_ns)
 
 
-def _rejection(event: "WriteFailed", response: PartitionProduceResponse | None, now_ns: int) -> Report:
+def _rejection(event: "WriteFailed", response: PartitionProduceResponse, now_ns: int) -> Report:
     """Return the report of a rejected batch, with its first invalid record if the broker has named any."""
-    if response is None:
-        return Report(event, now_ns)
     invalid = [rejected for rejected in response.record_errors if 0 <= rejected.batch_index < event["records"]]
     if not invalid:
         return Report(event, now_ns, response.error_message)

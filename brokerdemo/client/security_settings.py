@@ -134,7 +134,6 @@ def _choose_checks(context: ssl.SSLContext, settings: Settings) -> None:
 
 
 def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
-    trusted, key = "", ""
     for key in ("ssl.truststore.certificates", "ssl.ca.pem"):
         if settings.get(key):
             trusted = _pem(settings[key])

@@ -58,7 +58,6 @@ def explain_expiry(comparison: Comparison, history: ProgramHistory, downtime: Do
 def _first_fetched_ns(record: TopicRecord, history: ProgramHistory) -> int | None:
     """Return when a Fetch response first contained a record, or None if none has."""
     for entry in history.requests:
-        # The `key` of a fetched range is its topic and partition, which are also the first two fields of a record.
         fetches = (fetch for fetch in entry.fetched if fetch.topic_partition == record.topic_partition)
         if any(fetch.offset <= record.offset < fetch.next_offset for fetch in fetches):
             return entry.t_ns
