@@ -255,7 +255,9 @@ class Connections:
         connection = self._open.get(address)
         if connection is None or connection.ended:
             return 2
-        return 3 if connection.hangs or connection.awaits(METADATA) else int(connection.is_busy)
+        if connection.hangs or connection.awaits(METADATA):
+            return 3
+        return 1 if connection.is_busy else 0
 
     async def _to_unasked(self) -> Connection:
         """Return a connection with no Metadata request in flight, preferring one that is open and responsive."""

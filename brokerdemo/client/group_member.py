@@ -9,6 +9,7 @@ Kafka counterpart: ConsumerCoordinator, RangeAssignor.
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from itertools import pairwise
 from typing import Any
 
 import trio
@@ -345,8 +346,7 @@ class _RebalanceError(_RetryError):
 
 def ranges(partitions: int, members: int) -> Iterable[range]:
     """Yield a range of consecutive partitions for each member. The first members get any remainder."""
-    begin = 0
-    for number in range(members):
-        end = begin + partitions // members + (number < partitions % members)
+    share, remainder = divmod(partitions, members)
+    starts = [number * share + min(number, remainder) for number in range(members + 1)]
+    for begin, end in pairwise(starts):
         yield range(begin, end)
-        begin = end

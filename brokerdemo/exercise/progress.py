@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.plurals import plural
 from coordination.text_files import TextFileError, append_line, parse_json, read_text
 
 FILE = Path("progress.ndjson")
@@ -56,8 +57,9 @@ class Done:
     def state(self) -> str:
         if self.passed:
             return "passed"
-        tries = len(self.verdicts)
-        return f"{tries} {'try' if tries == 1 else 'tries'}" if tries else "begun" if self.lines else ""
+        if self.verdicts:
+            return plural(len(self.verdicts), "try", "tries")
+        return "begun" if self.lines else ""
 
 
 class ProgressFile:
