@@ -158,13 +158,13 @@ def test_reported_times_match_those_of_independent_clients(cause: Cause, brokers
         checked = brokers.check()
     assert checked.lost == 0
     since_ns = faults[0].raw["t_ns"]
-    found = [trio.run(brokers.aio.timeline, fault.id) for fault in faults]
+    reports = [trio.run(brokers.aio.timeline, fault.id) for fault in faults]
     waited_ms = judge.longest_wait_ms(since_ns)
-    told_ms = max(fault["unavailable_ms"] for fault in found)
+    told_ms = max(report["unavailable_ms"] for report in reports)
     assert told_ms == pytest.approx(waited_ms, abs=MARGIN_MS)
-    for fault, one in zip(found, faults, strict=True):
-        gone_ms = judge.gone_ms(one.target, fault["t_ns"])
-        detected_ms = fault["stages_ms"]["detected"]
+    for report, fault in zip(reports, faults, strict=True):
+        gone_ms = judge.gone_ms(fault.target, report["t_ns"])
+        detected_ms = report["stages_ms"]["detected"]
         assert (gone_ms is None) == (detected_ms is None)
         assert gone_ms == (None if detected_ms is None else pytest.approx(detected_ms, abs=MARGIN_MS))
 

@@ -89,7 +89,7 @@ def test_each_invariant_fails_the_check(found, events, second, problem, tmp_path
         "internal_topics": [],
     }
     problems = problems_of({"topic": "t", "unreadable": 0, "end_offsets": [2]} | found, status, events)
-    assert [problem in one for one in problems] == [True] * bool(problem)
+    assert [problem in description for description in problems] == [True] * bool(problem)
 
 
 @pytest.mark.brokers(n=1, topics={})
