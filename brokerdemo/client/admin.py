@@ -634,8 +634,8 @@ class AdminClient:
             )
             offsets = response.groups[0] if response.groups else response
             _check(offsets.error_code)
-            found = {(t.name, p.partition_index): p.committed_offset for t in offsets.topics for p in t.partitions}
-            return replace(group, offsets=found)
+            committed = {(t.name, p.partition_index): p.committed_offset for t in offsets.topics for p in t.partitions}
+            return replace(group, offsets=committed)
 
         return await self._ask_coordinator(name, ask)
 
@@ -748,9 +748,9 @@ async def _describe(coordinator: Connection, name: str) -> GroupDescription | No
                     m.member_id,
                     m.client_id,
                     m.client_host,
-                    _parts(m.assignment),
+                    _partitions_of(m.assignment),
                     m.member_epoch,
-                    _parts(m.target_assignment),
+                    _partitions_of(m.target_assignment),
                 )
                 for m in group.members
             ]
@@ -769,7 +769,7 @@ async def _describe(coordinator: Connection, name: str) -> GroupDescription | No
     return GroupDescription(classic.group_state, classic.protocol_data, members)
 
 
-def _parts(assignment: DescribedAssignment) -> list[PartitionKey]:
+def _partitions_of(assignment: DescribedAssignment) -> list[PartitionKey]:
     return [(topic.topic_name, number) for topic in assignment.topic_partitions for number in topic.partitions]
 
 

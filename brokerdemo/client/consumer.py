@@ -111,7 +111,7 @@ class _Partition:
     """The offset at which reading stops, if the consumer was created with `to_end`."""
     asks: list[int] = field(default_factory=list)
     """The timestamps to look up before the first fetch. Each needs a ListOffsets request of its own."""
-    found: dict[int, int] = field(default_factory=dict)
+    listed_offsets: dict[int, int] = field(default_factory=dict)
     old_offset: int | None = None
     """The position that reading had reached before the current offset lookup."""
     served_ns: int | None = None
@@ -184,8 +184,8 @@ class Consumer:
     @property
     def positions(self) -> dict[int, Position]:
         """The current position in each partition whose position is known."""
-        found = self._partitions.items()
-        return {n: Position(p.next_offset, p.last_epoch) for n, p in found if p.next_offset is not None}
+        partitions = self._partitions.values()
+        return {p.number: Position(p.next_offset, p.last_epoch) for p in partitions if p.next_offset is not None}
 
     def stalled(self, since_ns: int) -> list[int]:
         """Return the unfinished partitions that no leader has served since `since_ns`."""
@@ -218,7 +218,7 @@ class Consumer:
     def _begin_again(self, topic: MetadataResponseTopic) -> None:
         """Restart from the beginning, because the topic was deleted and recreated."""
         self._topic_ids.append(topic.topic_id)
-        numbers = [found.partition_index for found in topic.partitions] if self._whole else list(self._partitions)
+        numbers = [p.partition_index for p in topic.partitions] if self._whole else list(self._partitions)
         self._partitions = {}
         for number in numbers:
             self._add(number, Begin(Place.START))
@@ -242,15 +242,15 @@ class Consumer:
                 self._raise_if_lasting(answer.error_code)
                 continue
             partition.served_ns = now_ns
-            partition.found[partition.asks.pop(0)] = answer.offset
+            partition.listed_offsets[partition.asks.pop(0)] = answer.offset
             if not partition.asks:
-                partition.next_offset = _first_offset(partition.begin, partition.found)
-                if partition.next_offset == partition.found[EARLIEST]:
+                partition.next_offset = _first_offset(partition.begin, partition.listed_offsets)
+                if partition.next_offset == partition.listed_offsets[EARLIEST]:
                     partition.last_epoch = NO_LEADER_EPOCH  # the leader has no earlier record to compare
                 if partition.old_offset is not None and partition.old_offset != partition.next_offset:
                     self._resets.append(Reset(partition.number, partition.old_offset, partition.next_offset))
                 if self._to_end:
-                    partition.stop_offset = partition.found[LATEST]
+                    partition.stop_offset = partition.listed_offsets[LATEST]
 
     def fetched(self, asked: Fetch, response: FetchResponse | None, now_ns: int) -> Iterator[tuple[int, Record]]:
         """Process a Fetch response and yield (partition, record) for each new record. Pass None if it was lost.
@@ -389,14 +389,14 @@ class Consumer:
         return Fetch(broker, request)
 
 
-def _first_offset(begin: Begin, found: dict[int, int]) -> int:
-    first, end = found[EARLIEST], found[LATEST]
+def _first_offset(begin: Begin, listed_offsets: dict[int, int]) -> int:
+    first, end = listed_offsets[EARLIEST], listed_offsets[LATEST]
     match begin.place:
         case Place.START:
             return first
         case Place.END:
             return max(end - begin.number, first)
         case Place.TIMESTAMP:
-            return found[begin.number] if found[begin.number] >= 0 else end
+            return listed_offsets[begin.number] if listed_offsets[begin.number] >= 0 else end
         case Place.OFFSET:
             return min(max(begin.number, first), end)

@@ -163,10 +163,11 @@ class GroupMember:
     async def _find_coordinator(self) -> int:
         request = FindCoordinatorRequest(key=self._group, coordinator_keys=[self._group])
         response = await self._to_coordinator.ask_any(FIND_COORDINATOR, request)
-        found: Any = response.coordinators[0] if response.coordinators else response
-        self._check(found.error_code)
-        self._to_coordinator.learn_address(found.node_id, (found.host, found.port))  # it may have joined just now
-        return int(found.node_id)
+        coordinator: Any = response.coordinators[0] if response.coordinators else response
+        self._check(coordinator.error_code)
+        # The broker may have joined just now.
+        self._to_coordinator.learn_address(coordinator.node_id, (coordinator.host, coordinator.port))
+        return int(coordinator.node_id)
 
     async def _watch_coordinator(self, broker: int, scope: trio.CancelScope) -> None:
         """Cancel `scope` when a silent coordinator has been replaced. A JoinGroup would wait a minute for it."""
@@ -280,10 +281,10 @@ class GroupMember:
         groups = [OffsetFetchRequestGroup(group_id=self._group, topics=topics)]
         request = OffsetFetchRequest(group_id=self._group, topics=topics, groups=groups, require_stable=True)
         response = await coordinator.request(OFFSET_FETCH, request, timeout_s=ANSWER_WITHIN_S)
-        found: Any = response.groups[0] if response.groups else response
-        self._check(found.error_code)
+        offsets: Any = response.groups[0] if response.groups else response
+        self._check(offsets.error_code)
         committed: Positions = {}
-        for result in (partition for topic in found.topics for partition in topic.partitions):
+        for result in (partition for topic in offsets.topics for partition in topic.partitions):
             self._check(result.error_code)
             if result.committed_offset >= 0:
                 committed[topic_id, result.partition_index] = Position(

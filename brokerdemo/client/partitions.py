@@ -29,15 +29,15 @@ class AskMetadata:
 
 def topic_in(response: MetadataResponse, name: str) -> MetadataResponseTopic:
     """Return the named topic from a Metadata response, or a topic without partitions if it is missing."""
-    found = (described for described in response.topics if described.name == name)
-    return next(found, MetadataResponseTopic(name=name, partitions=[]))
+    named = (described for described in response.topics if described.name == name)
+    return next(named, MetadataResponseTopic(name=name, partitions=[]))
 
 
 def leaders_of(topic: MetadataResponseTopic) -> Iterator[tuple[int, Leader]]:
     """Yield (partition, leader) for each partition that has a leader."""
-    for found in topic.partitions:
-        if found.leader_id >= 0:
-            yield found.partition_index, Leader(found.leader_id, found.leader_epoch)
+    for partition in topic.partitions:
+        if partition.leader_id >= 0:
+            yield partition.partition_index, Leader(partition.leader_id, partition.leader_epoch)
 
 
 _SEED = 0x9747B28C

@@ -113,7 +113,7 @@ def check(
     try:
         values = trio.run(_check_module(exercise).check, trial) or {}
     except BaseException as error:
-        match _first(error):
+        match _first_failure(error):
             case Failed() as failed:
                 pass
             case NotInTime() as late:
@@ -138,7 +138,7 @@ def _connected(cluster: str, rng: random.Random) -> Cluster:
     return Cluster(AsyncControlClient(state_dir.layout(cluster).socket_path), rng=rng)
 
 
-def _first(error: BaseException) -> BaseException:
+def _first_failure(error: BaseException) -> BaseException:
     """Return the first leaf exception of a group, preferring a `Failed`, or `error` itself if it is not a group."""
     errors = leaves(error)
     return next((leaf for leaf in errors if isinstance(leaf, Failed)), errors[0])
@@ -187,10 +187,10 @@ def prove(exercise: Exercise, seeds: range, output: Path) -> Iterator[Proof]:
     """
     answers: list[tuple[Path, tuple[str, ...]]] = [(exercise.start or Path(os.devnull), ())]
     for path in exercise.wrong:
-        found = re.match(r"# (\w+(?:, \w+)*): ", read(path))
-        if not found:
+        heading = re.match(r"# (\w+(?:, \w+)*): ", read(path))
+        if not heading:
             raise exercise.error("the first line must look like `# verdict: why it is wrong`", f"wrong/{path.name}")
-        answers.append((path, tuple(found[1].split(", "))))
+        answers.append((path, tuple(heading[1].split(", "))))
     for path, expected in [*answers, *((path, (PASSED,)) for path in (*exercise.right, exercise.solution))]:
         for seed in seeds:
             with _prepared(exercise, seed, path, output) as cluster:

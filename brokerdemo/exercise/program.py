@@ -111,14 +111,14 @@ def load_with(clocks: ModuleType, file: Path) -> ModuleType:
 
 def function_of(program: ModuleType, name: str, *, is_async: bool = True) -> Callable[..., Any]:
     """Return the student's function called `name`. Raise `Unfinished` if the file does not define it."""
-    found = getattr(program, name, None)
-    if found is None:
+    function = getattr(program, name, None)
+    if function is None:
         raise Unfinished(f"{os.path.basename(str(program.__file__))} has no function `{name}`")
     if not is_async:
-        return found  # type: ignore[no-any-return]
+        return function  # type: ignore[no-any-return]
 
     async def call(*args: Any) -> Any:
-        result = found(*args)
+        result = function(*args)
         if not inspect.isawaitable(result):
             raise Unfinished(f"the function `{name}` has to begin with `async def`")
         return await result

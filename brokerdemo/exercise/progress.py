@@ -121,8 +121,8 @@ def class_report(students: Sequence[ProgressFile]) -> Iterator[tuple[str, int, i
         )
         failures = Counter(verdict for exercise in done for verdict in exercise.failures)
         passed, tries = sum(exercise.passed for exercise in done), f"{failures.total() / len(done):.1f} each"
-        yield name, len(done), passed, tries, _first(failures), _first(wrong)
+        yield name, len(done), passed, tries, _most_frequent(failures), _most_frequent(wrong)
 
 
-def _first(counts: Counter[str]) -> str:
+def _most_frequent(counts: Counter[str]) -> str:
     return next((f"{text} ({times})" for text, times in counts.most_common(1)), "")

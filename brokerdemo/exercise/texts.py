@@ -171,12 +171,12 @@ class Failed(Exception):
 
 def exercises() -> list[Exercise]:
     """Return all exercises, sorted by number. A folder in ./exercises overrides a built-in one of the same name."""
-    room = Path(__file__).resolve().parent
-    found: dict[str, Exercise] = {}
-    for place in (Path.cwd() / "exercises", room.parent.parent / "exercises", room / "exercises"):
+    package = Path(__file__).resolve().parent
+    by_name: dict[str, Exercise] = {}
+    for place in (Path.cwd() / "exercises", package.parent.parent / "exercises", package / "exercises"):
         for text in sorted(place.glob("[0-9]*_*/exercise.md")):
-            found.setdefault(text.parent.name, Exercise(text.parent))
-    return sorted(found.values(), key=lambda exercise: exercise.number)
+            by_name.setdefault(text.parent.name, Exercise(text.parent))
+    return sorted(by_name.values(), key=lambda exercise: exercise.number)
 
 
 def find(word: str) -> Exercise:

@@ -117,7 +117,7 @@ class Reading:
         self._seen: set[tuple[int, int, int]] = set()
         self._newest: dict[tuple[int, int], int] = {}
         self._unacked: dict[int, int] = {}
-        self._verdict = CheckResult()
+        self._result = CheckResult()
 
     @property
     def complete(self) -> bool:
@@ -125,11 +125,11 @@ class Reading:
 
     def add(self, header: BatchHeader) -> None:
         """Check the next batch of the log. Batches outside the range of this pass are ignored."""
-        offset, verdict, name = header.base_offset, self._verdict, self._history.name
+        offset, result, name = header.base_offset, self._result, self._history.name
         if header.last_offset < self.next_offset or offset >= self.end_offset:
             return
         if offset != self.next_offset:
-            verdict.note(f"{name}: the batch after offset {self.next_offset - 1} begins at {offset}")
+            result.note(f"{name}: the batch after offset {self.next_offset - 1} begins at {offset}")
         self.next_offset = header.last_offset + 1
         self._find(offset, header)
         # Batches from non-idempotent producers and transaction markers have no sequence number.
@@ -139,64 +139,63 @@ class Reading:
     def _compare(self, offset: int, header: BatchHeader) -> None:
         """Detect a duplicated or reordered batch from its producer's earlier sequence numbers."""
         producer, sequence = (header.producer_id, header.producer_epoch), header.base_sequence
-        newest, is_news = self._newest.get(producer, -1), offset not in self._history._reported
-        name, verdict = self._history.name, self._verdict
-        if (*producer, sequence) in self._seen:
-            if is_news:
-                verdict.duplicates += header.record_count
-                verdict.note(f"{name}: offset {offset} repeats the batch with sequence number {sequence}")
-            self._history._reported.add(offset)
-        elif sequence < newest:
-            if is_news:
-                verdict.reordered += header.record_count
-                verdict.note(f"{name}: offset {offset} has sequence number {sequence}, after {newest}")
-            self._history._reported.add(offset)
+        newest, reported = self._newest.get(producer, -1), self._history._reported
+        name, result = self._history.name, self._result
+        if offset not in reported:
+            if (*producer, sequence) in self._seen:
+                result.duplicates += header.record_count
+                result.note(f"{name}: offset {offset} repeats the batch with sequence number {sequence}")
+                reported.add(offset)
+            elif sequence < newest:
+                result.reordered += header.record_count
+                result.note(f"{name}: offset {offset} has sequence number {sequence}, after {newest}")
+                reported.add(offset)
         self._seen.add((*producer, sequence))
         self._newest[producer] = max(newest, sequence)
 
     def _find(self, offset: int, header: BatchHeader) -> None:
         offsets, checksums = self._history._offsets, self._history._checksums
         while self._at < len(offsets) and offsets[self._at] < offset:
-            self._lose("the log goes on after it")
-        found = False
+            self._lose(self._at, "the log goes on after it")
+        is_acked = False
         # After a loss of data, two different batches may have been acknowledged at the same offset.
         while self._at < len(offsets) and offsets[self._at] == offset:
             if checksums[self._at] == header.crc:
-                found = True
+                is_acked = True
                 self._at += 1
             else:
-                self._lose("another batch stands there")
+                self._lose(self._at, "another batch stands there")
         while self._at < len(offsets) and offsets[self._at] <= header.last_offset:
-            self._lose("another batch covers it")
-        if not found:
+            self._lose(self._at, "another batch covers it")
+        if not is_acked:
             before = self._history._seen_unacked.get(offset)
             if before is not None and before != header.crc:
-                self._verdict.changed += header.record_count
-                self._verdict.note(f"{self._history.name}: offset {offset} held another batch when it was last read")
+                self._result.changed += header.record_count
+                self._result.note(f"{self._history.name}: offset {offset} held another batch when it was last read")
             self._unacked[offset] = header.crc
 
-    def _lose(self, why: str, at: int | None = None) -> None:
-        history, at = self._history, self._at if at is None else at
+    def _lose(self, at: int, why: str) -> None:
+        history = self._history
         offset, count = history._offsets[at], history._counts[at]
-        self._verdict.lost += count
-        self._verdict.acked += count
+        self._result.lost += count
+        self._result.acked += count
         records, are = plural(count, "acknowledged record"), noun_for(count, "is", "are")
-        self._verdict.note(f"{history.name}: {records} at offset {offset} {are} gone: {why}")
+        self._result.note(f"{history.name}: {records} at offset {offset} {are} gone: {why}")
         history._delete(at, at + 1)
 
     def finish(self) -> CheckResult:
         """Return the result of this pass. Lost records are then forgotten, so that they are counted only once."""
-        history, verdict = self._history, self._verdict
+        history, result = self._history, self._result
         history._is_being_read = False
         # Leave the batches that were acknowledged during this pass to the next pass.
         known = [at for at, acked_ns in enumerate(history._acked_ns) if acked_ns <= self._begun_ns]
         unread = [at for at in known if at >= self._at]
-        verdict.acked += sum(history._counts[at] for at in known)
+        result.acked += sum(history._counts[at] for at in known)
         if self.complete:
             history._seen_unacked = self._unacked
             for at in reversed(unread):
-                verdict.acked -= history._counts[at]
-                self._lose("the log ended before it later on", at)
+                result.acked -= history._counts[at]
+                self._lose(at, "the log ended before it later on")
         else:
-            verdict.unreadable = sum(history._counts[at] for at in unread)
-        return verdict
+            result.unreadable = sum(history._counts[at] for at in unread)
+        return result

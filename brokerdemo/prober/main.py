@@ -28,7 +28,7 @@ import math
 import os
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypedDict
@@ -41,7 +41,7 @@ from brokerdemo.client.event_loops import FETCH_BY_NAME, ProducerLoop
 from brokerdemo.client.producer import Report
 from brokerdemo.client.security_settings import Login
 from brokerdemo.kafka import record_batch
-from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
+from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.api.list_offsets import (
     EARLIEST,
     LIST_OFFSETS,
@@ -272,15 +272,15 @@ class Prober:
                 self._last = await read_back(self._producer, own_connections, within_s)
                 nursery.cancel_scope.cancel()
             if self._last.problems:
-                news = replace(self._last, acked=self._last.lost, unreadable=0)
-                self._findings.append((time.monotonic_ns(), news))
+                findings = replace(self._last, acked=self._last.lost, unreadable=0)
+                self._findings.append((time.monotonic_ns(), findings))
 
     def _emit_checked(self, since_ns: int, waits: _Waits, check_fields: _About) -> None:
         now_ns = time.monotonic_ns()
         total = CheckResult(acked=self._last.acked - self._last.lost, unreadable=self._last.unreadable)
-        for found_ns, news in self._findings:
+        for found_ns, findings in self._findings:
             if found_ns >= since_ns:
-                total.add(news)
+                total.add(findings)
         fields: RecordsChecked = {
             "event": "records_checked",
             "t_ns": now_ns,
@@ -310,18 +310,18 @@ async def read_back(producer: ScheduledProducer, connections: Connections, withi
     `connections` must not be shared with the producer, whose acknowledgements would queue behind the fetched data.
     Records that cannot be read within `within_s` count as unreadable.
     """
-    verdict = CheckResult()
+    result = CheckResult()
 
-    async def one(partition: int) -> None:
+    async def read_partition(partition: int) -> None:
         reader = _PartitionReader(producer, partition, connections)
         with trio.move_on_after(within_s):
             await reader.run()
-        verdict.add(reader.finish())
+        result.add(reader.finish())
 
     async with trio.open_nursery() as nursery:
         for partition in range(len(producer.histories)):
-            nursery.start_soon(one, partition)
-    return verdict
+            nursery.start_soon(read_partition, partition)
+    return result
 
 
 class _PartitionReader:
@@ -372,8 +372,7 @@ class _PartitionReader:
             topics=[FetchTopic(topic=self._producer.topic, partitions=[asked])],
         )
         response = await connection.request(FETCH, request, FETCH_BY_NAME)
-        partitions: Iterable[PartitionData] = (p for topic in response.responses for p in topic.partitions)
-        for partition in partitions:
+        for partition in (partition for topic in response.responses for partition in topic.partitions):
             if partition.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                 # Retention has deleted the offset, or the new leader's log is shorter: restart from the beginning.
                 self._reading = None

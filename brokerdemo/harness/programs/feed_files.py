@@ -87,8 +87,8 @@ def read_file(path: Path, key_delimiter: str) -> Contents:
 def _split(line: bytes, key_delimiter: str, path: Path, number: int | None) -> Template:
     if not key_delimiter:
         return None, line
-    key, found, value = line.partition(os.fsencode(key_delimiter))
-    if not found:
+    key, delimiter, value = line.partition(os.fsencode(key_delimiter))
+    if not delimiter:
         raise TextFileError(path, f"has no {key_delimiter!r} between a key and a value", number)
     return key, value
 
@@ -139,9 +139,9 @@ def _json_values(text: str, path: Path) -> Iterator[str]:
     parsable, decoder = _parsable(text), json.JSONDecoder()
 
     def spans(start: int, stop: int) -> Iterator[tuple[int, int]]:
-        while found := _JSON_VALUE_START.search(parsable, start, stop):
-            _, start = decoder.raw_decode(parsable, found.start())
-            yield found.start(), start
+        while match := _JSON_VALUE_START.search(parsable, start, stop):
+            _, start = decoder.raw_decode(parsable, match.start())
+            yield match.start(), start
 
     try:
         for start, end in spans(0, len(text)):

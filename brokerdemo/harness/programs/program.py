@@ -191,8 +191,8 @@ def _is_of_uvx(directory: str) -> bool:
 
 def uses_our_python(command: str) -> bool:
     """Return whether a command runs a bare `python` that only the temporary environment of uvx provides."""
-    found = (shutil.which(name, path=search_path()) for name in re.findall(r"(?<![\w/.-])python[\d.]*\b", command))
-    return any(path and _is_of_uvx(os.path.dirname(path)) for path in found)
+    paths = (shutil.which(name, path=search_path()) for name in re.findall(r"(?<![\w/.-])python[\d.]*\b", command))
+    return any(path and _is_of_uvx(os.path.dirname(path)) for path in paths)
 
 
 async def run_check(check: Program, within_s: float = CHECK_WITHIN_S, name: str = "the check") -> str:

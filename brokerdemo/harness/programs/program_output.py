@@ -22,13 +22,13 @@ _LOGGED_ERROR = re.compile(r"\b(ERROR|FATAL|SEVERE|CRITICAL)\b|level\W+(error|fa
 def error_lines(output: str, count: int) -> list[str]:
     """Return up to `count` lines: the last errors and then the last other lines, in order and without stack frames."""
     lines = _lines(output)
-    return [lines[index] for index in sorted(_telling(lines, count))]
+    return [lines[index] for index in sorted(_most_relevant(lines, count))]
 
 
 def excerpt(output: str, count: int) -> list[str]:
     """Return the lines of `error_lines` and the last stack trace, in order. `...` stands for omitted lines."""
     lines, shown, previous = _lines(output), [], None
-    for index in sorted({*_telling(lines, count), *_last_stack_trace(lines)}):
+    for index in sorted({*_most_relevant(lines, count), *_last_stack_trace(lines)}):
         if previous is not None and any(map(str.strip, lines[previous + 1 : index])):
             shown.append("...")
         shown.append(lines[index])
@@ -58,7 +58,7 @@ def _last_stack_trace(lines: Sequence[str]) -> list[int]:
     return []
 
 
-def _telling(lines: Sequence[str], count: int) -> list[int]:
+def _most_relevant(lines: Sequence[str], count: int) -> list[int]:
     latest_first = [index for index, line in enumerate(lines) if _ERROR.search(line) or not _FRAME.match(line)][::-1]
     latest_first = latest_first or [index for index, line in enumerate(lines) if line.strip()][::-1]
     errors = [index for index in latest_first if _ERROR.search(lines[index])]
