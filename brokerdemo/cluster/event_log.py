@@ -247,17 +247,13 @@ async def events(cluster: Recorded, request: Request) -> EventsReply:
     log = cluster.log
     # Without `since`, `follow` starts at the next event, and a plain request returns only the current `seq`.
     since = _since(cluster, request, log.last_seq)
-    if follow:
+    last_seq = log.last_seq
+    if follow or since < last_seq:
         async for record in log.follow(since):
             await request.send(b'{"event":' + record.line + b"}\n")
-    upto = log.last_seq
-    wanted = max(since + 1, log.first_seq)
-    if wanted <= upto:
-        async for record in log.follow(wanted - 1):
-            await request.send(b'{"event":' + record.line + b"}\n")
-            if record.event["seq"] >= upto:
+            if not follow and record.event["seq"] >= last_seq:
                 break
-    return {"last_seq": upto, "first_seq": log.first_seq}
+    return {"last_seq": last_seq, "first_seq": log.first_seq}
 
 
 async def timeline(cluster: Recorded, request: Request) -> FaultReport:
