@@ -272,22 +272,23 @@ class ZygoteClient:
     async def fork(self, kind: str, name: Target, options: dict[str, Any], fd: int, log: Path) -> Child:
         """Fork a child that runs `kind` with `options` and inherits `fd`. The caller closes its own copy of `fd`.
 
-        `name` is the child's key in the fault table. Raises ClusterError if the zygote has exited. Callers must shield
-        this call from cancellation, because the child exists as soon as the request is sent.
+        `name` is the child's key in the fault table. Raises ClusterError if the zygote has exited. The call is
+        shielded from cancellation, because the child exists as soon as the request is sent.
         """
         message = {"kind": kind, "name": name, "options": options, "log": os.fspath(log)}
         ack_table = self.ack_tables.fds_of(name) if isinstance(name, int) else []
-        async with self._forking:
-            try:
-                # The socket stays open until the zygote has it: macOS may shut down a socket that is only in flight.
-                with self.fault_table.open(name) as faults:
-                    # A request is far smaller than the socket's buffer, so this does not block.
-                    self._zygote.send(message, [fd, *ack_table, faults.fileno()])
-                    child = await self._next_forked.receive()
-            except (OSError, trio.EndOfChannel) as error:
-                raise ClusterError(
-                    Code.BUG, "no process can be started", "the zygote has ended", "brokerdemo down, then up"
-                ) from error
+        try:
+            with trio.CancelScope(shield=True):
+                async with self._forking:
+                    # The socket stays open until the zygote has it: macOS may shut down one that is only in flight.
+                    with self.fault_table.open(name) as faults:
+                        # A request is far smaller than the socket's buffer, so this does not block.
+                        self._zygote.send(message, [fd, *ack_table, faults.fileno()])
+                        child = await self._next_forked.receive()
+        except (OSError, trio.EndOfChannel) as error:
+            raise ClusterError(
+                Code.BUG, "no process can be started", "the zygote has ended", "brokerdemo down, then up"
+            ) from error
         self.fault_table.forked(name, lambda: child.alive and not child.stopped)
         return child
 

@@ -185,15 +185,13 @@ class CoordinationServer(Process):
         options = {"argv": self.argv()}
         ready_read, ready_write = os.pipe()
         try:
-            with trio.CancelScope(shield=True):  # never lose track of a forked child
-                self.child = child = await self._brokers.forks.fork(
-                    "coordination", self.name, options, ready_write, self._log
-                )
+            child = await self._brokers.forks.fork("coordination", self.name, options, ready_write, self._log)
         except ClusterError:
             os.close(ready_read)
             raise
         finally:
             os.close(ready_write)
+        self.child = child
         self._brokers.log.emit({"event": "process_started", "process": self.name, "pid": child.pid, "port": self.port})
         if self._brokers.stopping:
             child.send(signal.SIGKILL)  # `stop` may have run before the child existed

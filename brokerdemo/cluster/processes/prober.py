@@ -72,10 +72,8 @@ class ProberProcess(Process):
         options = {"topic": self.topic, "partitions": self.partitions, "brokers": addresses}
         options["rate_per_s"] = self.rate_per_s
         self.reached_per_s = None
-        with trio.CancelScope(shield=True):  # never lose track of a forked child
-            self.child, self._socket = child, channel = await self._brokers.forks.fork_with_socket(
-                "prober", "prober", options, self._log_file
-            )
+        child, channel = await self._brokers.forks.fork_with_socket("prober", "prober", options, self._log_file)
+        self.child, self._socket = child, channel
         self._brokers.log.emit({"event": "process_started", "process": "prober", "pid": child.pid})
         if self._brokers.stopping:
             child.send(signal.SIGKILL)
