@@ -6,6 +6,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from itertools import islice
@@ -100,15 +101,12 @@ def begin_at(option: str, text: str) -> Begin:
     if text.removeprefix("-").isdecimal():
         number = opt.whole(text.removeprefix("-"), option, 0, opt.INT64_MAX)
         return Begin(Place.END if text.startswith("-") else Place.OFFSET, number)
-    try:
+    with suppress(ValueError):
         return Begin(Place.TIMESTAMP, time.time_ns() // 1_000_000 - parse_ms(text))
-    except ValueError:
-        pass
-    try:
+    with suppress(ValueError):
         return Begin(Place.TIMESTAMP, int(datetime.fromisoformat(text).timestamp() * 1000))
-    except ValueError:
-        what = f"{option} {text!r}: expected beginning, end, an offset, -N, a time like 2026-01-31T12:00, or 10m"
-        raise opt.usage(what, opt.corrected(option, text, "10m")) from None
+    what = f"{option} {text!r}: expected beginning, end, an offset, -N, a time like 2026-01-31T12:00, or 10m"
+    raise opt.usage(what, opt.corrected(option, text, "10m"))
 
 
 class _Consumption:

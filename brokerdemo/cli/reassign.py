@@ -168,12 +168,10 @@ def _partitions_in(plan: object) -> dict[PartitionKey, list[int] | None]:
 
 
 def _entry(entry: object) -> tuple[PartitionKey, list[int]]:
-    try:
+    with suppress(ValueError):
         match entry:
             case {"topic": str(topic), "partition": partition, "replicas": [*replicas]}:
                 return (topic, _int32(partition)), [_int32(broker) for broker in replicas]
-    except ValueError:
-        pass
     example = '{"topic": "demo", "partition": 0, "replicas": [1, 2]}'
     raise ValueError(f"it has {json.dumps(entry)[:100]} where something like {example} belongs")
 

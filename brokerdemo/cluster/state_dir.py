@@ -21,7 +21,7 @@ import socket
 import stat
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -293,10 +293,8 @@ def recorded_events(place: StateDir) -> list[dict[str, Any]]:
         return []
     events = []
     for line in lines:
-        try:
+        with suppress(ValueError):  # an incomplete line: the supervisor is writing it, or was killed
             events.append(json.loads(line))
-        except ValueError:
-            continue  # an incomplete line: the supervisor is writing it, or was killed
     return events
 
 

@@ -12,6 +12,7 @@ import struct
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Any, TypeAlias, overload
 
 import trio
@@ -232,11 +233,9 @@ class ControlServer:
 async def _watch_client(stream: trio.SocketStream, watching: trio.CancelScope, request: trio.CancelScope) -> None:
     """Cancel the request when the client closes its connection. Bytes after the request are ignored."""
     with watching:
-        try:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             while await stream.receive_some(4096):
                 pass
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass
         request.cancel()
 
 

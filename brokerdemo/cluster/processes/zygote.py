@@ -23,6 +23,7 @@ import sys
 import time
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NoReturn
 
 from brokerdemo.cluster import state_dir
@@ -244,10 +245,8 @@ class _Zygote:
     def _end(self) -> int:
         """Kill and reap all children. They are not reaped yet, so their pids cannot have been reused."""
         for pid in self._children:
-            try:
+            with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-            except ProcessLookupError:
-                pass
         code = 0
         try:
             while True:
