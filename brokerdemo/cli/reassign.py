@@ -281,7 +281,10 @@ class _Progress:
         for where in moving.keys() & partitions.keys():
             self._absent |= _needed_and_absent(partitions[where], moving[where], live)
         absent = f"; {processes_are(self._absent)} not live" if self._absent else ""
-        self._report(f"{plural(len(moving), 'partition')} not yet in sync{absent}")
+        progress = f"{plural(len(moving), 'partition')} not yet in sync{absent}"
+        if progress != self._reported:
+            screen.say(f"  {progress}")
+            self._reported = progress
         return f"the replicas of {some(partition_name(*where) for where in sorted(moving))} to be in sync"
 
     def obstacle(self) -> Obstacle | None:
@@ -292,11 +295,6 @@ class _Progress:
         if down:
             return Obstacle(f"{processes_are(down)} needed, but not live", "brokerdemo status")
         return None
-
-    def _report(self, text: str) -> None:
-        if text != self._reported:
-            screen.say(f"  {text}")
-        self._reported = text
 
 
 def _needed_and_absent(
@@ -418,10 +416,9 @@ def elect(
 def _local_status() -> "Status | None":
     """Return the status of the selected cluster of this host, or None if there is none."""
     try:
-        status = opt.client().call(verbs.status())
+        return opt.client().call(verbs.status())
     except ClusterError:
         return None
-    return status
 
 
 def _report_lost_records(partitions: list[str], before: "Status | None") -> None:

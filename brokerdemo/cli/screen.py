@@ -212,9 +212,9 @@ def out(text: str = "") -> None:
     _print_wrapped(sys.stdout, text)
 
 
-def document(text: str, visible: Callable[[str], str] = visible_lines) -> None:
+def document(text: str) -> None:
     """Print multi-line text on stdout."""
-    _print(sys.stdout, text, visible)
+    _print(sys.stdout, text, visible_lines)
 
 
 def redraw(lines: Sequence[str]) -> None:
@@ -281,7 +281,7 @@ def paint_err(text: str, role: str) -> str:
 def emit(value: Mapping[str, Any], *, schema: str = "") -> None:
     """Print a JSON object on one line. If `schema` is given, it becomes the first field."""
     found = {"schema": schema, **value} if schema else value
-    document(json.dumps(found, separators=(",", ":"), ensure_ascii=not look().unicode), visible_line)
+    _print(sys.stdout, json.dumps(found, separators=(",", ":"), ensure_ascii=not look().unicode))
 
 
 def ids(found: Iterable[int]) -> str:

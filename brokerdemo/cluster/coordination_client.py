@@ -103,10 +103,9 @@ class CoordinationClient:
         while True:
             try:
                 await zk.new_session()
+                return
             except coordination.CoordinationError:
                 await trio.sleep(RETRY_AFTER_S)
-                continue
-            return
 
     async def session(self) -> coordination.Client:
         """Wait for the first connection and return the client. Raise ClusterError if it could not connect."""
@@ -337,7 +336,7 @@ class RemoteBrokers:
         """Run a `follow` task for each child of the znode `parent`, and cancel it when that child is deleted."""
         running: dict[str, trio.CancelScope] = {}
 
-        async def one(name: str, scope: trio.CancelScope) -> None:
+        async def follow_child(name: str, scope: trio.CancelScope) -> None:
             with scope:
                 await follow(zk, name)
 
@@ -348,7 +347,7 @@ class RemoteBrokers:
                     running.pop(gone).cancel()
                 for new in sorted(present - running.keys()):
                     running[new] = trio.CancelScope()
-                    nursery.start_soon(one, new, running[new])
+                    nursery.start_soon(follow_child, new, running[new])
 
     async def _topic(self, zk: coordination.Client, topic: str) -> None:
         async def partition(zk: coordination.Client, name: str) -> None:

@@ -16,6 +16,7 @@ from brokerdemo.errors import ClusterError, Code
 from coordination.ports import check_free
 
 _LISTEN = "0A"
+_TAIL_LINES = 3
 
 
 def start_time(pid: int) -> int | None:
@@ -74,13 +75,13 @@ def rss_bytes(pid: int) -> int | None:
         return None
 
 
-def log_tail(path: Path, lines: int = 3) -> str:
+def log_tail(path: Path) -> str:
     """Return the end of a log as one line for an error message, or "" if there is no log.
 
     A process prints its last error as plain text. JSON lines are used only if the log does not end with such text.
     """
     try:
-        tail = [line.strip() for line in path.read_text(errors="replace").strip().splitlines()[-lines:]]
+        tail = [line.strip() for line in path.read_text(errors="replace").strip().splitlines()[-_TAIL_LINES:]]
     except OSError:
         return ""
     return " / ".join([line for line in tail if not line.startswith("{")] or map(_readable, tail))

@@ -56,9 +56,9 @@ class ProberProcess(Process):
     @property
     def watching_per_s(self) -> float:
         """The prober's write rate during a fault; 0 if the prober is not running."""
-        if self.alive and self.reached_per_s is not None:
-            return self.reached_per_s
-        return max(self.rate_per_s, WATCHING_PER_S) if self.alive else 0
+        if not self.alive:
+            return 0
+        return max(self.rate_per_s, WATCHING_PER_S) if self.reached_per_s is None else self.reached_per_s
 
     async def start(self, topic: str, partitions: int, rate_per_s: float, nursery: Background) -> None:
         """Start the prober, replacing a running one. Raise ClusterError if the cluster is stopping or cannot fork."""

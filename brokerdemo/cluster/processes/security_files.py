@@ -44,10 +44,8 @@ def make(directory: Path, names: Sequence[str], options: UpOptions) -> None:
             try:
                 certificate = authority.issue_cert(*own)
             except ValueError:
-                what, why = (
-                    f"a certificate cannot have the name {names[-1]}",
-                    "only letters, digits, - and . are allowed",
-                )
+                what = f"a certificate cannot have the name {names[-1]}"
+                why = "only letters, digits, - and . are allowed"
                 raise ClusterError(Code.USAGE, what, why, "--advertise with another name or an IP address") from None
         _write(directory / CERTIFICATE, certificate.private_key_and_cert_chain_pem.bytes().decode())
         _write(directory / CA, authority.cert_pem.bytes().decode())

@@ -263,10 +263,8 @@ def _die_with_parent(parent: int) -> None:
         return
     import ctypes
 
-    libc = ctypes.CDLL(None)
-    libc.prctl(
-        _PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0
-    )  # if a sandbox refuses this, the process still exits when its channel closes, as on macOS
+    # If a sandbox refuses this, the process still exits when its channel closes, as on macOS.
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
     if os.getppid() != parent:
         os._exit(1)  # the zygote exited before the prctl call
 
