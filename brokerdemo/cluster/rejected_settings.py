@@ -65,13 +65,9 @@ class RejectedSettings:
 
     def now(self, unreadable: Container[str] | None) -> list[RejectedSetting]:
         """Return the current rejections. `unreadable` has the paths of the invalid znodes, or is None if unknown."""
-        current = [
-            event
-            for (_broker, znode), keys in self._by.items()
+        return [
+            {"broker": broker, "znode": znode, "key": event["key"], "value": event["value"], "reason": event["reason"]}
+            for (broker, znode), keys in self._by.items()
             for event in keys.values()
             if unreadable is None or znode.startswith(_SETTINGS) or znode == znodes.MASTER_EPOCH or znode in unreadable
-        ]
-        return [
-            {"broker": e["broker"], "znode": e["znode"], "key": e["key"], "value": e["value"], "reason": e["reason"]}
-            for e in current
         ]
