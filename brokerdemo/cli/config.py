@@ -136,12 +136,12 @@ def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
     left = max(len(line) for line in table) + 2
     paint = screen.look().paint
     lines = [paint(table[0], "dim")]
+    is_beside = width - left >= 36  # on a narrow terminal, the description goes below the row
+    indent = left if is_beside else 4
     for row, description in zip(table[1:], descriptions, strict=True):
-        # On a narrow terminal, the description goes below the row.
-        beside = width - left >= 36
-        does = textwrap.wrap(description, width - left if beside else width - 4)
-        lines += [row.ljust(left) + paint(does.pop(0), "dim")] if beside else [row]
-        lines += [" " * (left if beside else 4) + paint(line, "dim") for line in does]
+        does = [paint(line, "dim") for line in textwrap.wrap(description, width - indent)]
+        lines.append(row.ljust(left) + does.pop(0) if is_beside else row)
+        lines += [" " * indent + line for line in does]
     return lines
 
 

@@ -85,7 +85,7 @@ class EventPrinter:
             report["recovered"] or (kind_of(report).part and not report["detected_by"]) for report in reports
         )
         if is_recovered and fault not in self._said:
-            incident = kill.live_incident(self._client, reports[0]["fault"])
+            incident = kill.live_incident(self._client, fault)
             screen.out()
             kill.show_summary(reports, incident)
             screen.out()
@@ -97,7 +97,7 @@ class EventPrinter:
         fault = reports[0]["fault"]
         if fault not in self._said:
             return
-        for key, (text, role) in _final_results(reports, kill.live_incident(self._client, reports[0]["fault"])).items():
+        for key, (text, role) in _final_results(reports, kill.live_incident(self._client, fault)).items():
             if key not in self._said[fault]:
                 self._said[fault].add(key)
                 source = f"fault {fault}:" if self._is_terminal else f"{f'fault {fault}':<12} "
@@ -113,12 +113,13 @@ def _final_results(reports: list["FaultReport"], incident: "IncidentReport | Non
 
     results: dict[object, types.Statement] = {}
     for result in summary_of(reports, incident).results:
+        is_harm = isinstance(result, types.RecordsLost | types.PartitionsOut | types.ProducerGap | types.GroupsOut)
         if isinstance(result, types.Recovery | types.Replicated) and result.ms is not None:
             results[type(result), result.ms] = result
         elif isinstance(result, types.Probed) and not result.check.unreadable:
             results[result.check.lost, result.check.duplicates] = result
-        elif isinstance(result, types.RecordsLost | types.PartitionsOut | types.ProducerGap | types.GroupsOut):
-            results |= {} if getattr(result, "is_ongoing", False) else {result: result}
+        elif is_harm and not getattr(result, "is_ongoing", False):
+            results[result] = result
     return {key: (wording.say(result), role_of(result) or "good") for key, result in results.items()}
 
 

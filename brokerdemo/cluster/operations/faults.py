@@ -226,7 +226,8 @@ async def resume(context: ClusterContext, request: Request) -> ResumeReply:
         resumed.append(target)
         if isinstance(process, LocalBroker) and not process.registered:
             lost.append(process)
-            faults += [fault["fault"]] if fault is not None else []
+            if fault is not None:
+                faults.append(fault["fault"])
     fenced: dict[str, Reregistered] = {}
     result: ResumeReply = {"resumed": resumed, "faults": faults, "fenced": fenced}
     if not request.flag("wait", True):

@@ -67,7 +67,8 @@ class Child:
         except ProcessLookupError:
             return False
         self._signalled_ns = time.monotonic_ns()
-        self._is_stop_confirmed &= self.stopped
+        if not self.stopped:
+            self._is_stop_confirmed = False
         if signum == signal.SIGSTOP:
             self.stopped = True
         elif signum in (signal.SIGCONT, signal.SIGKILL):

@@ -58,8 +58,9 @@ class DemoClients:
                 await producer.stop(grace_s=0)
             self._acks = acks
             await self._fork(PRODUCER, ACKS[acks])
-            for _ in range(0 if self._consumers() else CONSUMERS_AT_FIRST):
-                await self._fork_consumer()
+            if not self._consumers():
+                for _ in range(CONSUMERS_AT_FIRST):
+                    await self._fork_consumer()
 
     async def add_consumer(self) -> None:
         """Start another member of the group. Raise ClusterError (CONFLICT) if it has enough."""
