@@ -275,7 +275,7 @@ def cleaning_up_first(note: str) -> Iterator[None]:
     def interrupt(signum: int, frame: object) -> None:
         signal.raise_signal(signal.SIGINT)
 
-    before = {each: signal.signal(each, interrupt) for each in signals.terminating()}
+    before = {number: signal.signal(number, interrupt) for number in signals.terminating()}
     before[signal.SIGINT] = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         yield

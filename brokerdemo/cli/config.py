@@ -82,38 +82,38 @@ def get(
     """
     if not key and _SETTING.fullmatch(scope):
         scope, key = "cluster", scope
-    found = ask(verbs.config_get(scope=scope, key=key or None), bootstrap, client_config)
+    reply = ask(verbs.config_get(scope=scope, key=key or None), bootstrap, client_config)
     if as_json:
-        screen.emit(found, schema="brokerdemo.settings/1")
+        screen.emit(reply, schema="brokerdemo.settings/1")
         return
-    settings = found.get("settings", ())  # missing in responses from the first release
+    settings = reply.get("settings", ())  # missing in responses from the first release
     if key:
-        screen.out(str(settings[0]["value"] if settings else found["config"][key]))
-        _warn_of_rejections(found)
+        screen.out(str(settings[0]["value"] if settings else reply["config"][key]))
+        _warn_of_rejections(reply)
         return
     if not settings:  # the supervisor of an external cluster lists only the settings that are set
-        screen.out("\n".join(f"{name}={value}" for name, value in found["config"].items()) or "nothing is set")
+        screen.out("\n".join(f"{name}={value}" for name, value in reply["config"].items()) or "nothing is set")
         return
     for line in table_of(settings, screen.look().width):
         screen.out(line)
-    _warn_of_rejections(found)
-    if unknown := sorted(found["config"].keys() - {setting["name"] for setting in settings}):
-        screen.warn(f"{found['znode']} also holds {', '.join(unknown)}, which the brokers do not recognize")
+    _warn_of_rejections(reply)
+    if unknown := sorted(reply["config"].keys() - {setting["name"] for setting in settings}):
+        screen.warn(f"{reply['znode']} also holds {', '.join(unknown)}, which the brokers do not recognize")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
 
 
-def _warn_of_rejections(found: "ConfigGetReply") -> None:
+def _warn_of_rejections(reply: "ConfigGetReply") -> None:
     """Say which values of a znode the brokers have rejected, and where they now use different ones."""
-    if "rejected" not in found:
+    if "rejected" not in reply:
         return
     from brokerdemo.observe.events import describe_rejection
     from brokerdemo.observe.fault_kinds import processes_name
     from brokerdemo.observe.statements.conditions import grouped  # slow to import
 
-    for text, brokers in grouped((describe_rejection(entry), entry["broker"]) for entry in found["rejected"]):
+    for text, brokers in grouped((describe_rejection(entry), entry["broker"]) for entry in reply["rejected"]):
         screen.warn(f"rejected by {processes_name(brokers)}: {text}")
     screen.say("  In place of a rejected value, a broker uses the last valid one until it restarts.")
-    for setting in found["settings"]:
+    for setting in reply["settings"]:
         by_broker = setting.get("by_broker", {})
         if by_value := grouped((value or "empty", int(broker)) for broker, value in by_broker.items()):
             values = (f"{value} on {processes_name(brokers)}" for value, brokers in by_value)
@@ -223,20 +223,20 @@ def _write(
     scope: str, wanted: Mapping[str, str | None], within: str, bootstrap: str, client_config: str, as_json: bool
 ) -> None:
     within_ms = opt.duration_ms(within, "--within")
-    found = ask(verbs.config_set(scope=scope, settings=dict(wanted), within_ms=within_ms), bootstrap, client_config)
-    found["settings"] = {name: text and without_secret(name, text) for name, text in found["settings"].items()}
+    reply = ask(verbs.config_set(scope=scope, settings=dict(wanted), within_ms=within_ms), bootstrap, client_config)
+    reply["settings"] = {name: text and without_secret(name, text) for name, text in reply["settings"].items()}
     if as_json:
-        screen.emit(found, schema="brokerdemo.config_set/1")
+        screen.emit(reply, schema="brokerdemo.config_set/1")
         return
     paint = screen.look().paint
-    written = (f"{name}={value}" if value is not None else f"{name} unset" for name, value in found["settings"].items())
-    screen.out(f"{found['znode']}  " + ("  ".join(written) or "is unchanged"))
-    for applied in sorted(found["applied"], key=lambda applied: float(applied["delay_ms"])):
+    written = (f"{name}={value}" if value is not None else f"{name} unset" for name, value in reply["settings"].items())
+    screen.out(f"{reply['znode']}  " + ("  ".join(written) or "is unchanged"))
+    for applied in sorted(reply["applied"], key=lambda applied: float(applied["delay_ms"])):
         screen.out(f"  broker {applied['broker']}  {paint('applied', 'good')} after {applied['delay_ms']:.1f} ms")
-    if "warning" in found:
-        screen.warn(found["warning"])
-    for key, bad in {rejected["key"]: rejected for rejected in found.get("rejected", ())}.items():
-        screen.warn(f"{found['znode']} also holds {key}={bad['value']!r}, which the brokers reject: {bad['reason']}")
+    if "warning" in reply:
+        screen.warn(reply["warning"])
+    for key, bad in {rejected["key"]: rejected for rejected in reply.get("rejected", ())}.items():
+        screen.warn(f"{reply['znode']} also holds {key}={bad['value']!r}, which the brokers reject: {bad['reason']}")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, key)}")
 
 
@@ -250,18 +250,18 @@ def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
     screen.stop_when_output_ends()
     client = opt.client()
     since = client.call(verbs.events())["last_seq"]
-    found = client.call(verbs.config_get(scope=scope))
+    reply = client.call(verbs.config_get(scope=scope))
     if as_json:
-        screen.emit(found, schema="brokerdemo.settings/1")
+        screen.emit(reply, schema="brokerdemo.settings/1")
     else:
-        settings = "  ".join(f"{key}={value}" for key, value in sorted(found["config"].items()))
-        nothing = "no valid setting" if "rejected" in found else "nothing is set; the defaults apply"
-        screen.out(f"{found['znode']}  {settings or nothing}")
-        _warn_of_rejections(found)
+        settings = "  ".join(f"{key}={value}" for key, value in sorted(reply["config"].items()))
+        nothing = "no valid setting" if "rejected" in reply else "nothing is set; the defaults apply"
+        screen.out(f"{reply['znode']}  {settings or nothing}")
+        _warn_of_rejections(reply)
     # Changes written directly to the znode by another client appear only in the brokers' events.
     about_settings = {"config_written", "config_applied", "config_rejected"}
     with client.request(verbs.events(follow=True, since=since)) as answers:
         for answer in answers:
             event = answer["event"]
-            if event["event"] in about_settings and event.get("znode") == found["znode"]:
+            if event["event"] in about_settings and event.get("znode") == reply["znode"]:
                 events.show(event, as_json=as_json)

@@ -164,12 +164,12 @@ class _Consumption:
         self.stopped_by = why
         self._scope.cancel()
 
-    def _print(self, broker: int, found: Iterator[tuple[int, Record]]) -> None:
+    def _print(self, broker: int, records: Iterator[tuple[int, Record]]) -> None:
         # a pipe gets the raw bytes; a terminal gets escapes
         write, terminal = sys.stdout.buffer.write, sys.stdout.isatty()
         try:
             # Take no more records than are printed: a record taken from the iterator counts as consumed by the group.
-            for partition, record in islice(found, self._left):
+            for partition, record in islice(records, self._left):
                 if self._expects_text and not _is_text(record):
                     self._expects_text = False
                     screen.warn(

@@ -60,30 +60,30 @@ def dashboard(
         raise opt.usage(f"--port {port!r} is not a port", opt.corrected("--port", port, "18080"))
     opt.refuse_external("dashboard")
     place = _place()
-    found = server.take_link(place, number)
-    if share and found.listener is None:
+    link = server.take_link(place, number)
+    if share and link.listener is None:
         do = "stop it with Ctrl-C in its terminal, then try again"
         raise ClusterError(Code.CONFLICT, "the dashboard is already running without --share", "", do)
-    shared = _shared(share, found.port) if share else None
+    shared = _shared(share, link.port) if share else None
 
     def ready() -> None:
         if as_json:
-            screen.emit({"cluster": place.name, "url": found.url}, schema="brokerdemo.dashboard/1")
+            screen.emit({"cluster": place.name, "url": link.url}, schema="brokerdemo.dashboard/1")
         else:
-            screen.out(f"Dashboard of the cluster {place.name}: {found.url}")
+            screen.out(f"Dashboard of the cluster {place.name}: {link.url}")
             if share:
-                screen.out(f"Read-only view for others: http://{share}:{found.port}/")
-            if found.listener is not None:
+                screen.out(f"Read-only view for others: http://{share}:{link.port}/")
+            if link.listener is not None:
                 screen.say("Ctrl-C stops the dashboard; the cluster keeps running.")
         # Without a display, `webbrowser` would start a text-mode browser that takes over the terminal.
         has_screen = sys.platform == "darwin" or os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
         if has_screen and not no_open:
-            webbrowser.open(found.url)
+            webbrowser.open(link.url)
 
-    if found.listener is None:
+    if link.listener is None:
         ready()  # another process is already serving the dashboard
         return
-    server.run(place.name, found.listener, found.token, until_down=until_down, ready=ready, shared=shared)
+    server.run(place.name, link.listener, link.token, until_down=until_down, ready=ready, shared=shared)
     if not until_down:
         raise Interrupted("\nDashboard stopped; the cluster is not affected.")
 

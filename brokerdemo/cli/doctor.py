@@ -52,8 +52,8 @@ def doctor(as_json: opt.Json = False) -> None:
     checks = list(examine())
     if as_json:
         passed = not any(check.level == "fail" for check in checks)
-        found = {"passed": passed, "checks": [asdict(check) for check in checks], "versions": versions()}
-        screen.emit(found, schema="brokerdemo.doctor/1")
+        report = {"passed": passed, "checks": [asdict(check) for check in checks], "versions": versions()}
+        screen.emit(report, schema="brokerdemo.doctor/1")
     else:
         paint = screen.look().paint
         marks = {"ok": ("[ok]  ", "good"), "warn": ("[warn]", "warn"), "fail": ("[FAIL]", "bad")}
@@ -138,8 +138,8 @@ def _clusters() -> Iterator[Check]:
     alive = state_dir.running()
     for name in alive:
         try:
-            found = ControlClient(state_dir.layout(name).socket_path, timeout_s=2).call(verbs.ping())
-            yield Check("cluster", "ok", f"{name}: supervisor pid {found.get('pid')} answers")
+            reply = ControlClient(state_dir.layout(name).socket_path, timeout_s=2).call(verbs.ping())
+            yield Check("cluster", "ok", f"{name}: supervisor pid {reply.get('pid')} answers")
         except ClusterError as error:
             yield Check("cluster", "fail", f"{name}: {error.what}", f"brokerdemo down --force --cluster {name}")
     for place in map(state_dir.layout, state_dir.known()):
@@ -158,17 +158,17 @@ def _clusters() -> Iterator[Check]:
 def versions() -> dict[str, str]:
     """Return the versions of brokerdemo, Python, the operating system and the dependencies."""
     release, _, commit = brokerdemo.__version__.partition("+")
-    found = {"brokerdemo": release, "commit": commit or "unknown"}
-    found |= {"python": platform.python_version(), "system": platform.platform()}
-    return found | {name: importlib.metadata.version(name) for name in ("trio", "kazoo", "structlog", "typer")}
+    by_name = {"brokerdemo": release, "commit": commit or "unknown"}
+    by_name |= {"python": platform.python_version(), "system": platform.platform()}
+    return by_name | {name: importlib.metadata.version(name) for name in ("trio", "kazoo", "structlog", "typer")}
 
 
 def version(as_json: opt.Json = False) -> None:
     """Show version information."""
-    found = versions()
+    by_name = versions()
     if as_json:
-        screen.emit(found, schema="brokerdemo.version/1")
+        screen.emit(by_name, schema="brokerdemo.version/1")
         return
-    screen.out(f"brokerdemo {found.pop('brokerdemo')}")
-    for name, value in found.items():
+    screen.out(f"brokerdemo {by_name.pop('brokerdemo')}")
+    for name, value in by_name.items():
         screen.out(f"  {name:<10} {value}")

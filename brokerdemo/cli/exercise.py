@@ -391,8 +391,8 @@ def _chosen(word: str) -> tuple[Exercise, ProgressFile]:
 
 
 def _seed(text: str) -> int:
-    found = opt.whole_if_given(text, "--seed")
-    return random.randrange(1, 1000) if found is None else found
+    seed = opt.whole_if_given(text, "--seed")
+    return random.randrange(1, 1000) if seed is None else seed
 
 
 def _show(text: str, *, mark: str = "") -> None:

@@ -57,18 +57,18 @@ def add(app: typer.Typer) -> None:
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
     """List consumer groups."""
     what = "the groups cannot be listed"
-    found = kafka_admin.ask(bootstrap, client_config, what, "brokerdemo status", _list)
+    listed = kafka_admin.ask(bootstrap, client_config, what, "brokerdemo status", _list)
     if as_json:
         groups = [
             {"name": g.group_id, "state": g.group_state, "protocol_type": g.protocol_type, "protocol": g.group_type}
-            for g in found
+            for g in listed
         ]
         screen.emit({"groups": groups}, schema="brokerdemo.groups/1")
-    elif not found:
+    elif not listed:
         visible = " that this user may see" if client_config else ""
         screen.say(f"no groups{visible}.   start a consumer with a group.id to create one")
     else:
-        rows = [(g.group_id, g.group_state, g.group_type or "-") for g in found]
+        rows = [(g.group_id, g.group_state, g.group_type or "-") for g in listed]
         screen.print_table(("GROUP", "STATE", "PROTOCOL"), rows)
 
 
@@ -140,29 +140,29 @@ async def _watch(
     as_json: bool,
 ) -> None:
     """Show the group whenever it has changed, until Ctrl-C. After the first time, an error only replaces the table."""
-    found: _Described | str = await look_up(admin)
+    current: _Described | str = await look_up(admin)
     shown = None
     async with trio.open_nursery() as nursery:
         await nursery.start(kafka_client.on_interrupt, nursery.cancel_scope.cancel)
         while True:
             if redraw:
                 screen.redraw(
-                    [found]
-                    if isinstance(found, str)
-                    else [_summary(name, found), *_tables(found), *_missing_ends(found.ends)]
+                    [current]
+                    if isinstance(current, str)
+                    else [_summary(name, current), *_tables(current), *_missing_ends(current.ends)]
                 )
-            elif found == shown:
+            elif current == shown:
                 pass
-            elif isinstance(found, str):
-                screen.warn(found)
+            elif isinstance(current, str):
+                screen.warn(current)
             else:
-                _show(name, found, as_json=as_json)
-            shown = found
+                _show(name, current, as_json=as_json)
+            shown = current
             await trio.sleep(WATCH_EVERY_S)
             try:
-                found = await look_up(admin)
+                current = await look_up(admin)
             except KafkaError as error:
-                found = f"group {name} cannot be described at the moment: {error}"
+                current = f"group {name} cannot be described at the moment: {error}"
 
 
 def _show(name: str, described: _Described, *, as_json: bool) -> None:
@@ -180,8 +180,8 @@ def _show(name: str, described: _Described, *, as_json: bool) -> None:
         | {"silent": None if silent is None else m.member_id in silent}
         for m in group.members
     ]
-    found = {"name": name, "state": group.state, "epoch": group.epoch, "members": members}
-    screen.emit({**found, "partitions": _partitions(group, ends)}, schema="brokerdemo.group/1")
+    fields = {"name": name, "state": group.state, "epoch": group.epoch, "members": members}
+    screen.emit({**fields, "partitions": _partitions(group, ends)}, schema="brokerdemo.group/1")
 
 
 def _missing_ends(ends: Ends) -> list[str]:
@@ -307,8 +307,8 @@ def reset_offsets(
         await admin.commit(name, offsets)
         return offsets
 
-    found = kafka_admin.ask(bootstrap, client_config, f"the offsets of group {name} cannot be set", LIST, work)
-    rows = [(*partition, offset) for partition, offset in sorted(found.items())]
+    committed = kafka_admin.ask(bootstrap, client_config, f"the offsets of group {name} cannot be set", LIST, work)
+    rows = [(*partition, offset) for partition, offset in sorted(committed.items())]
     if as_json:
         partitions = [dict(zip(("topic", "partition", "offset"), row, strict=True)) for row in rows]
         screen.emit({"name": name, "partitions": partitions}, schema="brokerdemo.group_offsets/1")
@@ -328,6 +328,6 @@ async def _places(admin: AdminClient, partitions: list[PartitionKey], begin: Beg
         case Place.OFFSET:
             wanted = dict.fromkeys(partitions, begin.number)
         case Place.TIMESTAMP:
-            found = await admin.offsets(dict.fromkeys(partitions, begin.number))
-            wanted = {partition: offset if offset >= 0 else end[partition] for partition, offset in found.items()}
+            at_time = await admin.offsets(dict.fromkeys(partitions, begin.number))
+            wanted = {partition: offset if offset >= 0 else end[partition] for partition, offset in at_time.items()}
     return {partition: min(max(offset, first[partition]), end[partition]) for partition, offset in wanted.items()}

@@ -66,13 +66,13 @@ def run(main: Callable[[], Awaitable[T]]) -> T:
             raise Interrupted from None
         if group.subgroup(screen.ReaderGone):
             raise screen.ReaderGone from None
-        found = cause(group)
+        error = cause(group)
         other = next((leaf for leaf in leaves(group) if isinstance(leaf, KafkaError)), None)
-        if found is None and other is not None:
-            found = ClusterError(Code.CONFLICT, "a Kafka request failed", str(other))
-        if found is None:
+        if error is None and other is not None:
+            error = ClusterError(Code.CONFLICT, "a Kafka request failed", str(other))
+        if error is None:
             raise
-        raise found from None
+        raise error from None
     finally:
         signal.signal(signal.SIGINT, handler)
 
@@ -172,13 +172,13 @@ async def find_topic(topic: str, connections: Connections, *, create: bool) -> M
     with trio.move_on_after(FOUND_WITHIN_S):
         while True:
             with suppress(ConnectionEnded):
-                (found,) = (await connections.metadata(topic, create=is_missing)).topics
-                error = ErrorCode(found.error_code)  # type: ignore[call-arg]
-                if error is ErrorCode.NONE and found.partitions:
+                (described,) = (await connections.metadata(topic, create=is_missing)).topics
+                error = ErrorCode(described.error_code)  # type: ignore[call-arg]
+                if error is ErrorCode.NONE and described.partitions:
                     if is_missing:
-                        partitions = plural(len(found.partitions), "partition")
+                        partitions = plural(len(described.partitions), "partition")
                         screen.say(f"topic {topic} did not exist, and was created with {partitions}")
-                    return found
+                    return described
                 if error is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
                     do = "check the topic's name, and the ACLs of the user in the --client-config file"
                 is_missing |= error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

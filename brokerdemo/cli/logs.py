@@ -175,10 +175,10 @@ def _clock_offset_ns(place: state_dir.StateDir) -> int:
 
 def _parse(raw: str) -> dict[str, Any]:
     try:
-        found = json.loads(raw)
+        record = json.loads(raw)
     except ValueError:
-        found = None
-    return found if isinstance(found, dict) else {"text": raw}
+        record = None
+    return record if isinstance(record, dict) else {"text": raw}
 
 
 def _rank(line: _Line) -> int:

@@ -119,17 +119,17 @@ def plan(
         gone = frozenset(broker for held in replicas.values() for broker in held) - chosen.keys()
         return spread_evenly(replicas, chosen, gone)
 
-    found = kafka_admin.ask(bootstrap, client_config, "the moves cannot be planned", "brokerdemo status", work)
-    assignments = sorted(found.assignments.items())
+    planned = kafka_admin.ask(bootstrap, client_config, "the moves cannot be planned", "brokerdemo status", work)
+    assignments = sorted(planned.assignments.items())
     partitions = [{"topic": topic, "partition": number, "replicas": to} for (topic, number), to in assignments]
     plan = {"version": 1, "partitions": partitions}
     if as_json:
-        screen.emit({**plan, "moves": found.moves}, schema="brokerdemo.reassign_plan/1")
+        screen.emit({**plan, "moves": planned.moves}, schema="brokerdemo.reassign_plan/1")
     else:
         screen.emit(plan)
-    if found.assignments:
+    if planned.assignments:
         again = f"{of_topics} --brokers {shlex.quote(brokers)}" if brokers else of_topics
-        screen.say(f"{plural(found.moves, 'replica')} to copy.   move them: {again} | brokerdemo reassign apply -")
+        screen.say(f"{plural(planned.moves, 'replica')} to copy.   move them: {again} | brokerdemo reassign apply -")
     else:
         screen.say("nothing to move: replicas and leaders are spread evenly already")
 
@@ -158,13 +158,13 @@ def _partitions_in(plan: object) -> dict[PartitionKey, list[int] | None]:
     listed = plan.get("partitions") if isinstance(plan, dict) else None
     if not isinstance(listed, list):
         raise ValueError('it has no list "partitions"')
-    found: dict[PartitionKey, list[int] | None] = {}
+    assignments: dict[PartitionKey, list[int] | None] = {}
     for entry in listed:
         where, replicas = _entry(entry)
-        if where in found:
+        if where in assignments:
             raise ValueError(f"{partition_name(*where)} is listed twice")
-        found[where] = replicas
-    return found
+        assignments[where] = replicas
+    return assignments
 
 
 def _entry(entry: object) -> tuple[PartitionKey, list[int]]:
@@ -312,7 +312,7 @@ def _needed_and_absent(
 
 def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
     """List the reassignments in progress."""
-    found = kafka_admin.ask(
+    moving = kafka_admin.ask(
         bootstrap, client_config, "the moves cannot be listed", "brokerdemo status", AdminClient.moving
     )
     if as_json:
@@ -324,13 +324,13 @@ def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", 
                 "adding": move.adding_replicas,
                 "removing": move.removing_replicas,
             }
-            for (topic, partition), move in found.items()
+            for (topic, partition), move in moving.items()
         ]
         screen.emit({"partitions": partitions}, schema="brokerdemo.reassign/1")
         return
     rows = [
         (partition_name(*where), *map(screen.ids, (move.replicas, move.adding_replicas, move.removing_replicas)))
-        for where, move in found.items()
+        for where, move in moving.items()
     ]
     if rows:
         screen.print_table(("PARTITION", "REPLICAS", "ADDING", "REMOVING"), rows)
@@ -356,10 +356,10 @@ def cancel(
         await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms, is_local=not bootstrap)
         return chosen
 
-    found = kafka_admin.ask(
+    cancelled = kafka_admin.ask(
         bootstrap, client_config, "the moves cannot be cancelled", STATUS, work, _limit_ms(within_ms)
     )
-    _done("brokerdemo.reassign_cancelled/1", found, "back where it was", as_json=as_json)
+    _done("brokerdemo.reassign_cancelled/1", cancelled, "back where it was", as_json=as_json)
 
 
 def elect(
@@ -460,12 +460,12 @@ async def _chosen(admin: AdminClient, words: list[str] | None, known: Collection
     """Resolve `TOPIC` and `TOPIC/PARTITION` arguments to partitions (default: all). Raise ClusterError if unknown."""
     chosen: list[PartitionKey] = []
     for word in words or ():
-        found = [(topic, number) for topic, number in known if word in (topic, partition_name(topic, number))]
-        if not found:
+        named = [(topic, number) for topic, number in known if word in (topic, partition_name(topic, number))]
+        if not named:
             name, what = word.partition("/")[0], f"no partition {word} here"
             if name in await admin.topic_ids():
                 raise ClusterError(Code.NOT_FOUND, what, "", STATUS)
             why = await kafka_admin.why_missing(admin, name)
             raise ClusterError(Code.NOT_FOUND, what, why, "brokerdemo topics list")
-        chosen += found
+        chosen += named
     return sorted(set(chosen)) if words else sorted(known)

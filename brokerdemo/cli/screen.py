@@ -86,8 +86,8 @@ def program() -> str:
     typed = sys.argv[0]
     if os.path.basename(typed) != "brokerdemo" or not os.path.exists(typed):
         return "brokerdemo"
-    found = shutil.which("brokerdemo")
-    if found is not None and os.path.samefile(found, typed):
+    on_path = shutil.which("brokerdemo")
+    if on_path is not None and os.path.samefile(on_path, typed):
         return "brokerdemo"
     with suppress(OSError):  # the working directory may have been deleted
         typed = min(typed, os.path.relpath(typed), key=len)
@@ -280,13 +280,13 @@ def paint_err(text: str, role: str) -> str:
 
 def emit(value: Mapping[str, Any], *, schema: str = "") -> None:
     """Print a JSON object on one line. If `schema` is given, it becomes the first field."""
-    found = {"schema": schema, **value} if schema else value
-    _print(sys.stdout, json.dumps(found, separators=(",", ":"), ensure_ascii=not look().unicode))
+    fields = {"schema": schema, **value} if schema else value
+    _print(sys.stdout, json.dumps(fields, separators=(",", ":"), ensure_ascii=not look().unicode))
 
 
-def ids(found: Iterable[int]) -> str:
+def ids(brokers: Iterable[int]) -> str:
     """Format broker ids for a table cell: comma-separated, or `-` if there are none."""
-    return ",".join(map(str, found)) or "-"
+    return ",".join(map(str, brokers)) or "-"
 
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[int] = ()) -> None:

@@ -32,10 +32,10 @@ client = ControlClient.find
 def complete_targets(incomplete: str) -> list[str]:
     """Return the matching targets for shell completion, or none if the cluster does not respond within 50 ms."""
     try:
-        found = client(timeout_s=0.05).call(verbs.targets())["targets"]
+        targets = client(timeout_s=0.05).call(verbs.targets())["targets"]
     except ClusterError:
         return []
-    return [target for target in found if target.startswith(incomplete)]
+    return [target for target in targets if target.startswith(incomplete)]
 
 
 def timeout(default: str) -> Any:
@@ -136,13 +136,13 @@ def corrected(option: str, wrong: str, right: str) -> str:
 
 def pairs(words: Sequence[str], example: str) -> dict[str, str]:
     """Parse `KEY=VALUE` arguments into a dict. Raise a usage error that suggests `example` if one is malformed."""
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     for word in words:
         key, equals, value = word.partition("=")
         if not equals or not key:
             raise usage(f"{word!r} is not KEY=VALUE", example)
-        found[key.strip()] = value
-    return found
+        values[key.strip()] = value
+    return values
 
 
 def confirm(question: str, do: str) -> None:

@@ -13,7 +13,7 @@ GIVE_UP_S = 2.0
 
 def terminating() -> list[signal.Signals]:
     """Return SIGTERM and SIGHUP, except those that are ignored, as under nohup."""
-    return [each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) is not signal.SIG_IGN]
+    return [number for number in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(number) is not signal.SIG_IGN]
 
 
 @contextmanager
@@ -27,7 +27,7 @@ def as_ctrl_c() -> Iterator[None]:
             threading.Thread(target=_limit_cleanup, args=(number,), daemon=True).start()
             signal.raise_signal(signal.SIGINT)
 
-    before = {each: signal.signal(each, interrupt) for each in terminating()}
+    before = {number: signal.signal(number, interrupt) for number in terminating()}
     try:
         yield
     finally:

@@ -197,7 +197,7 @@ def _listeners(state: ClusterState) -> dict[str, str]:
     for _, registration in sorted(state.workers.items()):
         for name in added_listeners(endpoints := registration.worker.endpoints):
             addresses.setdefault(name, []).append(host_and_port(*endpoints[name]))
-    return {name: ",".join(found) for name, found in addresses.items()}
+    return {name: ",".join(of_listener) for name, of_listener in addresses.items()}
 
 
 def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]:

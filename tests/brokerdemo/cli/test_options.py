@@ -108,10 +108,10 @@ def test_explore_options(option: str, passed: Passed) -> None:
 
 def test_explore_feeds_a_file_and_resumes_with_the_same_options(passed: Passed) -> None:
     first = passed("explore true --topic orders:2:1 --feed-from orders.txt -K : --feed 3 --at Fetch:after:drop")[0]
-    for one in (first, passed(f"explore --resume {first.directory}")[0]):
-        assert [(record.key, record.value) for record in one.subject.plan.inputs] == [(b"k", b"v")] * 3
-        assert (one.subject.topics, list(map(str, one.points))) == (ORDERS, ["Fetch#1:after:drop"])
-        assert one.directory == first.directory
+    for exploration in (first, passed(f"explore --resume {first.directory}")[0]):
+        assert [(record.key, record.value) for record in exploration.subject.plan.inputs] == [(b"k", b"v")] * 3
+        assert (exploration.subject.topics, list(map(str, exploration.points))) == (ORDERS, ["Fetch#1:after:drop"])
+        assert exploration.directory == first.directory
 
 
 CERTIFY = below("cluster.options", LISTENERS) | {
