@@ -208,9 +208,9 @@ class ExternalStatus(TypedDict):
     unreplicated_topics: list[str]
     """The other topics that have a partition with only one replica."""
     warnings: list[str]
+    """The warnings that the supervisor has printed so far."""
     harm: list[str]
     """The warnings that a fault takes other topics offline or makes them reject writes, the worst first."""
-    """The warnings that the supervisor has printed so far."""
 
 
 class PingReply(TypedDict):
