@@ -7,7 +7,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from queue import SimpleQueue
 from typing import TypeAlias
 
@@ -115,44 +115,31 @@ class Listener:
         return TlsSocket(sock, self.context.current(), client_hosts=(host,) if self.verify_client_host else ())
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Client:
-    """The socket of one connected client, with its unsent output."""
+    """The accepted socket of one connected client, with its unsent output."""
 
-    __slots__ = (
-        "connection",
-        "fd",
-        "host",
-        "in_fair_queue",
-        "port",
-        "reading",
-        "sock",
-        "tls",
-        "tls_or_plain",
-        "unsent",
-        "unsent_bytes",
-        "unsent_next",
-        "writing",
-    )
+    sock: socket.socket
+    host: str
+    """The client's IP address as formatted by `acl.java_text`."""
+    port: int
+    connection: Connection
+    fd: int = field(init=False)
+    tls: TlsSocket | None = None
+    tls_or_plain: Listener | None = None
+    """With port unification, the client's listener until the first byte shows whether the client uses TLS."""
+    unsent: bytes = b""
+    """The remainder of a send that the socket accepted only in part."""
+    unsent_next: bytearray = field(default_factory=bytearray)
+    """Output that is queued behind `unsent`."""
+    unsent_bytes: int = 0
+    """The total size of `unsent` and `unsent_next`."""
+    reading: bool = True
+    writing: bool = False
+    in_fair_queue: bool = False
 
-    def __init__(self, sock: socket.socket, host: str, port: int, connection: Connection) -> None:
-        """Wrap an accepted socket. `host` is the client's IP address as formatted by `acl.java_text`."""
-        self.sock = sock
-        self.tls: TlsSocket | None = None
-        self.tls_or_plain: Listener | None = None
-        """With port unification, the client's listener until the first byte shows whether the client uses TLS."""
-        self.fd = sock.fileno()
-        self.host = host
-        self.port = port
-        self.connection = connection
-        self.unsent = b""
-        """The remainder of a send that the socket accepted only in part."""
-        self.unsent_next = bytearray()
-        """Output that is queued behind `unsent`."""
-        self.unsent_bytes = 0
-        """The total size of `unsent` and `unsent_next`."""
-        self.reading = True
-        self.writing = False
-        self.in_fair_queue = False
+    def __post_init__(self) -> None:
+        self.fd = self.sock.fileno()
 
     @property
     def address(self) -> str:

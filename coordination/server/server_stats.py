@@ -10,7 +10,7 @@ import os
 import sys
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -91,30 +91,24 @@ class ElectionStats:
     """Like `unavailable_ms`, but recorded only when this member becomes the leader."""
 
 
+@dataclass(eq=False, repr=False)
 class ServerStats:
-    def __init__(
-        self,
-        config: Config,
-        pipeline: Pipeline,
-        port: ClientPort,
-        writer: LogWriter,
-        storage: StorageStats,
-        *,
-        client_port: int,
-        secure_client_port: int,
-    ) -> None:
-        """Gather the sources of statistics. The two port numbers are the ones actually bound, or -1 if disabled."""
-        self.config = config
-        self.pipeline = pipeline
-        self.port = port
-        self.writer = writer
-        self.storage = storage
-        self.client_port = client_port
-        self.secure_client_port = secure_client_port
-        self.peer: QuorumPeer | None = None
-        """The server's `QuorumPeer`, or None for a standalone server."""
-        self.elections = ElectionStats()
-        self.trace_mask = TRACE_MASK
+    """The sources of statistics. The two port numbers are the ones actually bound, or -1 if disabled."""
+
+    config: Config
+    pipeline: Pipeline
+    port: ClientPort
+    writer: LogWriter
+    storage: StorageStats
+    _: KW_ONLY
+    client_port: int
+    secure_client_port: int
+    peer: QuorumPeer | None = None
+    """The server's `QuorumPeer`, or None for a standalone server."""
+    elections: ElectionStats = field(default_factory=ElectionStats)
+    trace_mask: int = TRACE_MASK
+
+    def __post_init__(self) -> None:
         self._begin = time.monotonic()
 
     # --- the server
