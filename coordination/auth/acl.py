@@ -319,8 +319,7 @@ class AccessControl:
 
         Raises:
             InvalidACLError: The ACL is empty or too long, a scheme is unknown, an id is malformed, or an
-            unauthenticated
-                client used `auth`.
+                unauthenticated client used `auth`.
             MarshallingError: An entry has no id, in a scheme for which ZooKeeper raises the same error.
         """
         if acl is OPEN_ACL or tuple(acl) == OPEN_ACL:

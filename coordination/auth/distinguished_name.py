@@ -9,7 +9,7 @@ Different subjects never produce the same text: separators inside values are esc
 import re
 from collections.abc import Iterator
 
-_SEQUENCE, _SET, _OID, _VERSION = 0x30, 0x31, 0x06, 0xA0
+_SEQUENCE, _OID, _VERSION = 0x30, 0x06, 0xA0
 _TEXT = {
     0x0C: "utf-8",
     0x13: "ascii",

@@ -328,4 +328,3 @@ def _scan(text: str) -> Iterator[_Token]:
         line += piece.count("\n")
         pos = match.end()
     yield _Token("end", "", line)
-    raise JaasError(f"line {line}: the file ends too early")

@@ -11,7 +11,6 @@ import os
 import shlex
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -189,7 +188,7 @@ async def serve_http(
     settings.read_timeout = READ_TIMEOUT_S
     settings.graceful_timeout = 0.0
     try:
-        await serve(application, settings, shutdown_trigger=partial(trio.sleep_forever))  # type: ignore[arg-type]
+        await serve(application, settings, shutdown_trigger=trio.sleep_forever)  # type: ignore[arg-type]
     except* Exception as failures:
         server_log.write("http_failed", name=name, what=str(first_leaf(failures)))
 

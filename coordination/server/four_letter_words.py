@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
-from coordination.processors.connection import Connection
 from coordination.processors.session_tracker import java_hex
 from coordination.server.server_metrics import monitor
 from coordination.server.server_stats import VERSION_LINE, ServerStats
@@ -46,7 +45,7 @@ class FourLetterWords:
             "wchs": self._wchs,
         }
 
-    def answer(self, word: FourLetterWord, connection: Connection) -> str:
+    def answer(self, word: FourLetterWord) -> str:
         """Return the reply to a four letter word, or a rejection if the word is not in the whitelist."""
         name = word.word
         if name not in self._stats.config.words:
@@ -330,8 +329,7 @@ def _observers(peer: QuorumPeer | None) -> Fields:
 
 
 def _voting_view(peer: QuorumPeer | None) -> Fields:
-    if peer is None:
-        return {"current_config": {}}
+    members = {} if peer is None else peer.configuration.members
     return {
         "current_config": {
             str(id_): {
@@ -340,7 +338,7 @@ def _voting_view(peer: QuorumPeer | None) -> Fields:
                 "client_address": "" if member.client_address is None else str(member.client_address),
                 "learner_type": "PARTICIPANT",
             }
-            for id_, member in peer.configuration.members.items()
+            for id_, member in members.items()
             if not member.observes
         }
     }

@@ -190,7 +190,7 @@ class ServerLoop:
         end = time.monotonic() + FOUR_LETTER_WORDS_MS / 1000
         while self._words:
             connection, word = self._words.popleft()
-            text = self._four_letter_words.answer(word, connection).encode()
+            text = self._four_letter_words.answer(word).encode()
             self._port.traffic.word_bytes += len(text)
             connection.out.append(text)
             connection.closing = True

@@ -97,7 +97,8 @@ def recover(
             stats.txns_load_ms.observe(int((time.monotonic() - loaded) * 1000))
     if fresh:
         written = time.monotonic()
-        write_first(pipeline, store)
+        assert pipeline.tree.last_zxid == 0
+        store.begin_snapshot(0, {}, pipeline.tree.acl_table(), pipeline.tree.dump()).write_all()
         stats.snapshot_ms.observe(int((time.monotonic() - written) * 1000))
     # The clock is set after the replay, which may have taken longer than a session timeout.
     pipeline.set_clock(int(trio.current_time() * 1000), time.time_ns() // 1_000_000)
@@ -366,12 +367,6 @@ class Snapshotter:
                 else:
                     self._server_log.write("purged", removed=len(removed))
             await trio.sleep(hours * 3600)
-
-
-def write_first(pipeline: Pipeline, store: TxnSnapLog) -> None:
-    """Write the snapshot of an empty tree, before the server accepts clients. Raises `StorageError`."""
-    assert pipeline.tree.last_zxid == 0
-    store.begin_snapshot(0, {}, pipeline.tree.acl_table(), pipeline.tree.dump()).write_all()
 
 
 async def _write(snapshot: SnapshotWriter) -> Path:

@@ -95,7 +95,7 @@ def _examine(data_dir: Path, log_dir: Path | None) -> Iterator[Finding]:
         yield _lock(directory)
         yield from _permissions(directory)
         yield _free_space(directory)
-    yield from _layout(data_dir, logs_in, log_dir is not None)
+    yield from _layout(data_dir, logs_in)
     yield from _leftovers(data_dir, logs_in)
     logs = list(_reports(log_scan.scan_log, log_scan.log_files(logs_in)))
     snapshots = list(_reports(log_scan.scan_snapshot, log_scan.snapshots_in(data_dir)))
@@ -215,7 +215,7 @@ def _free_space(directory: Path) -> Finding:
     return Finding("space", OK, text)
 
 
-def _layout(data_dir: Path, log_dir: Path, apart: bool) -> Iterator[Finding]:
+def _layout(data_dir: Path, log_dir: Path) -> Iterator[Finding]:
     version = data_dir / VERSION_DIRECTORY
     if not version.is_dir():
         # Ignore the lock file, because even a server that fails to start leaves one.
@@ -230,7 +230,7 @@ def _layout(data_dir: Path, log_dir: Path, apart: bool) -> Iterator[Finding]:
         else:
             yield Finding("layout", OK, f"{data_dir} is empty: a server would start with an empty tree")
         return
-    if apart and log_dir.resolve() != data_dir.resolve():
+    if log_dir.resolve() != data_dir.resolve():
         for directory, kind, other in (
             (version, "log", "dataLogDir"),
             (log_dir / VERSION_DIRECTORY, "snapshot", "dataDir"),

@@ -102,7 +102,6 @@ def run(argv: list[str]) -> int:
     except KeyboardInterrupt:
         return Exit.INTERRUPTED
     finally:
-        shell.settings = settings
         shell.print_watches = False
         shell.close()
 

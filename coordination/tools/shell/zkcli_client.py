@@ -53,9 +53,9 @@ class Client(Session):
         request = requests.GetChildren2(0, self._checked(path), watch)
         return self._call(request, path, "child" if watch else "").decode(replies.children_and_stat)
 
-    def child_names(self, path: str, watch: bool = False) -> list[str]:
+    def child_names(self, path: str) -> list[str]:
         """Return the children's names without a Stat (getChildren)."""
-        return self.names_of(self.submit_children(path, watch))
+        return self.names_of(self.submit_children(path))
 
     def submit_children(self, path: str, watch: bool = False) -> PendingRequest:
         """Send getChildren without waiting. `names_of` waits for the result."""
