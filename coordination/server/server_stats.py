@@ -10,6 +10,7 @@ import os
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 from typing import Any
@@ -184,10 +185,8 @@ class ServerStats:
         except OSError:
             return 0
         for entry in entries:
-            try:
+            with suppress(OSError):  # the file was deleted meanwhile
                 size += entry.stat().st_size
-            except OSError:
-                continue  # the file was deleted meanwhile
         return size
 
     def newest_snapshot(self) -> tuple[int, int] | None:
@@ -224,7 +223,6 @@ class ServerStats:
 
     def connections(self) -> Iterator[tuple[Client, dict[str, Any]]]:
         """Yield each client with the statistics that `cons` reports, keyed by the admin server's field names."""
-        now_ms, wall_ms = self.pipeline.now_ms, self.pipeline.wall_ms
         for client in self.port.clients:
             connection = client.connection
             last, session = connection.last_received, connection.session
@@ -241,7 +239,7 @@ class ServerStats:
                     "last_operation": "SESS"
                     if isinstance(last, ConnectRequest)
                     else _OPERATIONS.get(getattr(last, "opcode", 0), "NA"),
-                    "established": wall_ms - (now_ms - connection.opened_ms),
+                    "established": self.wall_ms(connection.opened_ms),
                     "session_timeout": 0 if session is None else session.timeout_ms,
                     "last_cxid": getattr(connection.last_request, "xid", -1),
                     "last_zxid": connection.last_zxid,

@@ -12,6 +12,7 @@ import os
 import socket
 import ssl
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from coordination import tls
@@ -77,15 +78,15 @@ class ReloadedContext:
 
     def _file_versions(self) -> list[tuple[int, int, int] | None]:
         """Return the modification time, size and inode of each file, or None for a missing file."""
-        found: list[tuple[int, int, int] | None] = []
+        versions: list[tuple[int, int, int] | None] = []
         for file in self._files:
             try:
                 stat = os.stat(file)
             except OSError:
-                found.append(None)
+                versions.append(None)
             else:
-                found.append((stat.st_mtime_ns, stat.st_size, stat.st_ino))
-        return found
+                versions.append((stat.st_mtime_ns, stat.st_size, stat.st_ino))
+        return versions
 
 
 class TlsSocket:
@@ -176,14 +177,10 @@ class TlsSocket:
         """Send close_notify to end the TLS connection, without waiting for the peer's reply."""
         if not self.established:
             return
-        try:
+        with suppress(OSError):  # includes ssl.SSLError
             self._tls.ssl_object.unwrap()
-        except (ssl.SSLError, OSError):
-            pass
-        try:
+        with suppress(OSError):
             self.flush()
-        except OSError:
-            pass
 
 
 def _check_hosts(certificate: Mapping[str, object], hosts: Collection[str]) -> None:

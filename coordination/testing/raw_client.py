@@ -5,6 +5,7 @@ It is meant for server tests and benchmarks, which need to see every frame and t
 
 import socket
 import ssl
+from contextlib import suppress
 from typing import Self
 
 from coordination.wire.client_connection import ClientConnection, Event, Reply
@@ -117,10 +118,8 @@ class RawClient:
 
     def end_session(self) -> None:
         """Close the session if the server still responds, and then close the socket."""
-        try:
+        with suppress(OSError):
             self.error_codes(CloseSession(0))
-        except OSError:
-            pass
         self.close()
 
     def close(self) -> None:

@@ -17,9 +17,13 @@ SESSION_TIMEOUT_MIN_MS = 100
 SESSION_TIMEOUT_MAX_MS = 60_000
 
 
+def _serve_command() -> list[str]:
+    return [sys.executable, "-P", "-m", "coordination", "serve"]
+
+
 def member_command(config: Path) -> list[str]:
     """Return the command line that runs this project's server with the zoo.cfg file `config`."""
-    return [sys.executable, "-P", "-m", "coordination", "serve", "--config", str(config)]
+    return [*_serve_command(), "--config", str(config)]
 
 
 class Server(Process):
@@ -36,19 +40,7 @@ class Server(Process):
         where = ["--in-memory"] if data_dir is None else ["--data", str(data_dir)]
         limits = ["--min-session-timeout", str(SESSION_TIMEOUT_MIN_MS)]
         limits += ["--max-session-timeout", str(SESSION_TIMEOUT_MAX_MS)]
-        command = [
-            sys.executable,
-            "-P",
-            "-m",
-            "coordination",
-            "serve",
-            "--host",
-            "127.0.0.1",
-            *where,
-            *limits,
-            *options,
-        ]
-        super().__init__(command, output)
+        super().__init__([*_serve_command(), "--host", "127.0.0.1", *where, *limits, *options], output)
         self.data_dir = data_dir
         self.port = 0
 

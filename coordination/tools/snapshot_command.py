@@ -11,6 +11,7 @@ import json
 import shlex
 import sys
 from argparse import Namespace
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -19,7 +20,7 @@ from coordination.closed_pipes import check_reader
 from coordination.durable_file import replace_file
 from coordination.paths import is_under
 from coordination.storage.errors import StorageError
-from coordination.storage.snapshot import OPEN_ACL_ID, AclEntry, Snapshot
+from coordination.storage.snapshot import OPEN_ACL_ID, Snapshot
 from coordination.tools import log_scan
 from coordination.tools.commands import Exit, Parser, fail, run_on_files
 from coordination.tools.log_scan import SnapshotReport
@@ -27,8 +28,7 @@ from coordination.tools.shell import zkcli_texts
 from coordination.tools.txn_text import Show, acl_text, masked
 from coordination.tree import znode
 from coordination.tree.tree_digest import ZxidDigest
-from coordination.wire.opcodes import PERM_ALL
-from coordination.wire.records import Acl, Stat
+from coordination.wire.records import OPEN_ACL, Acl, Stat
 
 _EPILOG = """\
 commands:
@@ -75,9 +75,8 @@ def _newest(place: Path) -> Path:
 
 def _acl_of(snapshot: Snapshot, acl_id: int) -> tuple[Acl, ...]:
     if acl_id == OPEN_ACL_ID:
-        return (Acl(PERM_ALL, "world", "anyone"),)
-    entries: list[AclEntry] = snapshot.acls.get(acl_id, [])
-    return tuple(Acl(*entry) for entry in entries)
+        return OPEN_ACL
+    return tuple(Acl(*entry) for entry in snapshot.acls.get(acl_id, []))
 
 
 def _stat_json(stat: Stat) -> dict[str, object]:
@@ -112,16 +111,15 @@ def _dump(options: Namespace) -> int:
     show = Show(options.data, options.digests)
     with Snapshot(_newest(options.places[0])) as snapshot:
         newest = snapshot.zxid
-        owners: dict[int, int] = {}
+        owners: Counter[int] = Counter()
         if not options.json:
             print(f"# {snapshot.path}")
         for path, (data, acl, stat) in _nodes(snapshot, options.path):
             newest = max(newest, stat.mzxid, stat.pzxid)
-            owners[stat.ephemeral_owner] = owners.get(stat.ephemeral_owner, 0) + 1
-            acl = masked(acl, show)
+            owners[stat.ephemeral_owner] += 1
             if options.json:
                 value = zkcli_texts.data_json(data) if options.data else {"dataLength": len(data or b"")}
-                kind = {"kind": kind_of(stat.ephemeral_owner), "acl": zkcli_texts.acl_json(acl)}
+                kind = {"kind": kind_of(stat.ephemeral_owner), "acl": zkcli_texts.acl_json(masked(acl, show))}
                 print(json.dumps({"path": path, **value, **kind, "stat": _stat_json(stat)}))
             else:
                 print(_node_text(path, data, acl, stat, show))
@@ -130,7 +128,7 @@ def _dump(options: Namespace) -> int:
             return Exit.OK
         print("----\nSession Details (sid, timeout, ephemeralCount):")
         for session, timeout_ms in sorted(snapshot.sessions.items()):
-            print(f"{zkcli_texts.hex_of(session)}, {timeout_ms}, {owners.get(session, 0)}")
+            print(f"{zkcli_texts.hex_of(session)}, {timeout_ms}, {owners[session]}")
         if snapshot.digest is not None:
             digest = ZxidDigest(*snapshot.digest)
             print(f"----\nTarget zxid digest is: {digest.zxid:x}, {digest.signed}")
@@ -140,11 +138,10 @@ def _dump(options: Namespace) -> int:
 
 def _node_text(path: str, data: bytes | None, acl: tuple[Acl, ...], stat: Stat, show: Show) -> str:
     owner = stat.ephemeral_owner
-    lines = [
-        *zkcli_texts.stat_lines(stat).splitlines()[:9],
-        f"acl = {acl_text(acl, Show(digests=True))}",
-    ]
-    lines[8] += f" ({kind_of(owner)})" if owner else ""
+    lines = zkcli_texts.stat_lines(stat).splitlines()[:9]  # up to ephemeralOwner
+    if owner:
+        lines[-1] += f" ({kind_of(owner)})"
+    lines.append(f"acl = {acl_text(acl, show)}")
     value = base64.b64encode(data or b"").decode()
     lines.append(f"data = {value}" if show.data else f"dataLength = {len(data or b'')}")
     return "\n  ".join((f"----\n{path}", *lines))
@@ -224,8 +221,8 @@ def _what_changed(was: _Node | None, now: _Node, show: Show) -> dict[str, object
 
 def _print_difference(as_json: bool, mark: str, path: str, changed: dict[str, object]) -> None:
     if as_json:
-        what = {"+": "added", "-": "removed", "~": "changed"}[mark]
-        print(json.dumps({"path": path, "difference": what, "changed": changed}))
+        difference = {"+": "added", "-": "removed", "~": "changed"}[mark]
+        print(json.dumps({"path": path, "difference": difference, "changed": changed}))
         return
     parts = []
     for name, value in changed.items():
@@ -251,7 +248,9 @@ def _convert(options: Namespace) -> int:
             as_json=options.json,
         )
     packed = _pack(plain, target.suffix)
-    _write_new(target, packed)
+    if target.exists():
+        raise StorageError(f"{target} exists already and will not be overwritten")
+    replace_file(target, packed)
     fields = {"file": str(target), "znodes": znodes, "bytes": len(packed), "plain_bytes": len(plain)}
     if options.json:
         print(json.dumps({"schema": "coordination.snapshot_convert/1", **fields}))
@@ -266,12 +265,6 @@ def _pack(plain: bytes, suffix: str) -> bytes:
     if suffix == ".snappy":
         raise StorageError("snappy snapshots can be read but not written; use .gz, which ZooKeeper also reads")
     return plain
-
-
-def _write_new(target: Path, content: bytes) -> None:
-    if target.exists():
-        raise StorageError(f"{target} exists already and will not be overwritten")
-    replace_file(target, content)
 
 
 _ACTIONS = {"dump": _dump, "verify": _verify, "diff": _diff, "convert": _convert}
