@@ -157,7 +157,7 @@ def complete(line: str, text: str, children: Callable[[str], list[str]]) -> list
         return [each for each in USAGES if each.startswith(text)]
     if text.startswith("-"):
         verb = VERBS.get(before[0])
-        names = (*verb.options.flags, *verb.options.valued) if verb is not None else ()
+        names = verb.options.names if verb is not None else ()
         return sorted(f"-{each}" for each in names if f"-{each}".startswith(text) and each != "?")
     if text and not text.startswith("/"):
         return []

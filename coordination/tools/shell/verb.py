@@ -48,8 +48,9 @@ class Options:
     one_needed: str = ""
     """If one option of `one_of` is required, the group's description for the error message."""
 
-    def takes(self, name: str) -> bool:
-        return name in self.flags or name in self.valued
+    @property
+    def names(self) -> tuple[str, ...]:
+        return *self.flags, *self.valued
 
     def parse(self, words: list[str]) -> Parsed:
         return _Parser(self).run(words)
@@ -65,75 +66,69 @@ class _Parser:
 
     def __init__(self, options: Options) -> None:
         self.options = options
-        self.found = Parsed()
+        self.parsed = Parsed()
         self.waiting: str | None = None  # the option that still needs its value
 
     def run(self, words: list[str]) -> Parsed:
         rest = iter(words)
         for word in rest:
             if word == "--":
-                self.found.args.extend(rest)
+                self.parsed.args.extend(rest)
             elif self.waiting is not None and not self._is_option(word):
-                self.found.options[self.waiting] = _unquoted(word)
+                self.parsed.options[self.waiting] = _unquoted(word)
                 self.waiting = None
             elif word.startswith("-") and word != "-":
                 self._option(word)
             else:
-                self.found.args.append(word)
+                self.parsed.args.append(word)
         self._nothing_waits()
-        if self.options.one_needed and not any(self.found.has(each) for each in self.options.one_of):
+        if self.options.one_needed and not any(self.parsed.has(each) for each in self.options.one_of):
             raise OptionError(f"Missing required option: [{self.options.one_needed}]")
-        return self.found
+        return self.parsed
 
     def _is_option(self, word: str) -> bool:
         if not word.startswith("-") or word == "-":
             return False
         name, _, _ = word.lstrip("-").partition("=")
         if word.startswith("--"):
-            return any(each.startswith(name) for each in self._long_names())
-        return self.options.takes(name) or (bool(name) and self.options.takes(name[0]))
-
-    def _long_names(self) -> list[str]:
-        return [each for each in (*self.options.flags, *self.options.valued) if len(each) > 1]
+            return any(len(option) > 1 and option.startswith(name) for option in self.options.names)
+        return name in self.options.names or name[:1] in self.options.names
 
     def _option(self, word: str) -> None:
         name, equals, value = word.lstrip("-").partition("=")
         double = word.startswith("--")
-        if self.options.takes(name) and not (double and len(name) == 1):
+        if name in self.options.names and not (double and len(name) == 1):
             self._add_option(name)
             if equals:
                 if self.waiting is None:
                     raise OptionError(f"Unrecognized option: {word}")
-                self.found.options[name], self.waiting = value, None
+                self.parsed.options[name], self.waiting = value, None
             return
-        if not double and self._cluster(word[1:]):
-            return
-        raise OptionError(f"Unrecognized option: {word}")
+        if double:
+            raise OptionError(f"Unrecognized option: {word}")
+        self._cluster(word[1:])
 
-    def _cluster(self, letters: str) -> bool:
-        """Parse combined options such as `-sw` or `-v3`. Return False if the first letter is not an option."""
+    def _cluster(self, letters: str) -> None:
+        """Parse combined options such as `-sw` or `-v3`. Raise `OptionError` if a letter is not an option."""
         for at, letter in enumerate(letters):
-            if not self.options.takes(letter):
-                if at == 0:
-                    return False
+            if letter not in self.options.names:
                 raise OptionError(f"Unrecognized option: -{letters}")
             self._add_option(letter)
             if self.waiting is not None and at + 1 < len(letters):
-                self.found.options[letter], self.waiting = _unquoted(letters[at + 1 :]), None
-                return True
-        return True
+                self.parsed.options[letter], self.waiting = _unquoted(letters[at + 1 :]), None
+                return
 
     def _add_option(self, name: str) -> None:
         self._nothing_waits()
         group = self.options.one_of
         if name in group:
-            chosen = next((each for each in group if self.found.has(each) and each != name), None)
+            chosen = next((each for each in group if self.parsed.has(each) and each != name), None)
             if chosen is not None:
                 raise OptionError(
                     f"The option '{name}' was specified but an option from this group has already been selected: "
                     f"'{chosen}'"
                 )
-        self.found.options[name] = ""
+        self.parsed.options[name] = ""
         self.waiting = name if name in self.options.valued else None
 
     def _nothing_waits(self) -> None:
@@ -176,14 +171,14 @@ class Output:
             sys.stderr.write(text + "\n")
             sys.stderr.flush()
 
-    def progress(self, done: int, of: int, what: str) -> None:
+    def progress(self, done: int, total: int, label: str) -> None:
         """Show the progress of a long operation. The next `note` or `finish` erases it."""
         now_s = time.monotonic()
         if not self._progress_at_s:
             self._progress_at_s = now_s  # a quick operation shows no progress
         elif now_s - self._progress_at_s >= _PROGRESS_EVERY_S and sys.stderr.isatty():
             self._progress_at_s, self._progress_shown = now_s, True
-            sys.stderr.write(f"{_CLEAR_LINE}{what} {done:,} of {of:,}")
+            sys.stderr.write(f"{_CLEAR_LINE}{label} {done:,} of {total:,}")
             sys.stderr.flush()
 
     def _end_progress(self) -> None:
@@ -251,17 +246,17 @@ class Call:
     def has(self, option: str) -> bool:
         return self.words.has(option)
 
-    def integer(self, option: str, default: int, what: str, *, bits: int = 32) -> int:
+    def integer(self, option: str, default: int, message: str, *, bits: int = 32) -> int:
         """Return an option's value as a signed integer of `bits` bits, or `default` if the option is absent.
 
-        Raise VerbError with the message `what` if the value is not such an integer.
+        Raise VerbError with `message` if the value is not such an integer.
         """
         text = self.words.options.get(option)
         if text is None:
             return default
         number = int(text) if _NUMBER.fullmatch(text) else None
         if number is None or not -(1 << bits - 1) <= number < 1 << bits - 1:
-            raise VerbError(what)
+            raise VerbError(message)
         return number
 
     def show_stat(self, stat: Stat) -> None:
