@@ -132,15 +132,19 @@ class DigestMd5Server:
         if b"charset" in fields and not utf8:
             raise SaslError("charset may only be utf-8")
         try:
-            user = _one(fields, b"username").decode("utf-8" if utf8 else "latin-1")
+            user = _required(fields, b"username").decode("utf-8" if utf8 else "latin-1")
         except UnicodeDecodeError:
             raise SaslError("username is not in the charset agreed on") from None
-        cnonce, uri, response = _one(fields, b"cnonce"), _one(fields, b"digest-uri"), _one(fields, b"response")
+        cnonce, uri, response = (
+            _required(fields, b"cnonce"),
+            _required(fields, b"digest-uri"),
+            _required(fields, b"response"),
+        )
         if fields.get(b"realm", [b""])[0] != REALM:
             raise SaslError("the realm is not the one offered")
-        if not hmac.compare_digest(_one(fields, b"nonce"), self._nonce):
+        if not hmac.compare_digest(_required(fields, b"nonce"), self._nonce):
             raise SaslError("the nonce is not ours: a replay, or an answer to another challenge")
-        if _one(fields, b"nc") != b"00000001":
+        if _required(fields, b"nc") != b"00000001":
             raise SaslError("the nonce count is not 1")
         if fields.get(b"qop", [b"auth"])[0].lower() != b"auth":
             raise SaslError("the client asks for a protection (qop) that was not offered")
@@ -158,7 +162,7 @@ class DigestMd5Server:
         return b"rspauth=" + proof
 
 
-def _one(fields: Mapping[bytes, list[bytes]], name: bytes) -> bytes:
+def _required(fields: Mapping[bytes, list[bytes]], name: bytes) -> bytes:
     if name not in fields:
         raise SaslError(f"the response has no {name.decode()}")
     return fields[name][0]
@@ -167,7 +171,7 @@ def _one(fields: Mapping[bytes, list[bytes]], name: bytes) -> bytes:
 def client_response(challenge: bytes, *, user: str, password: Secret, cnonce: str) -> tuple[bytes, bytes]:
     """Compute a client's response to `challenge`. Return it with the `rspauth` token to expect from the server."""
     fields = parse_directives(challenge)
-    realm, nonce = fields.get(b"realm", [b""])[0], _one(fields, b"nonce")
+    realm, nonce = fields.get(b"realm", [b""])[0], _required(fields, b"nonce")
     response, proof = proofs(
         user=user,
         realm=realm,
@@ -232,7 +236,7 @@ def parse_jaas(text: str) -> dict[str, list[LoginModule]]:
     tokens = _Tokens(text)
     sections: dict[str, list[LoginModule]] = {}
     while not tokens.at_end():
-        name = tokens.expect("word", "quoted", what="a section's name")
+        name = tokens.expect("word", "quoted", description="a section's name")
         if name.text in sections:
             raise JaasError(f"line {name.line}: section {name.text!r} is defined twice")
         tokens.mark("{")
@@ -271,15 +275,15 @@ def digest_users(text: str, section: str = "Server") -> dict[str, Secret]:
 
 
 def _module(tokens: "_Tokens") -> LoginModule:
-    class_name = tokens.expect("word", what="a login module's class")
-    flag = tokens.expect("word", what=f"one of {', '.join(FLAGS)}")
+    class_name = tokens.expect("word", description="a login module's class")
+    flag = tokens.expect("word", description=f"one of {', '.join(FLAGS)}")
     if flag.text.lower() not in FLAGS:
         raise JaasError(f"line {flag.line}: {' or '.join(FLAGS)} must follow the login module's class")
     options: dict[str, Secret] = {}
     while not tokens.next_is(";"):
-        name = tokens.expect("word", what="an option's name, or ; at the end of the login module")
+        name = tokens.expect("word", description="an option's name, or ; at the end of the login module")
         tokens.mark("=")
-        value = tokens.expect("word", "quoted", what=f"a value for {name.text}")
+        value = tokens.expect("word", "quoted", description=f"a value for {name.text}")
         options[name.text] = Secret(value.text.encode())
     tokens.mark(";")
     return LoginModule(class_name.text, flag.text.lower(), options)
@@ -305,10 +309,10 @@ class _Tokens:
             raise JaasError(f"line {self._next.line}: {mark} is expected here")
         self._next = next(self._tokens)
 
-    def expect(self, *kinds: str, what: str) -> _Token:
+    def expect(self, *kinds: str, description: str) -> _Token:
         token = self._next
         if token.kind not in kinds:
-            raise JaasError(f"line {token.line}: {what} is expected here")
+            raise JaasError(f"line {token.line}: {description} is expected here")
         self._next = next(self._tokens)
         return token
 
@@ -318,8 +322,8 @@ def _scan(text: str) -> Iterator[_Token]:
     while pos < len(text):
         match = _TOKEN.match(text, pos)
         if match is None:
-            what = "unterminated string" if text[pos] in "\"'" else "unterminated comment"
-            raise JaasError(f"line {line}: {what}")
+            problem = "unterminated string" if text[pos] in "\"'" else "unterminated comment"
+            raise JaasError(f"line {line}: {problem}")
         kind, piece = str(match.lastgroup), match.group()
         if kind == "quoted":
             yield _Token(kind, _ESCAPED.sub(lambda each: _ESCAPES.get(each[1], each[1]), piece[1:-1]), line)

@@ -309,7 +309,8 @@ class TlsHandshakes:
             data = tls.receive()
         except OSError as error:
             if isinstance(error, ssl.SSLError):
-                self._traffic.handshakes_failed += not established
+                if not established:
+                    self._traffic.handshakes_failed += 1
                 self._server_log.write("tls_refused", host=client.host, reason=failure_reason(error))
             raise
         if tls.established and not established:

@@ -287,7 +287,8 @@ class ClientPort:
     def pause(self, paused: bool) -> None:
         """Pause reading from all clients while the txn log catches up, or resume reading."""
         self.paused = paused
-        self.traffic.pauses += paused
+        if paused:
+            self.traffic.pauses += 1
         for client in list(self._clients.values()):
             self._update_interest(client)
 

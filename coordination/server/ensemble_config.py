@@ -244,10 +244,10 @@ def _check_client_port(static: Mapping[str, str], client: Address, key: str) -> 
         )
 
 
-def _are_different(one: str, other: str) -> bool:
+def _are_different(host: str, other_host: str) -> bool:
     """Return True if both arguments are IP addresses that differ, and the first is not a wildcard address."""
     try:
-        first, second = ip_address(one.strip("[]")), ip_address(other)
+        first, second = ip_address(host.strip("[]")), ip_address(other_host)
     except ValueError:
         return False
     return first != second and not first.is_unspecified

@@ -295,11 +295,9 @@ def _addresses(config: Config) -> Iterator[str]:
 
 
 def _address(host: str, port: int) -> str:
-    reach = (
-        "only this machine"
-        if is_loopback(host)
-        else "every address"
-        if host in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6)
-        else ""
-    )
-    return str(Address(host, port)) + (f" ({reach})" if reach else "")
+    address = Address(host, port)
+    if is_loopback(host):
+        return f"{address} (only this machine)"
+    if host in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6):
+        return f"{address} (every address)"
+    return str(address)

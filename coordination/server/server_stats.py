@@ -302,7 +302,9 @@ class ServerStats:
 
 def _outstanding(client: Client) -> int:
     connection = client.connection
-    return connection.outstanding + isinstance(connection.last_received, FourLetterWord)
+    if isinstance(connection.last_received, FourLetterWord):
+        return connection.outstanding + 1
+    return connection.outstanding
 
 
 def _memory() -> list[tuple[str, int]]:

@@ -269,7 +269,8 @@ class Snapshotter:
         if has_new_txns and not config.purge_interval_h and self._has_room(config):
             # A member waits for the next txn. Its new epoch begins with a zxid that is in no log, and recovery falls
             # back from a damaged snapshot only if the log has the txn that it is named after.
-            self._due_at = pipeline.tree.last_zxid - (config.ensemble is None)
+            last_zxid = pipeline.tree.last_zxid
+            self._due_at = last_zxid - 1 if config.ensemble is None else last_zxid
 
     def _has_room(self, config: Config) -> bool:
         """Return True if a snapshot at the start leaves space for the txn log, without which the server exits."""

@@ -139,7 +139,7 @@ def _lock(directory: Path) -> Finding:
             "lock",
             WARN,
             f"{directory} is served by process {pid or '?'}, so these results may change; no other server can use it",
-            f"stop process {pid or '?'} and run doctor again" if pid else "",
+            f"stop process {pid} and run doctor again" if pid else "",
         )
     finally:
         os.close(fd)
@@ -290,8 +290,8 @@ def _logs(logs: list[LogReport], data_dir: Path, log_dir: Path) -> Iterator[Find
     if not bad:
         yield Finding("logs", OK, f"{len(logs)} files, {txns} txns, all checksums are valid")
     for before, after, missing in log_scan.gaps(logs):
-        what = f"{missing} txns are missing" if missing > 0 else "zxids go backwards"
-        yield Finding("gaps", FAIL, f"{what} between {before.path.name} (to 0x{before.last_zxid:x}) and "
+        problem = f"{missing} txns are missing" if missing > 0 else "zxids go backwards"
+        yield Finding("gaps", FAIL, f"{problem} between {before.path.name} (to 0x{before.last_zxid:x}) and "
                       f"{after.path.name} (from 0x{after.first_zxid:x})",
                       "restore the missing file from a copy or another member")  # fmt: skip
 
@@ -304,8 +304,9 @@ def _snapshots(snapshots: list[SnapshotReport]) -> Iterator[Finding]:
     for report in snapshots:
         if report.fault:
             older = next((each for each in sound if each.zxid < report.zxid), None)
-            hint = f"a server uses {older.path.name} if the log allows; remove this one afterwards" if older else ""
-            hint = hint or "restore it from a copy or another member, unless the logs go back to the first txn"
+            hint = "restore it from a copy or another member, unless the logs go back to the first txn"
+            if older is not None:
+                hint = f"a server uses {older.path.name} if the log allows; remove this one afterwards"
             yield Finding("snapshots", WARN, report.fault, hint)
     if sound:
         newest = sound[0]

@@ -29,10 +29,10 @@ def _set_quota(call: Call) -> None:
     if path.startswith(quotas.QUOTA_ROOT):
         raise VerbError(f"cannot set a quota under the path: {quotas.QUOTA_ROOT}")
     requested: dict[str, int] = {}
-    for option, (key, least, word) in _LIMITS.items():
+    for option, (key, least, message) in _LIMITS.items():
         value = call.integer(option, -1, "NumberFormatException happens when parsing the option value", bits=64)
         if call.has(option) and value < least:
-            raise VerbError(word)
+            raise VerbError(message)
         requested[key] = value
     if client.exists(path) is None:
         raise VerbError(f"{path} does not exist.", Exit.NO_NODE, call.hints.create_first(path))
@@ -65,10 +65,10 @@ def _read(call: Call, znode: str) -> dict[str, int]:
 
 
 def _warn(call: Call, limits: dict[str, int], usage: dict[str, int]) -> None:
-    for what, hard in ((quotas.COUNT, quotas.COUNT_HARD), (quotas.BYTES, quotas.BYTES_HARD)):
-        used = usage.get(what, -1)
-        if any(-1 < limits.get(key, -1) < used for key in (what, hard)):
-            call.out.line(f"[Warning]: the {what} quota you create is less than the existing {what}:{used}")
+    for soft, hard in ((quotas.COUNT, quotas.COUNT_HARD), (quotas.BYTES, quotas.BYTES_HARD)):
+        used = usage.get(soft, -1)
+        if any(-1 < limits.get(key, -1) < used for key in (soft, hard)):
+            call.out.line(f"[Warning]: the {soft} quota you create is less than the existing {soft}:{used}")
 
 
 def _check_no_other(call: Call) -> None:
