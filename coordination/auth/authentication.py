@@ -113,13 +113,15 @@ def _true(properties: Mapping[str, str], key: str, default: str = "false") -> bo
     return text == "true"
 
 
+def _names(properties: Mapping[str, str], key: str) -> list[str]:
+    return [name.strip() for name in properties.get(key, "").split(",") if name.strip()]
+
+
 def _ensemble_names(properties: Mapping[str, str]) -> frozenset[str] | None:
     providers = (value.strip() for key, value in properties.items() if key.startswith(PROVIDERS))
     if ENSEMBLE not in map(_CLASSES.get, providers):
         return None
-    return frozenset(
-        name.strip() for name in properties.get("zookeeper.ensembleAuthName", "").split(",") if name.strip()
-    )
+    return frozenset(_names(properties, "zookeeper.ensembleAuthName"))
 
 
 def _schemes(properties: Mapping[str, str], *, secure: bool) -> dict[str, Scheme]:
@@ -180,9 +182,7 @@ def _enforced(properties: Mapping[str, str], schemes: Mapping[str, Scheme]) -> f
     if _true(properties, "zookeeper.sessionRequireClientSASLAuth"):
         wanted = ["sasl"]
     elif _true(properties, "zookeeper.enforce.auth.enabled"):
-        wanted = [
-            each.strip() for each in properties.get("zookeeper.enforce.auth.schemes", "").split(",") if each.strip()
-        ]
+        wanted = _names(properties, "zookeeper.enforce.auth.schemes")
         if not wanted:
             raise AuthSettingsError(
                 "zookeeper.enforce.auth.enabled is true and zookeeper.enforce.auth.schemes is empty: no client could "
@@ -220,6 +220,10 @@ class AuthResult(NamedTuple):
     answered: bool = True
 
 
+def _auth_failed(why: str) -> AuthResult:
+    return AuthResult(AuthFailedError.code, close=True, why=why)
+
+
 IDENTITIES_MAX = 1000
 """The maximum number of identities per connection. Every ACL check iterates over all of them."""
 IDENTITY_LENGTH_MAX = 1024
@@ -253,9 +257,7 @@ class ConnectionAuth:
         proven = () if scheme is None else scheme.prove(self._peer, b"")
         self._add(proven)
         if scheme is not None and not proven:
-            return AuthResult(
-                AuthFailedError.code, close=True, why="the subject of the client's certificate cannot be read"
-            )
+            return _auth_failed("the subject of the client's certificate cannot be read")
         return AuthResult()
 
     def auth(self, scheme_name: str, credential: bytes | None) -> AuthResult:
@@ -268,18 +270,15 @@ class ConnectionAuth:
         scheme = self._settings.schemes.get(scheme_name)
         if scheme is None:
             known = ", ".join(self._settings.schemes)
-            why = f"no authentication scheme {scheme_name[:_SHOWN_MAX]!r}; there are {known}"
-            return AuthResult(AuthFailedError.code, close=True, why=why)
+            return _auth_failed(f"no authentication scheme {scheme_name[:_SHOWN_MAX]!r}; there are {known}")
         missing = credential is None and scheme_name == DigestScheme.name
         proven = () if missing else scheme.prove(self._peer, credential or b"")
         if not proven:
-            return AuthResult(AuthFailedError.code, close=True, why=f"authentication failed for scheme {scheme_name}")
+            return _auth_failed(f"authentication failed for scheme {scheme_name}")
         if (length := max(len(identity.id) for identity in proven)) > IDENTITY_LENGTH_MAX:
-            why = f"an identity of {length} characters; at most {IDENTITY_LENGTH_MAX} are allowed"
-            return AuthResult(AuthFailedError.code, close=True, why=why)
+            return _auth_failed(f"an identity of {length} characters; at most {IDENTITY_LENGTH_MAX} are allowed")
         if len(self.identities) >= IDENTITIES_MAX:
-            why = f"the connection has {len(self.identities)} identities, which is the limit"
-            return AuthResult(AuthFailedError.code, close=True, why=why)
+            return _auth_failed(f"the connection has {len(self.identities)} identities, which is the limit")
         self._add(proven)
         return AuthResult()
 
@@ -333,7 +332,7 @@ class ConnectionAuth:
             return AuthResult(SessionClosedRequireSaslAuthError.code, close=True, why=why)
         if self._settings.allow_failed_sasl:
             return AuthResult(why=f"{why}; the connection stays unauthenticated")
-        return AuthResult(AuthFailedError.code, close=True, why=why)
+        return _auth_failed(why)
 
     def _add(self, proven: tuple[Identity, ...]) -> None:
         self.identities = (*self.identities, *(each for each in proven if each not in self.identities))

@@ -135,11 +135,9 @@ class DigestMd5Server:
             user = _required(fields, b"username").decode("utf-8" if utf8 else "latin-1")
         except UnicodeDecodeError:
             raise SaslError("username is not in the charset agreed on") from None
-        cnonce, uri, response = (
-            _required(fields, b"cnonce"),
-            _required(fields, b"digest-uri"),
-            _required(fields, b"response"),
-        )
+        cnonce = _required(fields, b"cnonce")
+        uri = _required(fields, b"digest-uri")
+        response = _required(fields, b"response")
         if fields.get(b"realm", [b""])[0] != REALM:
             raise SaslError("the realm is not the one offered")
         if not hmac.compare_digest(_required(fields, b"nonce"), self._nonce):
