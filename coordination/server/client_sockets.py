@@ -7,7 +7,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from queue import SimpleQueue
 from typing import TypeAlias
 
@@ -98,6 +98,10 @@ class Traffic:
     """Bytes sent in replies to four letter words."""
     pauses: int = 0
     """How often reading was paused because too many txns were in flight."""
+
+    def reset(self) -> None:
+        for counter in fields(self):
+            setattr(self, counter.name, 0)
 
 
 @dataclass(slots=True, eq=False)

@@ -20,7 +20,7 @@ from coordination.processors.session_tracker import expiry_ms
 from coordination.processors.stats import Histogram
 from coordination.server.admin_config import user_name
 from coordination.server.client_port import ClientPort
-from coordination.server.client_sockets import Client, Traffic
+from coordination.server.client_sockets import Client
 from coordination.server.group_commit import LogWriter
 from coordination.server.server_config import Config
 from coordination.storage.snapshot import snapshot_files
@@ -161,7 +161,7 @@ class ServerStats:
     def reset_statistics(self) -> None:
         self.pipeline.counters.reset()
         self.writer.reset_statistics()
-        self.port.traffic = Traffic()
+        self.port.traffic.reset()
         self.storage.snapshot_errors = 0
         for name in ("init_ms", "snapshot_load_ms", "txns_loaded", "txns_load_ms", "snapshot_ms"):
             setattr(self.storage, name, Histogram())

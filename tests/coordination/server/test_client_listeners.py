@@ -199,6 +199,7 @@ def test_a_loopback_only_or_unprotected_port_is_logged(
 def test_the_secure_port_identifies_clients_by_their_certificates(tmp_path: Path) -> None:
     with running(tmp_path, secureClientPort="0") as server:
         port = facts(server, "serving_tls")[0]["port"]
+        ask(connect(server), b"srst")  # the handshakes are counted after a reset too
         with socket.create_connection(("127.0.0.1", port), 10) as plain:
             plain.sendall(frame(ConnectRequest(0, 0, 4000, 0, bytes(16)).encode()))
             while plain.recv(100):  # possibly a TLS alert, then EOF
