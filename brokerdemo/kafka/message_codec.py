@@ -197,11 +197,8 @@ class ReaderSource(Source):
         item = f"{items}_item"
         self.line(f"{target} = {items} = []")
         with self.block("for _ in range(length):"):
-            if kind == "message":
-                self.message(item, element)
-            else:
-                self.value(item, element)
-                self.read_fixed()
+            self.value(item, element)
+            self.read_fixed()
             self.line(f"{items}.append({item})")
 
     def length(self, variable: str, character: str) -> None:
@@ -353,11 +350,8 @@ class WriterSource(Source):
             return
         item = f"{value}_item"
         with self.block(f"for {item} in {value}:"):
-            if kind_of(element) == "message":
-                self.message(item, element)
-            else:
-                self.value(item, element)
-                self.write_fixed()
+            self.value(item, element)
+            self.write_fixed()
 
     def length(self, length: str, kind: str) -> None:
         """Emit code that writes the pending fixed-size fields and then a length prefix; -1 means null."""
