@@ -158,18 +158,17 @@ def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[in
 
 def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]], first: int = 0) -> None:
     """Raise `KafkaError` if this is not a valid assignment for new partitions numbered from `first`."""
-    problem = ""
     live = apis.metadata.brokers.keys()
     known = {*live, *apis.metadata.absent_brokers()}
     for partition, replicas in assignment.items():
         check_replicas(partition, replicas, known, apis.metadata.draining.brokers)
     if sorted(assignment) != list(range(first, first + len(assignment))):
         problem = f"the partitions are {some(sorted(assignment), 10)}; number them from {first} without gaps"
-    elif len(sizes := list(dict.fromkeys(map(len, assignment.values())))) > 1:
+        raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
+    if len(sizes := list(dict.fromkeys(map(len, assignment.values())))) > 1:
         raise rejections.uneven_assignment(sizes[1], sizes[0], "all partitions need the same number of replicas")
-    elif leaderless := [partition for partition, replicas in assignment.items() if live.isdisjoint(replicas)]:
+    if leaderless := [partition for partition, replicas in assignment.items() if live.isdisjoint(replicas)]:
         problem = f"partition {leaderless[0]} needs a replica on a live broker ({', '.join(map(str, sorted(live)))})"
-    if problem:
         raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
 
 
@@ -493,23 +492,18 @@ async def delete_records(apis: KafkaApis, request: Request, pending: PendingResp
 async def _delete_from(
     apis: KafkaApis, topic: str, offset: int, timeout_s: float, result: DeleteRecordsPartitionResult
 ) -> None:
-    number = result.partition_index
-    if topic in INTERNAL_TOPICS:
-        result.error_code = ErrorCode.INVALID_TOPIC_EXCEPTION
-        return
-    replica = apis.led_replica(topic, number)
-    if isinstance(replica, ErrorCode):
-        result.error_code = replica
-        return
-    partition = replica.partition
-    offset = partition.high_watermark if offset == ALL_COMMITTED else offset
-    if not 0 <= offset <= partition.high_watermark:
-        result.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
-        return
-    if "delete" not in apis.live.present.get(CLEANUP_POLICY, topic):
-        result.error_code = ErrorCode.POLICY_VIOLATION
-        return
     try:
+        if topic in INTERNAL_TOPICS:
+            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)
+        replica = apis.led_replica(topic, result.partition_index)
+        if isinstance(replica, ErrorCode):
+            raise KafkaError(replica)
+        partition = replica.partition
+        offset = partition.high_watermark if offset == ALL_COMMITTED else offset
+        if not 0 <= offset <= partition.high_watermark:
+            raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
+        if "delete" not in apis.live.present.get(CLEANUP_POLICY, topic):
+            raise KafkaError(ErrorCode.POLICY_VIOLATION)
         apis.replica_manager.delete_records(replica, offset)
     except KafkaError as error:
         result.error_code = error.code
