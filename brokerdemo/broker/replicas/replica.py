@@ -1,6 +1,7 @@
 """A replica hosted by this broker, and the interface of the manager that owns it."""
 
 from collections import deque
+from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from brokerdemo.broker.event_channel import Channel
@@ -19,42 +20,31 @@ class FlushWaiter(NamedTuple):
     acknowledge: Acknowledge
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Replica:
     """This broker's replica of partition `number` of `topic`: its replication state, log and waiting fetches."""
 
-    __slots__ = (
-        "consumers",
-        "flush_waiters",
-        "follower_starts",
-        "is_acknowledging",
-        "is_discarding",
-        "key",
-        "log",
-        "notified_high_watermark",
-        "number",
-        "partition",
-        "topic",
-        "topic_id",
-        "where",
-    )
+    topic: str
+    topic_id: bytes
+    number: int
+    partition: Partition
+    log: PartitionLog
+    where: tuple[str, int] = field(init=False)
+    key: Key = field(init=False)
+    consumers: set[WaitingFetch] = field(default_factory=set)
+    follower_starts: dict[int, int] = field(default_factory=dict)
+    """Log start offset of each follower, as of its last fetch."""
+    notified_high_watermark: int = field(init=False)
+    flush_waiters: deque[FlushWaiter] = field(default_factory=deque)
+    is_acknowledging: bool = False
+    """True while the replica manager is calling this replica's acknowledgements."""
+    is_discarding: bool = False
+    """True while a follower discards its log, and for good if that fails: the log's end is then unknown."""
 
-    def __init__(self, topic: str, topic_id: bytes, number: int, partition: Partition, log: PartitionLog) -> None:
-        self.topic = topic
-        self.topic_id = topic_id
-        self.number = number
-        self.where = topic, number
-        self.key: Key = topic_id, number
-        self.partition = partition
-        self.log = log
-        self.consumers: set[WaitingFetch] = set()
-        self.follower_starts: dict[int, int] = {}
-        """Log start offset of each follower, as of its last fetch."""
-        self.notified_high_watermark = partition.high_watermark
-        self.flush_waiters: deque[FlushWaiter] = deque()
-        self.is_acknowledging = False
-        """True while the replica manager is calling this replica's acknowledgements."""
-        self.is_discarding = False
-        """True while a follower discards its log, and for good if that fails: the log's end is then unknown."""
+    def __post_init__(self) -> None:
+        self.where = self.topic, self.number
+        self.key = self.topic_id, self.number
+        self.notified_high_watermark = self.partition.high_watermark
 
     def has_log_start(self, follower: int) -> bool:
         """Return True if a follower has deleted the records that this leader has deleted.
