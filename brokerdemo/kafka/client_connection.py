@@ -2,7 +2,6 @@
 
 import struct
 from collections import deque
-from collections.abc import Iterator
 from typing import Any, TypeVar
 
 from brokerdemo.kafka.api import Api
@@ -57,14 +56,11 @@ class ClientConnection:
 
     def received(self, count: int) -> list[Any]:
         """Return the responses completed by `count` more bytes in `space()`, in request order."""
-        return self._responses(self._frames.received(count))
+        return [self._response(frame) for frame in self._frames.received(count)]
 
     def receive(self, data: bytes | bytearray) -> list[Any]:
         """Return the responses completed by `data`, in request order."""
-        return self._responses(self._frames.receive(data))
-
-    def _responses(self, frames: Iterator[memoryview]) -> list[Any]:
-        return [self._response(frame) for frame in frames]
+        return [self._response(frame) for frame in self._frames.receive(data)]
 
     def _response(self, frame: memoryview) -> Any:
         if not self._awaited:

@@ -158,7 +158,8 @@ class Connection:
     ) -> None:
         self.listener = listener
         self._socket = client
-        self._address = address
+        self.address = address
+        """The client's `host:port`."""
         self._apis = apis
         self._protocol = protocol
         self._nursery = nursery
@@ -179,13 +180,8 @@ class Connection:
         self.is_open = True
 
     @property
-    def address(self) -> str:
-        """The client's `host:port`."""
-        return self._address
-
-    @property
     def client_host(self) -> str:
-        return self._address.rpartition(":")[0]
+        return self.address.rpartition(":")[0]
 
     @property
     def client_software(self) -> str:
@@ -209,7 +205,7 @@ class Connection:
     def end(self, reason: str = "") -> None:
         """Close the connection. A `reason` is logged, and reported as an event."""
         if reason:
-            self._apis.channel.log("info", "connection_ended", client=self._address, reason=reason)
+            self._apis.channel.log("info", "connection_ended", client=self.address, reason=reason)
             if not self._is_broker:
                 self._apis.client_notices.connection_closed(self._client_id or "", reason)
         self.discard_requests()
@@ -320,7 +316,7 @@ class Connection:
     def _handle(self, request: Request) -> None:
         try:
             if (log := self._apis.request_log) is not None:
-                request = log.logged(request, self._address, self.client_software, lambda: self.is_open)
+                request = log.logged(request, self.address, self.client_software, lambda: self.is_open)
             self._dispatch(request, self._call_handler)
         except Exception as error:
             self._failed(request, error)

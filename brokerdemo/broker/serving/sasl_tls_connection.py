@@ -200,7 +200,7 @@ class SecureConnection(Connection):
             error = ErrorCode.SASL_AUTHENTICATION_FAILED
             message = f"{exchange.mechanism}: {failure}"
             pending.answer(SaslAuthenticateResponse(error_code=error, error_message=message, auth_bytes=b""))
-            self._apis.channel.log("info", "connection_ended", client=self._address, reason=message)
+            self._apis.channel.log("info", "connection_ended", client=self.address, reason=message)
             self._apis.client_notices.login_rejected(request.client_id or "", message)
             self.end()
             return
