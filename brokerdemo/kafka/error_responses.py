@@ -21,6 +21,7 @@ from brokerdemo.kafka.server_connection import Request
 def error_response(request: Request, error: ErrorCode) -> Any:
     """Return the response that has `error` for every partition, group or key of a request in `LEGAL_ERRORS`."""
     body, response = request.body, request.api.response
+    failure: dict[str, Any] = {"error_code": error, "error_message": error.message}
     match body:
         case produce.ProduceRequest():
             return response(responses=[_produce_topic(topic, error) for topic in body.topic_data])
@@ -47,14 +48,7 @@ def error_response(request: Request, error: ErrorCode) -> Any:
             return response(error_code=error, assignment=b"")
         case SaslAuthenticateRequest():
             return response(error_code=error, error_message="Authentication failed (an injected fault)", auth_bytes=b"")
-    return _admin_response(request, error) or response(error_code=error)
-
-
-def _admin_response(request: Request, error: ErrorCode) -> Any:
-    """Return the response that rejects one of the `CONTROLLER_REQUESTS`, or None for any other request."""
-    body, response = request.body, request.api.response
-    failure: dict[str, Any] = {"error_code": error, "error_message": error.message}
-    match body:
+        # The `CONTROLLER_REQUESTS`:
         case topics.CreateTopicsRequest():
             return response(topics=[topics.CreatableTopicResult(name=topic.name, **failure) for topic in body.topics])
         case topics.DeleteTopicsRequest():
@@ -69,7 +63,7 @@ def _admin_response(request: Request, error: ErrorCode) -> Any:
             return response(responses=[], **failure)
         case reassignments.ListPartitionReassignmentsRequest():
             return response(topics=[], **failure)
-    return None
+    return response(error_code=error)
 
 
 def topic_results(response: Any) -> list[list[Any]]:
