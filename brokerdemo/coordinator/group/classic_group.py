@@ -24,6 +24,7 @@ from brokerdemo.coordinator.group.group import (
     Respond,
     Write,
     rejected_join,
+    rejected_sync,
 )
 from brokerdemo.coordinator.group.members import ClassicMember
 from brokerdemo.coordinator.group.records import Changes, GroupKey, GroupValue, Key
@@ -330,7 +331,7 @@ class ClassicGroup(Group[ClassicMember]):
             ):
                 error = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         if error is not ErrorCode.NONE:
-            self.answers.append(Answer(respond, SyncGroupResponse(error_code=error, assignment=b"")))
+            self.answers.append(Answer(respond, rejected_sync(error)))
             return
         member = self.members[request.member_id]
         member.renew_session(now_ms)

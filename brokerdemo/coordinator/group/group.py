@@ -18,6 +18,7 @@ from brokerdemo.kafka.api.group_membership import (
     JoinGroupResponse,
     MemberIdentity,
     SyncGroupRequest,
+    SyncGroupResponse,
 )
 from brokerdemo.kafka.errors import ErrorCode
 
@@ -62,6 +63,10 @@ class Join:
 
 def rejected_join(member_id: str, error: ErrorCode) -> JoinGroupResponse:
     return JoinGroupResponse(error_code=error, protocol_name="", leader="", member_id=member_id, members=[])
+
+
+def rejected_sync(error: ErrorCode) -> SyncGroupResponse:
+    return SyncGroupResponse(error_code=error, assignment=b"")
 
 
 class AnyMember(Protocol):

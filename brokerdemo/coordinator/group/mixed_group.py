@@ -15,12 +15,7 @@ from functools import partial
 from brokerdemo.coordinator.group.classic_group import ClassicGroup
 from brokerdemo.coordinator.group.consumer_group import ConsumerGroup
 from brokerdemo.coordinator.group.consumer_state import CoordinatorContext
-from brokerdemo.coordinator.group.group import (
-    MEMBER_ID_REQUIRED_SINCE,
-    Join,
-    Respond,
-    rejected_join,
-)
+from brokerdemo.coordinator.group.group import MEMBER_ID_REQUIRED_SINCE, Join, Respond, rejected_join, rejected_sync
 from brokerdemo.coordinator.group.members import NO_PARTITIONS, ClassicMember, ConsumerMember, MemberState, Partitions
 from brokerdemo.coordinator.group.records import Changes, ClassicMemberMetadata, ClassicProtocol, GroupKey
 from brokerdemo.kafka.api.group_membership import (
@@ -116,7 +111,6 @@ class MixedGroup(ConsumerGroup):
 
     def sync(self, request: SyncGroupRequest, respond: Respond, now_ms: int) -> None:
         """Handle a classic member's SyncGroup: respond with the partitions that it may now consume."""
-        rejected = partial(_rejected_sync, request)
         error = self._classic_error(request.member_id, request.group_instance_id, request.generation_id)
         if error is ErrorCode.NONE:
             member = self.members[request.member_id]
@@ -129,14 +123,14 @@ class MixedGroup(ConsumerGroup):
             elif member.epoch < self.epoch and member.state is not MemberState.UNREVOKED_PARTITIONS:
                 error = ErrorCode.REBALANCE_IN_PROGRESS
         if error is not ErrorCode.NONE:
-            self._answer(respond, rejected(error), rejected)
+            self._answer(respond, rejected_sync(error), rejected_sync)
             return
         self._due.pop(member.member_id, None)
         self._expect(member, now_ms)
         response = SyncGroupResponse(
             protocol_type=self.protocol_type, protocol_name=name, assignment=self._encoded(member.assigned)
         )
-        self._answer(respond, response, rejected)
+        self._answer(respond, response, rejected_sync)
 
     def heartbeat(self, request: HeartbeatRequest, now_ms: int) -> ErrorCode:
         """Handle a classic member's Heartbeat. Return REBALANCE_IN_PROGRESS if it must rejoin for a new assignment."""
@@ -275,7 +269,3 @@ def _protocols(member: ConsumerMember) -> dict[str, bytes]:
 
 def _by_id(partitions: list[tuple[str, int]], topics: Mapping[str, tuple[bytes, int]]) -> Partitions:
     return frozenset((topics[name][0], number) for name, number in partitions if name in topics)
-
-
-def _rejected_sync(request: SyncGroupRequest, error: ErrorCode) -> SyncGroupResponse:
-    return SyncGroupResponse(error_code=error, assignment=b"")

@@ -9,7 +9,7 @@ from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.timers import monotonic_ms
 from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat, check_heartbeat, rejected_heartbeat
-from brokerdemo.coordinator.group.group import Join, rejected_join
+from brokerdemo.coordinator.group.group import Join, rejected_join, rejected_sync
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
 from brokerdemo.coordinator.records import ID_BYTES_MAX, is_storable
@@ -35,7 +35,6 @@ from brokerdemo.kafka.api.group_membership import (
     LeaveGroupResponse,
     MemberResponse,
     SyncGroupRequest,
-    SyncGroupResponse,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
@@ -147,9 +146,7 @@ def sync_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> N
         group.sync(body, pending.answer, monotonic_ms())
         apis.groups.process_outputs(shard, group)
 
-    apis.groups.when_ready(
-        body.group_id, sync, lambda error: pending.answer(SyncGroupResponse(error_code=error, assignment=b""))
-    )
+    apis.groups.when_ready(body.group_id, sync, lambda error: pending.answer(rejected_sync(error)))
 
 
 @handles(HEARTBEAT)
