@@ -325,10 +325,7 @@ class ClassicGroup(Group[ClassicMember]):
         if error is ErrorCode.NONE:
             if self.state is ClassicState.PREPARING_REBALANCE:
                 error = ErrorCode.REBALANCE_IN_PROGRESS
-            elif (request.protocol_type or self.protocol_type, request.protocol_name or self.protocol) != (
-                self.protocol_type,
-                self.protocol,
-            ):
+            elif not self._is_consistent(request, self.protocol):
                 error = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         if error is not ErrorCode.NONE:
             self.answers.append(Answer(respond, rejected_sync(error)))

@@ -112,6 +112,11 @@ class Group(ABC, Generic[Member]):
 
     # --- requests of the classic protocol
 
+    def _is_consistent(self, request: SyncGroupRequest, protocol: str | None) -> bool:
+        """Return False if a SyncGroup names another protocol type than the group's, or another `protocol`."""
+        has_same_type = not request.protocol_type or request.protocol_type == self.protocol_type
+        return has_same_type and (not request.protocol_name or request.protocol_name == protocol)
+
     @abstractmethod
     def join(self, asked: Join, now_ms: int, first_joins_wait_ms: int = 0) -> None:
         """Handle JoinGroup: add a member, or let an existing one rejoin for the next generation."""

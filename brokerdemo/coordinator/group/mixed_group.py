@@ -115,10 +115,7 @@ class MixedGroup(ConsumerGroup):
         if error is ErrorCode.NONE:
             member = self.members[request.member_id]
             name = next(iter(_protocols(member)))
-            if (request.protocol_type or self.protocol_type, request.protocol_name or name) != (
-                self.protocol_type,
-                name,
-            ):
+            if not self._is_consistent(request, name):
                 error = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
             elif member.epoch < self.epoch and member.state is not MemberState.UNREVOKED_PARTITIONS:
                 error = ErrorCode.REBALANCE_IN_PROGRESS
