@@ -278,7 +278,7 @@ class MetadataWatch:
         look = trio.CancelScope()
         async with trio.open_nursery() as nursery, self._zk.watch_children(znodes.WORKERS) as changes:
             async for names in changes:
-                present = {broker for name in names or () if (broker := znodes.parse_id(name)) is not None}
+                present = set(znodes.parse_ids(names or ()))
                 for broker_id in self._cache.brokers.keys() - present:
                     self._cache.remove_broker(broker_id)
                 nursery.start_soon(self._read_brokers, present - self._listed)
@@ -334,7 +334,7 @@ class MetadataWatch:
     async def _watch_joined(self) -> None:
         async with self._zk.watch_children(znodes.DATA_DIRECTORIES) as changes:
             async for names in changes:
-                self._cache.joined = frozenset(b for name in names or () if (b := znodes.parse_id(name)) is not None)
+                self._cache.joined = frozenset(znodes.parse_ids(names or ()))
                 self._cache.notify()
 
     async def _watch_controller(self) -> None:
