@@ -325,7 +325,8 @@ class ReplicaFetcher:
             if not fits(replica, asked) or (truncates and truncations >= TRUNCATIONS_MAX):
                 self._due.add(key)
                 continue
-            truncations += truncates
+            if truncates:
+                truncations += 1
             try:
                 error = self._apply_partition(replica, data)
             except KafkaError as failure:

@@ -33,7 +33,8 @@ def assign_range(members: Iterable[Subscriber], partition_counts: Mapping[bytes,
         readers = [member for member in order if topic in member.topics]
         begin = 0
         for place, reader in enumerate(readers):
-            end = begin + count // len(readers) + (place < count % len(readers))
+            size, remainder = divmod(count, len(readers))
+            end = begin + (size + 1 if place < remainder else size)
             assigned[reader.member_id].update((topic, number) for number in range(begin, end))
             begin = end
     return {member_id: frozenset(partitions) for member_id, partitions in assigned.items()}
