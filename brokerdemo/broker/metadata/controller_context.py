@@ -149,13 +149,7 @@ class ControllerContext:
     async def read_requests(self) -> None:
         """Read the requests under /admin: topic deletions, reassignments, elections and controlled shutdowns."""
         await side_by_side(
-            [
-                self._read_deletions,
-                self._read_deleted,
-                self._read_moves,
-                self._read_elections,
-                self._read_stopping,
-            ]
+            [self._read_deletions, self._read_deleted, self._read_moves, self._read_elections, self._read_stopping]
         )
         await self.read_topics(sorted(self.view.deletions & self._topics.keys()))
 

@@ -15,10 +15,7 @@ from brokerdemo.broker.config.config_znodes import BusyZnodeError
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
 from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
-from brokerdemo.broker.coordinators.transaction_coordinator_service import (
-    ProducerIds,
-    TransactionCoordinatorService,
-)
+from brokerdemo.broker.coordinators.transaction_coordinator_service import ProducerIds, TransactionCoordinatorService
 from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN

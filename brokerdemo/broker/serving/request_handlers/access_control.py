@@ -27,9 +27,7 @@ from brokerdemo.kafka.api.access_control import (
     UserChangeResult,
 )
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.sasl import (
-    ITERATIONS,
-)
+from brokerdemo.kafka.sasl import ITERATIONS
 from brokerdemo.kafka.server_connection import Request
 
 # --- SCRAM credentials and delegation tokens

@@ -38,10 +38,7 @@ from brokerdemo.kafka.api.group_membership import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.definitions import (
-    AUTO_CREATE_TOPICS_WAIT,
-    GROUP_INITIAL_REBALANCE_DELAY_MS,
-)
+from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS_WAIT, GROUP_INITIAL_REBALANCE_DELAY_MS
 from brokerdemo.settings.group_timing import allows_session_timeout
 
 MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
