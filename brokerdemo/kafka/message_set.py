@@ -42,13 +42,13 @@ def to_batch(message_set: memoryview) -> memoryview:
     """Convert a message set to one record batch with the same compression. May raise `CorruptBatchError`."""
     try:
         codec = Compression.NONE
-        found = []
+        converted = []
         for attributes, record in _messages(message_set):
             codec = Compression(attributes & COMPRESSION_MASK)
-            found += (
+            converted += (
                 [record] if codec is Compression.NONE else [inner for _, inner in _messages(_unpacked(codec, record))]
             )
-        batch = memoryview(build(found))
+        batch = memoryview(build(converted))
     except (ValueError, struct.error) as error:
         raise CorruptBatchError(f"a message set that cannot be read: {error}") from None
     return batch if codec is Compression.NONE else memoryview(with_compression(read_header(batch), batch, codec, None))

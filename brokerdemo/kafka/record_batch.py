@@ -163,10 +163,10 @@ def batches(buffer: Buffer) -> Iterator[tuple[BatchHeader, memoryview]]:
 
 def check(header: BatchHeader, batch: Buffer) -> None:
     """Raise `CorruptBatchError` if the batch's CRC-32C does not match the one in its header."""
-    found = crc32c(memoryview(batch)[_CRC_COVERS_FROM:])
-    if found != header.crc:
+    crc = crc32c(memoryview(batch)[_CRC_COVERS_FROM:])
+    if crc != header.crc:
         raise CorruptBatchError(
-            f"record batch at offset {header.base_offset}: CRC-32C is {found:08x}, its header says {header.crc:08x}"
+            f"record batch at offset {header.base_offset}: CRC-32C is {crc:08x}, its header says {header.crc:08x}"
         )
 
 

@@ -109,14 +109,14 @@ class Exchange:
         return b""
 
     def _scram_first(self, message: str) -> str:
-        found = _CLIENT_FIRST.fullmatch(message)
-        if found is None:
+        match = _CLIENT_FIRST.fullmatch(message)
+        if match is None:
             raise AuthenticationError("malformed first SCRAM message, or channel binding was requested")
-        self._claimed = found[3].replace("=2C", ",").replace("=3D", "=")
-        self._binding = message[: found.start(2)].encode()
-        self._client_nonce, self._nonce = found[4], found[4] + self._nonce
+        self._claimed = match[3].replace("=2C", ",").replace("=3D", "=")
+        self._binding = message[: match.start(2)].encode()
+        self._client_nonce, self._nonce = match[4], match[4] + self._nonce
         answer = f"r={self._nonce},s={_text(self._salt)},i={ITERATIONS}"
-        self._first = f"{found[2]},{answer}"
+        self._first = f"{match[2]},{answer}"
         return answer
 
     @property
@@ -125,19 +125,19 @@ class Exchange:
         return hmac.digest(self._salt_key, self._claimed.encode(), "sha256")[:16]
 
     def _scram_final(self, message: str) -> str:
-        found = _CLIENT_FINAL.fullmatch(message)
+        match = _CLIENT_FINAL.fullmatch(message)
         # Compare the whole nonce, so that a captured proof cannot be replayed (CVE-2024-56128). librdkafka up to 2.6.0
         # puts its own part in front of it once more.
         nonces = (self._nonce, self._client_nonce + self._nonce)
-        if found is None or _bytes(found[2]) != self._binding or found[3] not in nonces:
+        if match is None or _bytes(match[2]) != self._binding or match[3] not in nonces:
             raise AuthenticationError("the final SCRAM message does not belong to the first one")
         password = self._passwords(self._claimed)
         digest = SCRAM[self.mechanism]
         salted = _salted(digest, password or b"", self._salt, ITERATIONS)
-        proof, signature = _scram(salted, f"{self._first},{found[1]}".encode(), digest)
-        if not hmac.compare_digest(proof, _bytes(found[4])) or not password:
+        proof, signature = _scram(salted, f"{self._first},{match[1]}".encode(), digest)
+        if not hmac.compare_digest(proof, _bytes(match[4])) or not password:
             raise _wrong()
-        self.user, self.has_repeated_nonce = self._claimed, found[3] != self._nonce
+        self.user, self.has_repeated_nonce = self._claimed, match[3] != self._nonce
         return f"v={_text(signature)}"
 
 
@@ -160,12 +160,12 @@ class ClientExchange:
             yield f"\0{self._user}\0{self._password}".encode()
             return
         first = (yield f"n,,{self._first}".encode()).decode()
-        found = _SERVER_FIRST.fullmatch(first)
-        if found is None or not found[1].startswith(self._nonce):
+        match = _SERVER_FIRST.fullmatch(first)
+        if match is None or not match[1].startswith(self._nonce):
             raise AuthenticationError("the broker's first message does not belong to this exchange")
         digest = SCRAM[self._mechanism]
-        salted = _salted(digest, self._password.encode(), _bytes(found[2]), int(found[3]))
-        final = f"c=biws,r={found[1]}"
+        salted = _salted(digest, self._password.encode(), _bytes(match[2]), int(match[3]))
+        final = f"c=biws,r={match[1]}"
         proof, signature = _scram(salted, f"{self._first},{first},{final}".encode(), digest)
         if (yield f"{final},p={_text(proof)}".encode()) != f"v={_text(signature)}".encode():
             raise AuthenticationError("the broker does not know the password")

@@ -73,8 +73,8 @@ class BrokerRequests:
         return response
 
     def _leads(self, leader: int, partitions: Collection[tuple[str, int]]) -> bool:
-        found = [self._metadata.partition(*where) for where in partitions]
-        return all(partition is not None and partition.leader == leader for partition in found)
+        cached = [self._metadata.partition(*where) for where in partitions]
+        return all(partition is not None and partition.leader == leader for partition in cached)
 
     async def _ask(
         self, broker_id: int, api: Api[Request, Response], request: Request, version: int | None

@@ -99,9 +99,9 @@ class StateLog(Generic[State]):
         offset, end = log.log_start_offset, log.log_end_offset
         try:
             while offset < end and not self.closed:
-                found = log.read(offset, READ_BYTES, end)
-                assert found is not None, "there are records before the end"
-                for header, batch in batches(found.read_bytes()):
+                log_slice = log.read(offset, READ_BYTES, end)
+                assert log_slice is not None, "there are records before the end"
+                for header, batch in batches(log_slice.read_bytes()):
                     self.state.read_batch(header, batch)
                     offset = header.last_offset + 1
                 await trio.lowlevel.checkpoint()
@@ -349,16 +349,16 @@ class CoordinatorRuntime(ABC, Generic[State]):
     ) -> None:
         """Call `serve` with the shard of partition `number` once it is loaded, or `reject` with an error code."""
 
-        def answer(found: State | ErrorCode) -> None:
-            if isinstance(found, ErrorCode):
-                reject(found)
+        def answer(shard: State | ErrorCode) -> None:
+            if isinstance(shard, ErrorCode):
+                reject(shard)
             else:
-                serve(found)
+                serve(shard)
 
         if number in self._waiting:
             self._waiting[number].append(answer)
-        elif (found := self._find(number)) is not None:
-            answer(found)
+        elif (shard := self._find(number)) is not None:
+            answer(shard)
         else:
             self._waiting[number] = [answer]
             self._nursery.start_soon(self._answer_waiting, number)

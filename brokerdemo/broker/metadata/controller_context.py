@@ -124,17 +124,17 @@ class ControllerContext:
 
     async def read_workers(self) -> None:
         names = await self._children(znodes.WORKERS)
-        found: dict[int, Broker] = {}
+        brokers: dict[int, Broker] = {}
 
         async def read(broker_id: int) -> None:
             worker, stat = await self._read(znodes.worker_path(broker_id), Worker.decode)
             if stat is not None:
                 self.worker_mzxids[str(broker_id)] = stat.mzxid
                 if worker is not None:
-                    found[broker_id] = Broker(broker_id, stat.czxid, worker)
+                    brokers[broker_id] = Broker(broker_id, stat.czxid, worker)
 
         await side_by_side([partial(read, broker_id) for broker_id in znodes.parse_ids(names)])
-        self.view = replace(self.view, brokers=found)
+        self.view = replace(self.view, brokers=brokers)
 
     async def read_all_topics(self) -> None:
         names = await self._children(znodes.TOPICS)
@@ -242,16 +242,16 @@ class ControllerContext:
         unread = [partition for partition in topic.partitions if partition not in guess]
         if len(unread) <= READS_IN_FLIGHT:  # a larger number suggests a new topic; listing its children is faster
             await read_states(unread)
-        found = states.keys() | unreadable
-        partitions_node, partition_nodes = True, frozenset(found)
-        if not topic.partitions.keys() <= found or name in self.view.deletions or not found:
+        with_state = states.keys() | unreadable
+        partitions_node, partition_nodes = True, frozenset(with_state)
+        if not topic.partitions.keys() <= with_state or name in self.view.deletions or not with_state:
             # The topic is new, or partly created or deleted: list the znodes that exist.
             try:
                 listed = await self._zk.children(znodes.partitions_path(name))
             except coordination.NoNodeError:
                 partitions_node, listed = False, []
             partition_nodes = frozenset(znodes.parse_ids(listed))
-            await read_states(sorted(partition_nodes - found))
+            await read_states(sorted(partition_nodes - with_state))
         self._topics[name] = TopicView(
             topic, version, partitions_node, partition_nodes, dict(sorted(states.items())), frozenset(unreadable)
         )

@@ -70,12 +70,12 @@ class LogCleaner:
                 self._woken = trio.Event()
                 await self._woken.wait()
             await trio.sleep(INTERVAL_S)
-            found = self._dirtiest()
-            if found is not None:
-                await self._clean(*found)
+            dirtiest = self._dirtiest()
+            if dirtiest is not None:
+                await self._clean(*dirtiest)
 
     def _dirtiest(self) -> tuple[Replica, "Cleaner"] | None:
-        found: tuple[Replica, Cleaner] | None = None
+        dirtiest: tuple[Replica, Cleaner] | None = None
         highest = 0.0
         now_ms = wall_ms()
         for replica in self._replicas.values():
@@ -91,8 +91,8 @@ class LogCleaner:
                 self._failed(replica, error)
                 continue
             if is_due and ratio > highest:
-                found, highest = (replica, cleaner), ratio
-        return found
+                dirtiest, highest = (replica, cleaner), ratio
+        return dirtiest
 
     async def _clean(self, replica: Replica, cleaner: "Cleaner") -> None:
         cleaner.may_remove_tombstones = await self._is_fully_replicated(replica)

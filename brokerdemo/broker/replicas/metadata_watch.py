@@ -85,8 +85,8 @@ class MetadataWatch:
             nursery.start_soon(self._watch_joined)
             nursery.start_soon(self._watch_controller)
 
-    def _was_read(self, what: str, number: int | None = None) -> None:
-        self._unread.discard((what, number))
+    def _was_read(self, name: str, number: int | None = None) -> None:
+        self._unread.discard((name, number))
         if not self._unread and not self._cache.complete:
             self._cache.complete = True
             self._cache.notify()

@@ -254,7 +254,7 @@ def _fetched(broker_id: int, metadata: MetadataCache, body: FetchRequest, respon
         for topic in body.topics
         for asked in topic.partitions
     }
-    found = []
+    results = []
     for topic in response.responses:
         name = topic.topic if topic.topic_id == NO_UUID else metadata.names.get(topic.topic_id, "")
         for data in topic.partitions:
@@ -275,8 +275,8 @@ def _fetched(broker_id: int, metadata: MetadataCache, body: FetchRequest, respon
                 partition = metadata.partition(name, data.partition_index)
                 if partition is not None and partition.leader != broker_id:
                     result["is_from_follower"] = True
-            found.append(result)
-    return found
+            results.append(result)
+    return results
 
 
 def _committed(

@@ -104,8 +104,8 @@ class Security:
             self.context.load_cert_chain(certificate)
 
     def password(self, user: str) -> bytes | None:
-        found = self.users.get(user)
-        return None if found is None else found.reveal()
+        secret = self.users.get(user)
+        return None if secret is None else secret.reveal()
 
 
 def _read_users(path: str) -> dict[str, Secret]:

@@ -301,12 +301,12 @@ class ConsumerGroup(ConsumerState):
         names = {topic_id: name for name, (topic_id, _) in self.topics.items()}
 
         def parts(partitions: Partitions) -> DescribedAssignment:
-            found = [
+            topics = [
                 TopicPartitions(topic_id=topic.topic_id, topic_name=names[topic.topic_id], partitions=topic.partitions)
                 for topic in by_topic(partitions)
                 if topic.topic_id in names  # skip deleted topics
             ]
-            return DescribedAssignment(topic_partitions=found)
+            return DescribedAssignment(topic_partitions=topics)
 
         members = [
             DescribedConsumer(

@@ -225,10 +225,10 @@ class ConsumerState(Group[ConsumerMember]):
                     # As in Kafka, topics matched by a new regex are assigned only with a later heartbeat.
                     self._set_matches(regex, [])
                     continue
-                found = self._match(regex, known)
-                wanted.update(found)
-                if self.matches.get(regex) != found:
-                    self._set_matches(regex, found)
+                matching = self._match(regex, known)
+                wanted.update(matching)
+                if self.matches.get(regex) != matching:
+                    self._set_matches(regex, matching)
                     changed = True
             present = sorted(wanted & known.keys())
             topics = {name: (known[name].topic_id, len(known[name].partitions)) for name in present}

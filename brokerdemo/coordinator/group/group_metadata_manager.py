@@ -75,14 +75,15 @@ class GroupMetadataManager(StoredState):
 
     def load_again(self, group_id: str, now_ms: int) -> None:
         """Rebuild a group from the log's records, after one of its writes has failed."""
-        found: list[GroupRecord] = []
+        records: list[GroupRecord] = []
         for record in self.latest.values():
             if group_id.encode() in (record.key or b""):
                 with suppress(ProtocolError):
                     key, value = read(record)
                     if key.group == group_id and not isinstance(key, OffsetKey):
-                        found.append((key, value, record.timestamp_ms))
-        group = self.groups[group_id] = self._load_group(group_id, found, now_ms) if found else ClassicGroup(group_id)
+                        records.append((key, value, record.timestamp_ms))
+        group = self._load_group(group_id, records, now_ms) if records else ClassicGroup(group_id)
+        self.groups[group_id] = group
         group.writes.clear()  # the removal of obsolete records may be the write that has failed
         if isinstance(group, MixedGroup):
             group.store_again()

@@ -218,13 +218,13 @@ def describe_topic(
     The setting that Apache Kafka lacks is omitted unless it is set or listed in `names`, because tools that mirror a
     topic to another cluster copy every setting they see.
     """
-    found = [
+    described = [
         _describe(settings, _capped(setting, replication_factor), topic)
         for setting in SETTINGS.all()
         if TOPIC in setting.scopes and not is_removed(setting.name, settings)
     ]
     is_set = settings.find(REASSIGN_DELAY_MS, topic)[1] in (TOPIC, CLUSTER)
-    listed = [config for config in found if _is_listed(config) or config.name in names]
+    listed = [config for config in described if _is_listed(config) or config.name in names]
     return [config for config in listed if config.name != REASSIGN_DELAY_MS.name or is_set or config.name in names]
 
 

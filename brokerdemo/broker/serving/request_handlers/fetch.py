@@ -70,19 +70,19 @@ def fetch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     _Fetch(apis, request, pending).run()
 
 
-def _message_set(found: LogSlice, magic: int, offset: int, read: Callable[[int], LogSlice | None]) -> bytes:
-    """Convert the records from `offset` on to a message set. If `found` has none, `read` the batches after it.
+def _message_set(log_slice: LogSlice, magic: int, offset: int, read: Callable[[int], LogSlice | None]) -> bytes:
+    """Convert the records from `offset` on to a message set. If `log_slice` has none, `read` the batches after it.
 
     A message set cannot hold markers or compacted offsets, so after an empty one the consumer asks for the same offset.
     """
     while True:
-        stored = found.read_bytes()
+        stored = log_slice.read_bytes()
         if converted := from_batches(stored, magic, offset):
             return converted
         next_offset = max((header.last_offset + 1 for header, _ in batches(stored)), default=offset)
         if next_offset <= offset or (following := read(next_offset)) is None:
             return b""
-        found, offset = following, next_offset
+        log_slice, offset = following, next_offset
 
 
 class _Fetch:
@@ -317,22 +317,22 @@ class _Fetch:
         max_bytes = min(asked.partition_max_bytes, self._body.max_bytes - self._found_bytes)
         if self._magic is not None:
             max_bytes = min(max_bytes, CONVERTED_BYTES_MAX)
-        found = log.read(asked.fetch_offset, max_bytes, end, at_least_one)
-        if found is None:
+        log_slice = log.read(asked.fetch_offset, max_bytes, end, at_least_one)
+        if log_slice is None:
             if self._follower >= 0 and replica.partition.is_level(self._follower):
                 self._up_to_date.append(replica.key)
             return
         if self._magic is None:
-            data.records = found
+            data.records = log_slice
         else:
             read = partial(log.read, max_bytes=max_bytes, up_to_offset=end, at_least_one=at_least_one)
-            data.records = _message_set(found, self._magic, asked.fetch_offset, read)
+            data.records = _message_set(log_slice, self._magic, asked.fetch_offset, read)
         if self._read_committed:
             data.aborted_transactions = [
                 AbortedTransaction(producer_id=aborted.producer_id, first_offset=aborted.first_offset)
                 for aborted in log.aborted_transactions(asked.fetch_offset, end)
             ]
-        self._found_bytes += len(found)
+        self._found_bytes += len(log_slice)
 
     def _reject(self, asked: FetchPartition, error: ErrorCode, topic: str = "") -> PartitionData:
         self._urgent = True

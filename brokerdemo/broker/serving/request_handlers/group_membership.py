@@ -49,10 +49,10 @@ TOPIC_BY_KEY_TYPE = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTIONS_TOPIC}
 def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
     """Respond with the coordinator of each key. Create its internal topic or wait for an election if necessary."""
     body: FindCoordinatorRequest = request.body
-    found = _find(apis, body, pending.listener)
-    if not apis.knows_cluster() or any(result.error_code for result in found):
+    coordinators = _find(apis, body, pending.listener)
+    if not apis.knows_cluster() or any(result.error_code for result in coordinators):
         return _find_later(apis, body, pending)
-    pending.answer(FindCoordinatorResponse.of(found))
+    pending.answer(FindCoordinatorResponse.of(coordinators))
     return None
 
 

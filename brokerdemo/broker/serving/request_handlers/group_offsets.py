@@ -223,11 +223,11 @@ async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingRespon
         # session, so that the consumer retries instead of starting over.
         names.add(OFFSETS_TOPIC)
     known = await apis.groups.topics.learn(names)
-    found = [
+    results = [
         _fetch(apis, group, _shard_after_lookup(apis, group, names) if known else apis.groups.not_ready(), request)
         for group in groups
     ]
-    pending.answer(OffsetFetchResponse.of(found))
+    pending.answer(OffsetFetchResponse.of(results))
 
 
 def _requested_offsets(shard: GroupMetadataManager, group: OffsetFetchRequestGroup) -> dict[PartitionKey, OffsetValue]:
@@ -276,18 +276,18 @@ def _fetch(
             wanted.setdefault(topic, []).append(partition)
 
     def fetch(topic: str, partition: int) -> OffsetFetchResponsePartition:
-        found = OffsetFetchResponsePartition(partition_index=partition, error_code=error)
+        result = OffsetFetchResponsePartition(partition_index=partition, error_code=error)
         committed = stored.get((topic, partition))
         if error is not ErrorCode.NONE:
-            return found
+            return result
         if (topic, partition) in unstable:
-            found.error_code = ErrorCode.UNSTABLE_OFFSET_COMMIT
+            result.error_code = ErrorCode.UNSTABLE_OFFSET_COMMIT
         elif committed is not None:
-            found.committed_offset, found.committed_leader_epoch = committed.offset, committed.leader_epoch
-            found.metadata = committed.metadata
+            result.committed_offset, result.committed_leader_epoch = committed.offset, committed.leader_epoch
+            result.metadata = committed.metadata
         elif request.version == 0:
-            found.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # how version 0 reports a missing offset
-        return found
+            result.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # how version 0 reports a missing offset
+        return result
 
     topics = [
         OffsetFetchResponseTopic(name=name, partitions=[fetch(name, number) for number in numbers])

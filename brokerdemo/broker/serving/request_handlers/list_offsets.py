@@ -70,15 +70,15 @@ def _offset(apis: KafkaApis, request: Request, topic: str, asked: ListOffsetsPar
         return answer
     try:
         if asked.timestamp == MAX_TIMESTAMP:
-            found = log.latest_timestamp(latest)
+            record = log.latest_timestamp(latest)
         else:
-            found = log.offset_for_timestamp(asked.timestamp, latest)
+            record = log.offset_for_timestamp(asked.timestamp, latest)
     except KafkaError as failure:
         answer.error_code = failure.code
         return answer
-    if found is not None:
-        answer.timestamp, answer.offset, answer.leader_epoch = found.timestamp_ms, found.offset, found.leader_epoch
-        answer.old_style_offsets = [found.offset][: asked.max_num_offsets]
+    if record is not None:
+        answer.timestamp, answer.offset, answer.leader_epoch = record.timestamp_ms, record.offset, record.leader_epoch
+        answer.old_style_offsets = [record.offset][: asked.max_num_offsets]
     return answer
 
 

@@ -312,5 +312,5 @@ def alter_replica_log_dirs(apis: KafkaApis, request: Request, pending: PendingRe
                 elif (topic.name, number) not in manager.replicas:
                     result.error_code = ErrorCode.REPLICA_NOT_AVAILABLE
                 topics.setdefault(topic.name, []).append(result)
-    results = [AlterReplicaLogDirTopicResult(topic_name=name, partitions=found) for name, found in topics.items()]
+    results = [AlterReplicaLogDirTopicResult(topic_name=name, partitions=moves) for name, moves in topics.items()]
     pending.answer(AlterReplicaLogDirsResponse(results=results))

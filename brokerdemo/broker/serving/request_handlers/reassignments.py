@@ -157,7 +157,7 @@ async def elect_leaders(apis: KafkaApis, request: Request, pending: PendingRespo
         if error is not None:
             result.error_code, result.error_message = error.code, str(error)
         topics.setdefault(topic, []).append(result)
-    results = [ReplicaElectionResult(topic=topic, partition_result=found) for topic, found in topics.items()]
+    results = [ReplicaElectionResult(topic=topic, partition_result=outcomes) for topic, outcomes in topics.items()]
     pending.answer(ElectLeadersResponse(replica_election_results=results))
 
 

@@ -147,7 +147,7 @@ def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[in
     """Choose the replicas of new partitions. Raises `KafkaError` if the cluster has too few brokers."""
     metadata = apis.metadata
     existing = {
-        (topic.name, p): found.replicas for topic in metadata.topics.values() for p, found in topic.partitions.items()
+        (topic.name, p): placed.replicas for topic in metadata.topics.values() for p, placed in topic.partitions.items()
     }
     racks, absent = metadata.placement_candidates()
     try:

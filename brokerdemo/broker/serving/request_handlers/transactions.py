@@ -324,7 +324,7 @@ def list_transactions(apis: KafkaApis, request: Request, pending: PendingRespons
         return
     states = {state.title for state in TxnState}
     now_ms = wall_ms()
-    found = [
+    listed = [
         ListedTransaction(
             transactional_id=transactional_id,
             producer_id=stored.producer.id,
@@ -338,7 +338,7 @@ def list_transactions(apis: KafkaApis, request: Request, pending: PendingRespons
         and (body.duration_filter < 0 or 0 <= stored.started_ms < now_ms - body.duration_filter)
     ]
     unknown = [name for name in body.state_filters if name not in states]
-    pending.answer(ListTransactionsResponse(unknown_state_filters=unknown, transaction_states=found))
+    pending.answer(ListTransactionsResponse(unknown_state_filters=unknown, transaction_states=listed))
 
 
 @handles(DESCRIBE_PRODUCERS)
