@@ -51,4 +51,4 @@ def test_the_bounds_of_a_members_session_timeout(like_kafka: bool, cluster, lowe
 def test_the_upper_bounds_of_a_groups_settings(like_kafka: bool, cluster, rejected) -> None:
     settings = Settings(chosen_defaults(4, like_kafka=like_kafka), SETTINGS.check(CLUSTER, cluster)[0])
     config = {SESSION: "60001", INTERVAL: "15001"}
-    assert [one.name for one in check_bounds(config, config, settings)] == rejected
+    assert [setting.name for setting in check_bounds(config, config, settings)] == rejected

@@ -227,7 +227,7 @@ class Consumer:
 def deliver(coordinator: Coordinator) -> None:
     """Deliver the responses to all heartbeats in flight."""
     answers = coordinator.answers
-    coordinator.answers = [one for one in answers if not isinstance(one[0], Asked)]
+    coordinator.answers = [answer for answer in answers if not isinstance(answer[0], Asked)]
     for asked, response in answers:
         if isinstance(asked, Asked) and asked is asked.sender.asked:
             asked.sender.receive(response)
@@ -236,9 +236,9 @@ def deliver(coordinator: Coordinator) -> None:
 def until_stable(*consumers: Consumer) -> None:
     """Exchange heartbeats until no assignment changes any more."""
     for _ in range(20):
-        before = [(one.epoch, one.owned) for one in consumers]
-        for one in consumers:
-            one.beat()
-        if before == [(one.epoch, one.owned) for one in consumers]:
+        before = [(consumer.epoch, consumer.owned) for consumer in consumers]
+        for consumer in consumers:
+            consumer.beat()
+        if before == [(consumer.epoch, consumer.owned) for consumer in consumers]:
             return
     raise AssertionError("the group does not come to rest")

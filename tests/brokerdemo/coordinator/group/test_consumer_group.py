@@ -257,7 +257,7 @@ def test_the_group_uses_the_assignor_that_most_members_ask_for() -> None:
     coordinator = Coordinator(orders=2, payments=2)
     consumers = [Consumer(coordinator, name, "orders", "payments", assignor="range") for name in "ab"]
     until_stable(*consumers)
-    assert [one.numbers for one in consumers] == [[0, 0], [1, 1]]
+    assert [consumer.numbers for consumer in consumers] == [[0, 0], [1, 1]]
     consumers.append(Consumer(coordinator, "c", "orders", assignor="sticky"))
     assert consumers[2].beat() is ErrorCode.UNSUPPORTED_ASSIGNOR
 
@@ -355,8 +355,8 @@ def test_no_partition_ever_has_two_owners(steps: list[tuple[str, int]]) -> None:
     present: set[int] = set()
 
     def check() -> None:
-        owned = [part for one in members for part in one.owned]
-        assert len(owned) == len(set(owned)), [one.numbers for one in members]
+        owned = [part for member in members for part in member.owned]
+        assert len(owned) == len(set(owned)), [member.numbers for member in members]
 
     for what, number in steps:
         if what == "commit":
@@ -366,7 +366,7 @@ def test_no_partition_ever_has_two_owners(steps: list[tuple[str, int]]) -> None:
         elif what == "grow":
             coordinator.cluster.make("orders", 2 + number)
         elif what == "receive":
-            for response in [one for asked, one in coordinator.answers if asked is members[number].asked]:
+            for response in [answer for asked, answer in coordinator.answers if asked is members[number].asked]:
                 members[number].receive(response)
         elif what == "send":
             if members[number].asked is None:
@@ -389,20 +389,20 @@ def test_no_partition_ever_has_two_owners(steps: list[tuple[str, int]]) -> None:
             born += 1
         check()
     # Dead members are eventually removed, and the live ones share all partitions.
-    for one in members:
-        one.lose()
+    for member in members:
+        member.lose()
     there = [members[number] for number in sorted(present)]
     for _ in range(3):
         coordinator.pass_ms(SESSION_MS // 2)
-        for one in there:
-            one.beat()
+        for member in there:
+            member.beat()
             check()
     until_stable(*there)
     check()
     if there:
         assert coordinator.cluster.topics is not None
         count = len(coordinator.cluster.topics["orders"].partitions)
-        assert sorted(number for one in there for number in one.numbers) == list(range(count))
-        sizes = [len(one.owned) for one in there]
+        assert sorted(number for member in there for number in member.numbers) == list(range(count))
+        sizes = [len(member.owned) for member in there]
         assert max(sizes) - min(sizes) <= 1
-        assert {one.state for one in coordinator.group.members.values()} == {MemberState.STABLE}
+        assert {member.state for member in coordinator.group.members.values()} == {MemberState.STABLE}
