@@ -9,7 +9,7 @@ from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS
-from brokerdemo.observe.event_types import BaseEvent, FaultInjected, FirstAck, RecordsChecked, is_a
+from brokerdemo.observe.event_types import BaseEvent, FaultInjected, FirstAck, ProcessExited, RecordsChecked, is_a
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.prober.main import Prober, ProberOptions
@@ -59,16 +59,8 @@ class Load:
         if self._prober is not None:
             self._running.cancel()
             self._prober = None
-            self._log.emit(
-                {
-                    "event": "process_exited",
-                    "process": "prober",
-                    "pid": 0,
-                    "certainty": "proven",
-                    "code": 0,
-                    "expected": True,
-                }
-            )
+            exited = ProcessExited(event="process_exited", process="prober", pid=0, certainty="proven")
+            self._log.emit({**exited, "code": 0, "expected": True})
 
     def listen(self, event: BaseEvent, update: Update) -> None:
         """Have the prober watch each new fault, and read its records back after a recovery."""
