@@ -12,11 +12,11 @@ import trio
 
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.up_options import TopicSpec
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError
 from brokerdemo.external import drill_report, guards, journal
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.drill_report import ClusterHealth, Setup
-from brokerdemo.external.external_cluster import ExternalCluster
+from brokerdemo.external.external_cluster import ExternalCluster, unfit
 from brokerdemo.external.guards import Reading
 from brokerdemo.external.requirements import Stops
 from brokerdemo.external.supervisor import Needs
@@ -236,11 +236,10 @@ class _Checks:
                 if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
                     denied.append(topic["name"])
                 elif error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
-                    raise _broken(f"the topic {topic['name']} cannot be created", str(error)) from None
+                    raise unfit(f"the topic {topic['name']} cannot be created", str(error)) from None
         if denied:
-            raise _broken(
-                f"the run's topics cannot be created: {some(sorted(denied))}", "the client lacks Create on them"
-            )
+            what = f"the run's topics cannot be created: {some(sorted(denied))}"
+            raise unfit(what, "the client lacks Create on them")
         missing = []
         for described in await admin.described_topics([topic["name"] for topic in topics]):
             needed = {} if described.name in self._reading.earlier_topics else {"Delete": DELETE}
@@ -251,7 +250,7 @@ class _Checks:
             elif allowed != NOT_ASKED and (lacking := [name for name, bit in needed.items() if not allowed & bit]):
                 missing.append(f"{', '.join(lacking)} on {described.name}")
         if missing:
-            raise _broken("the run's topics cannot be used or deleted", f"the client lacks {'; '.join(missing)}")
+            raise unfit("the run's topics cannot be used or deleted", f"the client lacks {'; '.join(missing)}")
 
     async def settings(self) -> None:
         """Validate the declared settings, and give the reading the `min.insync.replicas` that they would cause."""
@@ -267,7 +266,7 @@ class _Checks:
         except KafkaError as error:
             is_denied = error.code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED
             why = "the client lacks AlterConfigs on the cluster" if is_denied else str(error)
-            raise _broken("the scenario's settings cannot be applied", why) from None
+            raise unfit("the scenario's settings cannot be applied", why) from None
         if (min_isr := declared.get(MIN_ISR, "")).isdecimal() and reading.min_isr:
             inheriting = reading.min_isr.keys() - await admin.topic_setting(reading.min_isr, MIN_ISR, only_own=True)
             self._reading = replace(reading, min_isr={**reading.min_isr, **dict.fromkeys(inheriting, int(min_isr))})
@@ -275,7 +274,7 @@ class _Checks:
     async def targets(self, stops: Stops) -> None:
         for part in stops.certain_targets:
             if part.kind == "ids" and (missing := set(part.ids) - self._reading.brokers):
-                raise _broken(f"the scenario stops broker {min(missing)}, which this cluster does not have")
+                raise unfit(f"the scenario stops broker {min(missing)}, which this cluster does not have")
             if part.kind == "coordinator" and await self._cluster.admin.coordinator(part.name) is None:
                 await self._cluster.check_coordinators_visible(part.name)  # otherwise the scenario may create the group
 
@@ -284,7 +283,7 @@ class _Checks:
         moved = {key.topic for key, p in partitions if p.leader == p.replicas[0] in stopped and len(p.replicas) > 1}
         if moved and not self._cluster.inspector.may_elect:
             what = f"the run would end with other leaders for {some(sorted(moved))}"
-            raise _broken(what, "the client lacks Alter on the cluster")
+            raise unfit(what, "the client lacks Alter on the cluster")
 
     def effect(self, brokers: AbstractSet[int]) -> Effect:
         reading = self._reading
@@ -301,10 +300,6 @@ class _Checks:
             stalled=sorted(stalled - {*offline, *rejecting}),
             refused=None if refusal is None else refusal.error.what,
         )
-
-
-def _broken(what: str, why: str = "") -> ClusterError:
-    return ClusterError(Code.SCENARIO_BROKEN, what, why)
 
 
 def _planned_stops(result: DryRun) -> list[ForeseenStop]:
