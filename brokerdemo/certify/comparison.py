@@ -35,11 +35,8 @@ class Comparison:
         self._outputs = list(run.ledger.outputs_ns)
         self._originals: dict[TopicRecord, TopicRecord] = {}
         references = self._references(-1)
-        self.method = (
-            " and ".join(dict.fromkeys(reference.method for reference in references))
-            if all(reference.method for reference in references)
-            else ""
-        )
+        methods = dict.fromkeys(reference.method for reference in references)
+        self.method = " and ".join(methods) if all(methods) else ""
         self.shows_duplicates = all(reference.shows_duplicates for reference in references)
         self.is_counted = any(reference.compare([]).is_counted for reference in references)
         self.final = self._differences(references, self._outputs[: run.stages[-1].written])

@@ -131,9 +131,8 @@ class Ledger:
         required = {record for match in self._matched()[0].matching.matches for record in match.inputs}
         inputs = required.intersection(self.inputs_between(since_ns))
         answered = inputs.difference(self.missing())
-        return len(answered) >= at_least and {record.partition for record in answered} == {
-            record.partition for record in inputs
-        }
+        partitions = {record.partition for record in inputs}
+        return len(answered) >= at_least and {record.partition for record in answered} == partitions
 
     @property
     def is_exact(self) -> bool:

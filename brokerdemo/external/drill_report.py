@@ -173,10 +173,8 @@ def outage_lines(reports: Sequence[DrillReport]) -> list[str]:
 
 def _others_first(stop: DatedStop, run_topics: Sequence[str]) -> DatedStop:
     """Order a stop's outages so that a short row names other people's topics."""
-    return {
-        **stop,
-        "outages": sorted(stop["outages"], key=lambda outage: outage["topic"] in (*run_topics, *INTERNAL_TOPICS)),
-    }
+    named_last = {*run_topics, *INTERNAL_TOPICS}
+    return {**stop, "outages": sorted(stop["outages"], key=lambda outage: outage["topic"] in named_last)}
 
 
 def final_lines(after: FinalState | None) -> list[str]:
