@@ -9,6 +9,7 @@ from brokerdemo.harness.programs.program import BOOTSTRAP, BOOTSTRAP_VARIABLE
 from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
 from brokerdemo.judge.matching import TopicRecord
 
+GIVE_ADDRESS = f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}"
 _NUMBER_THEM = 'put {n} into the id of each record, as in {"id": {n}}'
 
 
@@ -80,7 +81,7 @@ def on_no_output(options: CertifyOptions, *, has_read: bool) -> str:
     """Return what to do about a service that has written nothing to its output topics."""
     steps = []
     if not has_read and BOOTSTRAP not in options.command:
-        steps.append(f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}")
+        steps.append(GIVE_ADDRESS)
     first = options.feed.line(0, options.key_delimiter, end=b"").decode(errors="backslashreplace")[:60]
     remedies = {
         options.written("--feed-from", "records="): options.feed.templates == Feed().templates,

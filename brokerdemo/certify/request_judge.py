@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import trio
 
+from brokerdemo.certify import hints
 from brokerdemo.certify.deployment import Deployment
 from brokerdemo.certify.faults import STOP_PROGRAM, Used
 from brokerdemo.certify.judge import add_findings, explain, missed_weak_write, save_events
@@ -12,7 +13,7 @@ from brokerdemo.certify.targets import used_in
 from brokerdemo.client import real_time as time
 from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.programs.program import BOOTSTRAP, BOOTSTRAP_VARIABLE
+from brokerdemo.harness.programs.program import BOOTSTRAP
 from brokerdemo.judge.advice import Event
 
 WARM_UP_S_MIN, WARM_UP_S_MAX = 1.0, 15.0
@@ -46,12 +47,7 @@ class RequestJudge:
         deployment, code = self._deployment, self._program.exit_code
         waited = format_ms(round(deployment.start_within_s * 1000))
         what = f"ran for {waited}" if code is None else f"ended with exit code {code}"
-        has_address = BOOTSTRAP in deployment.options.command
-        do = (
-            "check the names of its topics"
-            if has_address
-            else f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}"
-        )
+        do = "check the names of its topics" if BOOTSTRAP in deployment.options.command else hints.GIVE_ADDRESS
         if not deployment.options.feed_per_s:
             do += ", and give it records with --topic t --feed 100/s"
         why = self._program.excerpt() or "it printed nothing"
