@@ -41,9 +41,9 @@ class Comparison:
         self.is_counted = any(reference.compare([]).is_counted for reference in references)
         self.final = self._differences(references, self._outputs[: run.stages[-1].written])
         if self.final.is_wrong:  # it may have written the rest when it was stopped
-            self.final = min(
-                self.final, self._differences(references, self._outputs), key=lambda difference: difference.is_wrong
-            )
+            after_stop = self._differences(references, self._outputs)
+            if not after_stop.is_wrong:
+                self.final = after_stop
 
     def at(self, stage: int) -> Differences:
         return self._differences(self._references(stage), self._outputs[: self._run.stages[stage].written])

@@ -209,8 +209,9 @@ class _Decision:
         differences = [*(comparison.at(fault.number) for fault in self._faults[:-1]), final]
         lost = _by_stage([difference.missing for difference in differences])
         twice = _by_stage([difference.twice for difference in differences])
-        is_wrong_since = [*accumulate((bool(difference.changed) for difference in reversed(differences)), min)][::-1]
-        first_wrong = is_wrong_since.index(True) if final.changed else len(differences)
+        first_wrong = len(differences)
+        while first_wrong > 0 and differences[first_wrong - 1].changed:
+            first_wrong -= 1
         for outcome in filter(None, (stage.outcome for stage in run.stages)):  # the comparison covers them all
             assert outcome.count is not None
             outcome.count, outcome.is_only_counted = replace(outcome.count, matched=[]), comparison.is_counted
@@ -261,7 +262,7 @@ def _by_stage(so_far: Sequence[Records]) -> list[list[TopicRecord]]:
 
 def _skipped_repeats(ledger: Ledger) -> set[TopicRecord]:
     """Return the inputs that repeat an earlier one, if the service skips those, as an idempotent consumer does."""
-    firsts = {record[3:]: record for record in reversed(ledger.inputs_ns)}.values()  # by key, value and headers
+    firsts = {(record.key, record.value, record.headers): record for record in reversed(ledger.inputs_ns)}.values()
     if not (repeats := ledger.inputs_ns.keys() - firsts):
         return set()
     # A fault may make it process a few repeats. A filter or an aggregate has outputs for a part of them at all times.

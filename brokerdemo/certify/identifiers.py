@@ -146,7 +146,7 @@ class Identifiers:
         if self._id_of and record not in self._ids:
             result = _call("id_of", self._id_of, self.decoded(record))
             ids = result if isinstance(result, list | set) else [result]
-            self._ids[record] = [_text(found) for found in ids if found is not None]
+            self._ids[record] = [_text(identifier) for identifier in ids if identifier is not None]
         return self._ids.get(record, [])
 
     def method(self, topics: Iterable[str]) -> str:
@@ -197,9 +197,9 @@ class Identifiers:
         """Yield each fed number in binary data, with the index of its encoding and its offset."""
         numbers = self._fed_numbers()
         for encoding, (pattern, read) in enumerate(_ENCODINGS):
-            for found in pattern.finditer(data):
-                if (number := read(found[1])) in numbers:
-                    yield number, encoding, found.start()
+            for match in pattern.finditer(data):
+                if (number := read(match[1])) in numbers:
+                    yield number, encoding, match.start()
 
     def name(self, records: Sequence[TopicRecord]) -> str:
         """Name the first few records, each with its id if the start of its value does not show that."""
