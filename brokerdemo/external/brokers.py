@@ -243,10 +243,12 @@ class BrokerControl:
         """Pass the guards with a fresh reading, and start a command for each broker. Raise ClusterError if refused."""
 
         def check(reading: guards.Reading) -> guards.Refusal | None:
-            for effect in self._core.unexpected_effects:
+            if self._core.unexpected_effects:
+                effect = self._core.unexpected_effects[0]
                 what = f"no further broker is stopped, because {effect.what}"
                 raise ClusterError(effect.code, what, effect.why, effect.do)
-            for gone in sorted(reading.stopped_by_run & set(brokers)):
+            if stopped := reading.stopped_by_run & set(brokers):
+                gone = min(stopped)
                 raise ClusterError(Code.CONFLICT, f"broker {gone} is already killed or paused", "", f"restart {gone}")
             return guards.check_stop(reading, set(brokers), is_shared=self._options.shared)
 
