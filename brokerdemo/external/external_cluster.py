@@ -284,9 +284,8 @@ class ExternalCluster:
         topic_ids = {name: journal.id_text(topic_id) for name, topic_id in self.metadata.topic_ids.items()}
         return Evidence(reading=reading, topic_ids=topic_ids, settings=settings)
 
-    async def read_earlier_journals(self, directory: Path, *, removes: bool) -> list[str]:
-        """Return what ended runs have left on this cluster. With `removes`, delete the journals that leave nothing."""
-        sentences = self.setup["left_by_earlier_runs"]
+    async def read_earlier_journals(self, directory: Path, *, removes: bool) -> None:
+        """Add to `setup` what ended runs have left on this cluster. `removes` deletes journals that leave nothing."""
         for file, record in journal.of_ended_runs(directory, self.metadata.cluster_id, self.metadata.named_addresses()):
             left, evidence = [], None
             if not journal.is_settled(record):
@@ -294,10 +293,10 @@ class ExternalCluster:
                     evidence = await self.read_evidence(record)
                 left = list(journal.leftovers(record, evidence))
             who = f"the drill of {record['drill']['operator']} at {record['drill']['began']}"
-            sentences += [f"{who} has not cleaned up: {leftover.sentence()}" for leftover in left]
+            for leftover in left:
+                self.setup["left_by_earlier_runs"].append(f"{who} has not cleaned up: {leftover.sentence()}")
             if removes and not left:
                 file.remove()
-        return sentences
 
 
 def operator() -> str:

@@ -215,7 +215,8 @@ class RandomDrill(Drill):
             return
         next_run = ExternalCluster(ExternalOptions(bootstrap=self.kafka.bootstrap), None, EventLog(), self._nursery)
         await next_run.inspect()
-        said = await next_run.read_earlier_journals(self.directory, removes=True)
+        await next_run.read_earlier_journals(self.directory, removes=True)
+        said = next_run.setup["left_by_earlier_runs"]
         named = {int(match[1]) for sentence in said if (match := re.search(r"broker (\d) is .*; try: ", sentence))}
         assert named <= down
         if not self.has_crashed and not self.has_broken_command:
