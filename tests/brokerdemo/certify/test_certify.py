@@ -100,7 +100,7 @@ def test_the_check_decides_the_verdict_and_the_junit_file(careful, tmp_path, run
     result = certify(careful, *options, run=run_command)
     assert result[0] == code
     assert result[1]["verdict"] == ("failed" if code else "passed")
-    failures = [one.get("message") for one in ElementTree.parse(tmp_path / "junit.xml").iter("failure")]
+    failures = [failure.get("message") for failure in ElementTree.parse(tmp_path / "junit.xml").iter("failure")]
     assert failures == ["the check failed: a row is missing"] * bool(code)
 
 
@@ -198,7 +198,7 @@ def test_a_full_buffer_is_not_blamed_on_a_timeout(careful: Path) -> None:
     impatient = IMPATIENT_PRODUCER.replace('"delivery.timeout.ms": 1500', '"queue.buffering.max.messages": 20')
     careful.write_text(impatient.replace("producer.flush()", "producer.poll(0)"))
     code, found = certify(careful, "--fault=pause_leader")
-    settings = [one["setting"] for one in found["faults"][0]["advice"]]
+    settings = [advice["setting"] for advice in found["faults"][0]["advice"]]
     assert code == 10
     assert settings[0] == "queue.buffering.max.messages"
     assert "delivery.timeout.ms" not in settings

@@ -617,7 +617,7 @@ def test_a_topic_that_exists_on_an_external_cluster_is_refused(cluster):
 )
 def test_the_topics_and_faults_of_the_short_form(cluster, arguments, topics, first_faults):
     cluster.certify(f"{arguments} --within 1s", Idle)
-    assert [f"{one.name}:{one.partitions}:{one.rf}" for one in cluster.options.topics] == topics.split()
+    assert [f"{topic.name}:{topic.partitions}:{topic.rf}" for topic in cluster.options.topics] == topics.split()
     assert cluster.options.faults == (*first_faults, "pause_leader", "rolling_restart")
 
 

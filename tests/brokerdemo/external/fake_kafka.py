@@ -372,10 +372,10 @@ class FakeKafka:
         def described(name):
             partitions = [
                 metadata.MetadataResponsePartition(
-                    partition_index=number, leader_id=one.leader, leader_epoch=one.epoch,
-                    replica_nodes=list(one.replicas), isr_nodes=list(one.isr),
+                    partition_index=number, leader_id=partition.leader, leader_epoch=partition.epoch,
+                    replica_nodes=list(partition.replicas), isr_nodes=list(partition.isr),
                 )
-                for number, one in enumerate(self.topics.get(name, ()))
+                for number, partition in enumerate(self.topics.get(name, ()))
             ]  # fmt: skip
             error = 0 if partitions else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if "topics" in self.denied and name.endswith(".brokerdemo"):
@@ -468,7 +468,7 @@ class FakeKafka:
 
     def _alter(self, request):
         (resource,) = request.resources
-        scope, changes = _scope_of(resource), {one.name: one.value for one in resource.configs}
+        scope, changes = _scope_of(resource), {config.name: config.value for config in resource.configs}
 
         def apply():
             merged = self.settings.get(scope, {}) | changes

@@ -26,7 +26,7 @@ async def test_each_stop_has_the_outages_of_all_topics(drill, autojump_clock, mo
     report = (await drill("down"))["drill"]
     kill, restart = report["stops"]
     away_ms, session_ms = (pytest.approx(seconds * 1000, abs=1000) for seconds in (10.5 + START_S, SESSION_S))
-    assert {one["topic"]: (one["partitions"], one["effect"], one["ms"]) for one in kill["outages"]} == {
+    assert {outage["topic"]: (outage["partitions"], outage["effect"], outage["ms"]) for outage in kill["outages"]} == {
         "audit": ([0], "rejecting", away_ms),
         "logs": ([1], "offline", away_ms),
         "payments": ([0, 1, 2], "offline", session_ms),
@@ -79,7 +79,7 @@ async def test_a_dry_run_names_what_is_hidden_and_what_each_stop_would_block(dri
         "DescribeConfigs on them)",
         "DescribeConfigs on the cluster)",
     ]
-    assert [(one["offline"], one["rejecting"], one["unknown"], bool(one["refused"])) for one in result["stops"]] == [
+    assert [(row["offline"], row["rejecting"], row["unknown"], bool(row["refused"])) for row in result["stops"]] == [
         ([], [], [], False),
         (["logs"], ["audit"], ["secret"], True),
         ([], ["audit"], ["secret"], True),

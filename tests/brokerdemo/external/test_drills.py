@@ -27,7 +27,7 @@ async def test_a_rolling_restart_has_one_broker_down_at_a_time(drill, autojump_c
     reply = await drill("restart", "all", rolling=True)
     assert [node.starts for node in drill.kafka.nodes.values()] == [1, 1, 1]
     assert drill.kafka.most_down == 1
-    assert all("stopped_ns" in one for one in reply["restarted"])
+    assert all("stopped_ns" in restarted for restarted in reply["restarted"])
     await drill.leaves_it_healthy()
 
 

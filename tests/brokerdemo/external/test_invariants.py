@@ -158,7 +158,7 @@ class RandomDrill(Drill):
             self.kafka.hidden_topics.add("payments")
         else:
             self.has_crashed = True
-            stops = [stop for stop in (self.state(one).stop for one in self.kafka.nodes) if stop]
+            stops = [stop for stop in (self.state(node).stop for node in self.kafka.nodes) if stop]
             is_quiet = all(stop.settled_s < trio.current_time() - UNSEEN_S for stop in stops)
             if is_quiet and broker not in self.kafka.down() and self.state(broker).phase is brokers.Phase.SERVING:
                 self.foreign[broker] = trio.current_time()
@@ -230,7 +230,9 @@ class RandomDrill(Drill):
             await trio.sleep(10)  # no command may still be about to act
         for broker in self.targets.intersection(self.kafka.down()):
             if not self.has_crashed or self.kafka.nodes[broker].lost_s < trio.current_time() - UNSEEN_S:
-                assert any(one.startswith(f"broker {broker} ") and one.endswith(f" {broker}") for one in problems)
+                assert any(
+                    problem.startswith(f"broker {broker} ") and problem.endswith(f" {broker}") for problem in problems
+                )
         if not self.has_broken_command and not self.has_crashed:
             assert (problems, self.kafka.down()) == ([], [])
             # Only the controllers can tell a slow start from one that an exiting process has swallowed.
