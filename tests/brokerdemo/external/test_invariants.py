@@ -132,7 +132,8 @@ class RandomDrill(Drill):
                 assert broker in self.named, "it adopts a broker that the user has not asked for"
                 self.foreign.pop(broker, None)
             assert broker not in self.foreign, "it starts somebody else's broker"
-            is_visible = kafka.voters and not kafka.denied and not kafka._quorum(None).error_code
+            can_forward = len(kafka.down()) < len(kafka.nodes)  # a client reaches the controllers only through a broker
+            is_visible = can_forward and kafka.voters and not kafka.denied and not kafka._quorum(None).error_code
             if node.starting and name == "restart" and is_visible:
                 assert node.boots_s > seen_s - 1.5, "it repeats the start of a broker that the controllers can see"
             return
@@ -286,5 +287,21 @@ def test_the_next_run_finds_the_one_broker_that_is_not_paused(broker):
             behaviours=["hits both"],
             steps=[Step("pause", broker, None)],
             killed_after_s=0.3,
+        )
+    )
+
+
+@given(st.sampled_from([2, 40]))
+def test_a_broker_is_brought_back_while_all_others_have_crashed(start_s):
+    check(
+        Plan(
+            voters=(101,),
+            shared=True,
+            has_stop=True,
+            start_bounces=False,
+            start_s=start_s,
+            linger_s=0,
+            behaviours=["late"],
+            steps=[Step("resume", 3, ("kill", 2, 4)), Step("restart", 1, ("kill", 3, 4))],
         )
     )
