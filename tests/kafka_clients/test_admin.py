@@ -70,7 +70,7 @@ def test_settings(brokers: Brokers, admin: Admin, kafka_python: KafkaAdminClient
     topic = brokers.topic("orders", partitions=1)
     before = admin.settings(TOPIC, topic)
     assert {"cleanup.policy", "compression.type", "retention.ms", "segment.bytes"} < before.keys()
-    assert all(one.is_default and not one.is_read_only for one in before.values())
+    assert all(entry.is_default and not entry.is_read_only for entry in before.values())
 
     admin.alter(TOPIC, topic, retention_ms="5000", segment_bytes="4096")
     brokers.configure("cluster", {"log.retention.ms": "700000000"})
@@ -144,7 +144,7 @@ def test_a_group_outlives_its_last_offset(brokers: Brokers, kafka_python: KafkaA
     consumer.close()
     kafka_python.alter_group_offsets(group, dict.fromkeys(partitions, OffsetAndMetadata(0, "", -1)))
     assert kafka_python.delete_group_offsets(group, partitions) == dict.fromkeys(partitions, NoError)
-    assert group in {one["group_id"] for one in kafka_python.list_groups()}
+    assert group in {listed["group_id"] for listed in kafka_python.list_groups()}
 
 
 def test_settings_of_one_group(brokers: Brokers, admin: Admin) -> None:

@@ -101,8 +101,8 @@ class V2Producer:
     def _leader(self, topic, partition):
         request = MetadataRequest(topics=[MetadataRequestTopic(name=topic)])
         metadata = self._call(lambda: self._bootstrap, METADATA, request)
-        (leader,) = (one.leader_id for one in metadata.topics[0].partitions if one.partition_index == partition)
-        return next(((one.host, one.port) for one in metadata.brokers if one.node_id == leader), self._bootstrap)
+        (leader,) = (p.leader_id for p in metadata.topics[0].partitions if p.partition_index == partition)
+        return next(((b.host, b.port) for b in metadata.brokers if b.node_id == leader), self._bootstrap)
 
     def _call(self, route, api, body):
         deadline_s = time.monotonic() + PATIENCE_S

@@ -66,7 +66,7 @@ def test_acks_1_is_caught_in_a_service_that_reads_and_writes() -> None:
 def test_a_static_member_that_seeks_to_the_end_and_quits_on_errors_fails_for_both(careful: Path) -> None:
     # A static member takes over at once after the kill, without waiting for a session timeout.
     text = careful.read_text().replace('"group.id"', '"group.instance.id": "only", "error_cb": stop, "group.id"')
-    seek = "lambda _, assigned: consumer.assign([type(one)(one.topic, one.partition, -1) for one in assigned])"
+    seek = "lambda _, assigned: consumer.assign([type(p)(p.topic, p.partition, -1) for p in assigned])"
     careful.write_text(text.replace('["orders"])', f'["orders"], on_assign={seek})'))
     code, found = certify(careful, "--fault=kill_program", "--fault=second_instance", "--fault=kill_two_brokers")
     killed, quit_ = found["faults"]
