@@ -59,8 +59,9 @@ def apply(step: Transition, event: MembershipEvent) -> None:
                 step.put_controller(Leadership(event["broker"], event["controller_epoch"]))
         case "controller_resigned" if state.controller == (event["broker"], event["controller_epoch"]):
             known = state.broker(event["broker"])
-            # If a fenced controller resigns, its /master remains until its session ends.
-            if not (known.is_fenced and known.is_registered):
+            # A fenced or stopping controller does not delete /master, which remains until its session ends.
+            is_leaving = known.is_fenced or known.process in (Process.STOPPING, Process.DEAD)
+            if not (is_leaving and known.is_registered):
                 step.put_controller(None)
 
 

@@ -178,6 +178,17 @@ def test_a_fenced_controller_that_resigns_holds_master_until_its_session_ends() 
     assert log.model.state.controller is None
 
 
+def test_a_stopping_controller_that_resigns_holds_master_until_its_session_ends() -> None:
+    log = Log()
+    log.add(0, "broker_stopping", 4)
+    log.inject(100, "pause", "coordination")
+    log.add(300, "controller_resigned", 4, controller_epoch=1, reason="stopping")
+    assert log.model.state.controller == Leadership(4, 1)
+    assert "/master" not in log.text("f1")
+    log.add(9_000, "registration_ended", broker=4, by="goodbye")
+    assert log.model.state.controller is None
+
+
 @pytest.mark.parametrize(
     ("znode", "setting", "affected"),
     [
