@@ -60,6 +60,11 @@ class Sequence:
         return [event["t_ns"] / 1e9 for event in self.events if event["event"] == "stop_began"]
 
     @property
+    def shutdowns_began(self) -> list[float]:
+        """When each controlled shutdown began. If a restart has waited for another, that is long after its step."""
+        return [event["t_ns"] / 1e9 for event in self.events if event["event"] == "broker_stopping"]
+
+    @property
     def disturbances(self) -> list[float]:
         """When each step began, and each turn of a rolling restart."""
         return [*(step.began for step in self.steps), *self.stops_began]

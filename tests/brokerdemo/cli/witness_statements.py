@@ -356,7 +356,8 @@ def _(change, seen):
         writes = (write for name in seen.own(change.subjects) for write in seen.sequence.witness.writes[name].values())
         return not any(seen.ended + 0.02 < write.sent < write.acked < seen.ended + 0.03 for write in writes)
     names = seen.sequence.witness.partitions if change.step is WritesStep.ALL_RESUMED else change.subjects
-    is_disturbed_again = any(seen.began < at < seen.ended + LATE_S for at in seen.sequence.disturbances)
+    disturbances = [*seen.sequence.disturbances, *seen.sequence.shutdowns_began]
+    is_disturbed_again = any(seen.began < at < seen.ended + LATE_S for at in disturbances)
     # The witness gives up on a write that is slower than `WRITE_WITHIN_S`.
     return not seen.fails(names) or is_disturbed_again or seen.was_typed(r"slow.*(\ds|\d{3}ms)")
 
