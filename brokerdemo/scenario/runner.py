@@ -34,6 +34,7 @@ from brokerdemo.external import drill_report, notices
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster as fresh_cluster  # a released exercise imports it
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.observe.visible_text import displayed
