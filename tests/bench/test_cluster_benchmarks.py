@@ -68,8 +68,9 @@ def test_prober(capsys: pytest.CaptureFixture[str]) -> None:
 def test_request_costs_covers_every_api_of_clients(capsys: pytest.CaptureFixture[str]) -> None:
     assert request_costs.main(["--quick", "--topics", "2", "--rounds", "1"]) == 0
     healthy, in_failures, _ = capsys.readouterr().out.split("\n\n")
-    served = {api.name for api, handler in HANDLERS.items() if not handler.__module__.endswith(("unsupported", "sasl"))}
+    unmeasured_modules = ("unsupported", "sasl", "access_control")
+    served = {api.name for api, handler in HANDLERS.items() if not handler.__module__.endswith(unmeasured_modules)}
     for table in healthy, in_failures:
         measured = {line.split()[1] for line in table.splitlines() if line.startswith("| ")}
-        assert served - measured == {"CreateAcls", "DeleteAcls", "DescribeAcls", "WriteTxnMarkers"}
+        assert served - measured == {"WriteTxnMarkers"}
     assert "| dead | fenced | healthy with --like-kafka | dead with --like-kafka | fenced with" in in_failures
