@@ -115,6 +115,7 @@ RETRY_S = 0.05
 CHANGED_TIMEOUT_MS = 30_000
 CHANGED_WITHIN_S = 35.0  # longer than the timeout in the request
 MOVE_PER_TOPIC_S = 0.05  # our brokers write the topics of a reassignment one by one
+DELETE_GROUP_ATTEMPTS = 10  # a running consumer may join between the removal of the members and the deletion
 ANY_MEMBER = ""
 NO_BROKER = "no broker answers"
 _SCOPES = {
@@ -663,8 +664,12 @@ class AdminClient:
         """Delete a group and its offsets, after removing its members. Running members may then recreate it."""
 
         async def ask(coordinator: Any) -> None:
-            await _remove_members(coordinator, name)
-            (deleted,) = (await coordinator.request(DELETE_GROUPS, DeleteGroupsRequest(groups_names=[name]))).results
+            request = DeleteGroupsRequest(groups_names=[name])
+            for _ in range(DELETE_GROUP_ATTEMPTS):
+                await _remove_members(coordinator, name)
+                (deleted,) = (await coordinator.request(DELETE_GROUPS, request)).results
+                if deleted.error_code != ErrorCode.NON_EMPTY_GROUP:
+                    break
             if deleted.error_code != ErrorCode.GROUP_ID_NOT_FOUND:
                 _check(deleted.error_code)
 
