@@ -61,7 +61,7 @@ class Sequence:
 
     @property
     def shutdowns_began(self) -> list[float]:
-        """When each controlled shutdown began. If a restart has waited for another, that is long after its step."""
+        """When each controlled shutdown began. A queued restart begins its shutdown long after its command."""
         return [event["t_ns"] / 1e9 for event in self.events if event["event"] == "broker_stopping"]
 
     @property
