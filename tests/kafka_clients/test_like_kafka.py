@@ -74,7 +74,8 @@ def test_a_partition_waits_for_an_eligible_replica_and_not_for_its_killed_leader
     fault = brokers.kill(follower, signal="TERM")
     brokers.event("isr_changed", since=fault.seq, topic="orders", isr=[leader])
     fault = brokers.kill(leader)
-    brokers.event("partition_offline", since=fault.seq, topic="orders", waiting_for=sorted([leader, follower]))
+    both = sorted([leader, follower])
+    offline = brokers.event("partition_offline", since=fault.seq, topic="orders", waiting_for=both)
 
     brokers.restart(leader)
     brokers.event("partition_offline", since=fault.seq, topic="orders", waiting_for=[follower])
@@ -84,7 +85,8 @@ def test_a_partition_waits_for_an_eligible_replica_and_not_for_its_killed_leader
     assert "last_leader_damage" not in orders["partitions"][0]
 
     brokers.restart(follower)
-    assert brokers.event("leader_started", since=fault.seq, topic="orders")["broker"] == follower
+    # The follower's shutdown began a leader epoch too, and its `leader_started` can come after `fault.seq`.
+    assert brokers.event("leader_started", since=offline["seq"], topic="orders")["broker"] == follower
 
 
 @pytest.mark.long
