@@ -44,7 +44,8 @@ class Fault:
     roles: tuple[str, ...]
     """The roles that the process had: any of `controller`, `leader`, `follower` and `coordination`."""
     seq: int
-    """An event sequence number to pass as `since`: the effects of the fault come after this event."""
+    """An event sequence number to pass as `since`: the effects of the fault come after this event. So can the last
+    effects of an earlier fault, unless you have waited for them."""
     raw: FaultReport = field(repr=False)
     """The supervisor's JSON description of the fault."""
 
