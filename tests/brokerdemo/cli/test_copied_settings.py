@@ -106,6 +106,21 @@ def test_a_secret_is_never_printed(text: str, cli: Cli) -> None:
     assert "hunter2" not in ran.out + ran.err
 
 
+@pytest.mark.parametrize("url", ["https://hunter2@registry.test", "https://registry.test/?v=1&api_key=hunter2"])
+def test_a_url_with_a_token_is_accepted_but_not_shown(url: str, cli: Cli) -> None:
+    name = "KAFKA_CONFLUENT_SCHEMA_REGISTRY_URL"
+    ran = cli(["up", "--print-config", "--json", "--set", f"{name}={url}\nnum.partitions=3"])
+    assert ran.json["settings"]["set"]["value"] == f"{name}=***\nnum.partitions=3"
+    assert describe({"settings": {name: url}}) == "settings=..."
+
+
+@pytest.mark.parametrize("name", ["num.partitions", "schema.registry.url"])
+def test_an_error_does_not_show_the_token_in_a_url(name: str, cli: Cli) -> None:
+    ran = cli(["up", "--print-config", "--set", f"{name}=https://hunter2@registry.test"])
+    assert ran.code == Code.USAGE
+    assert "hunter2" not in ran.out + ran.err
+
+
 def test_the_comments_of_a_pasted_file_are_dropped(cli: Cli) -> None:
     ran = cli(["up", "--print-config", "--json", "--set", "# old login: hunter2\nKAFKA_NUM_PARTITIONS=3"])
     assert ran.json["settings"]["set"] == {"value": "KAFKA_NUM_PARTITIONS=3", "origin": "--set"}
