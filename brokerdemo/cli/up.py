@@ -26,7 +26,7 @@ from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import UNSAFE
-from brokerdemo.settings.names import HIDDEN, NAME, is_secret, may_be_secret, without_secret
+from brokerdemo.settings.names import HIDDEN, NAME, is_secret, may_be_secret, printable
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import UpReply
@@ -181,7 +181,7 @@ def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     # The text can have a secret in a value that is overridden, or in the URL of an ignored setting.
     text = settings["set"].value
     if may_be_secret("", text) or any(is_secret(word, "") for word in re.findall(NAME, text)):
-        lines = (f"{name}={without_secret(name, value)}" for name, value in wanted.settings)
+        lines = (f"{name}={printable(name, value)}" for name, value in wanted.settings)
         settings["set"] = settings["set"]._replace(value="\n".join(lines))
     for name, option in OPTIONS.items():
         if option.secret and settings[name].value:

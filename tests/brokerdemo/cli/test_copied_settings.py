@@ -114,10 +114,28 @@ def test_a_url_with_a_token_is_accepted_but_not_shown(url: str, cli: Cli) -> Non
     assert describe({"settings": {name: url}}) == "settings=..."
 
 
-@pytest.mark.parametrize("name", ["num.partitions", "schema.registry.url"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://${HOST:?required}:9092",
+        "KAFKA_LOG4J_OPTS=-Dlog4j.configuration=file:///opt/kafka@3/log4j.properties",
+        "KAFKA_CONFLUENT_SCHEMA_REGISTRY_URL=https://registry.test/?v=1",
+    ],
+)
+def test_a_url_without_a_token_is_shown(text: str, cli: Cli) -> None:
+    assert cli(["up", "--print-config", "--json", "--set", text]).json["settings"]["set"]["value"] == text
+
+
+@pytest.mark.parametrize("name", ["num.partitions", "colour"])
 def test_an_error_does_not_show_the_token_in_a_url(name: str, cli: Cli) -> None:
     ran = cli(["up", "--print-config", "--set", f"{name}=https://hunter2@registry.test"])
     assert ran.code == Code.USAGE
+    assert "hunter2" not in ran.out + ran.err
+
+
+def test_the_hint_for_a_missing_equals_sign_does_not_repeat_a_secret(cli: Cli) -> None:
+    ran = cli("config set ssl.key.password hunter2")
+    assert "config set cluster KEY=VALUE" in ran.err
     assert "hunter2" not in ran.out + ran.err
 
 
