@@ -353,8 +353,14 @@ def _(change, seen):
         return all(any(len(state["isr"]) < 3 for state in seen.states(name)) for name in change.subjects)
     if change.step is WritesStep.STOPPED:
         # An outage can be shorter than the time between two writes, so only a write that it contains contradicts it.
-        writes = (write for name in seen.own(change.subjects) for write in seen.sequence.witness.writes[name].values())
-        return not any(seen.ended + 0.02 < write.sent < write.acked < seen.ended + 0.03 for write in writes)
+        # A new leader or ISR can end it within 20 ms.
+        witness = seen.sequence.witness
+        return not any(
+            seen.ended + 0.02 < write.sent < write.acked < seen.ended + 0.03
+            and not witness.znodes.was_written(state_path(name), seen.ended, write.acked)
+            for name in seen.own(change.subjects)
+            for write in witness.writes[name].values()
+        )
     names = seen.sequence.witness.partitions if change.step is WritesStep.ALL_RESUMED else change.subjects
     disturbances = [*seen.sequence.disturbances, *seen.sequence.shutdowns_began]
     is_disturbed_again = any(seen.began < at < seen.ended + LATE_S for at in disturbances)

@@ -72,6 +72,9 @@ class Znodes:
             if version.proposed <= end and (later is None or later.seen >= begin)
         ]
 
+    def was_written(self, path: str, begin: float, end: float) -> bool:
+        return any(begin < version.proposed < end for version in self.versions[path])
+
     def was_deleted(self, path: str, begin: float, end: float) -> bool:
         deletions = (now for before, now in pairwise(self.versions[path]) if before.value and not now.value)
         return any(deletion.proposed <= end and deletion.seen >= begin for deletion in deletions)
