@@ -10,7 +10,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.settings.names import NAME, may_be_secret, without_secret
+from brokerdemo.settings.names import NAME, is_secret, without_secret
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
@@ -166,7 +166,7 @@ def set_(
     """
     scope, settings = _with_scope(scope, settings or ())
     lacks_equals_sign = len(settings) == 2 and "=" not in "".join(settings)
-    pair = "=".join(settings) if lacks_equals_sign and not may_be_secret(*settings) else "KEY=VALUE"
+    pair = "=".join(settings) if lacks_equals_sign and not is_secret(*settings) else "KEY=VALUE"
     example = opt.command("config", "set", scope, pair)
     if not settings:
         raise opt.usage("config set needs KEY=VALUE", example)

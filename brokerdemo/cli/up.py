@@ -26,7 +26,7 @@ from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import UNSAFE
-from brokerdemo.settings.names import HIDDEN, NAME, is_secret, may_be_secret, printable
+from brokerdemo.settings.names import HIDDEN, NAME, is_secret
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import UpReply
@@ -178,11 +178,10 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
 def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     wanted = parse_settings(settings)
     warn_of_ignored_settings(wanted)
-    # The text can have a secret in a value that is overridden, or in the URL of an ignored setting.
+    # A setting with a secret is refused, so the text has one only in a value that is overridden.
     text = settings["set"].value
-    if may_be_secret("", text) or any(is_secret(word, "") for word in re.findall(NAME, text)):
-        lines = (f"{name}={printable(name, value)}" for name, value in wanted.settings)
-        settings["set"] = settings["set"]._replace(value="\n".join(lines))
+    if is_secret("", text) or any(is_secret(word, "") for word in re.findall(NAME, text)):
+        settings["set"] = settings["set"]._replace(value="\n".join(map("=".join, wanted.settings)))
     for name, option in OPTIONS.items():
         if option.secret and settings[name].value:
             settings[name] = Setting(HIDDEN, settings[name].origin)

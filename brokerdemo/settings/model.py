@@ -19,7 +19,7 @@ from brokerdemo import znodes
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
-from brokerdemo.settings.names import dotted, may_be_secret, printable
+from brokerdemo.settings.names import dotted, is_secret, without_secret
 from brokerdemo.settings.rejected import EXPLAINED_MAX, shortened
 from brokerdemo.settings.rejected import Rejected as Rejected
 from brokerdemo.settings.unsupported import EQUIVALENT_SETTINGS, classify, exact_names
@@ -127,7 +127,7 @@ class ConfigDef:
             if setting is None or scope not in setting.scopes:
                 # The search for a similar name is slow, so skip it for the settings that no message explains.
                 why = self._why_not_settable(name, text, scope, suggest=len(rejected) < EXPLAINED_MAX)
-                rejected.append(Rejected(name, printable(name, text), *why))
+                rejected.append(Rejected(name, without_secret(name, text), *why))
                 continue
             try:
                 values[name] = setting.parse(text)
@@ -175,8 +175,8 @@ def _closest(name: str, known: Iterable[str], similarity_min: float) -> str:
 
 def _invalid_value(setting: Setting[Any], text: str, reason: str) -> Rejected:
     name, hint = setting.name, "" if setting.parse.is_fixed else setting.name
-    if may_be_secret(name, text):
-        return Rejected(name, printable(name, text), "its value is not valid, and may contain a secret", hint)
+    if is_secret(name, text):
+        return Rejected(name, without_secret(name, text), "its value is not valid, and may contain a secret", hint)
     if re.search(r"\$[{(]|\{\{", text):
         return Rejected(name, text, "its value comes from a variable or a template; write the value itself", hint)
     if (rule := classify(name, text)) and rule.refusal:

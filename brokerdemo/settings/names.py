@@ -7,7 +7,6 @@ NAME = r"[\w.-]+"
 """A regular expression for the name of a setting, in any spelling."""
 _SECRET_NAME = re.compile(r"pas+w|passphrase|secret|credential|jaas|(\bpass|\bpwd|key|token|license|user\.info)$")
 _SECRET_IN_VALUE = re.compile(r"(password|secret|token)\w{0,99}\s*=|://[^\s/@:]*:[^\s/@]*@", re.IGNORECASE)
-_TOKEN_IN_URL = re.compile(r"://[^\s/@,]+@|[?&][\w-]*(key|sig|signature|auth|code|jwt)=", re.IGNORECASE)
 
 
 def dotted(name: str) -> str:
@@ -33,15 +32,5 @@ def is_secret(name: str, text: str) -> bool:
 
 
 def without_secret(name: str, text: str) -> str:
-    """Return the value of a setting for a znode or a reply."""
-    return HIDDEN if text and is_secret(name, text) else text
-
-
-def may_be_secret(name: str, text: str) -> bool:
-    """Return True for a secret, and for a URL that may contain a token. Such a URL is not printed, but is accepted."""
-    return is_secret(name, text) or _TOKEN_IN_URL.search(text) is not None
-
-
-def printable(name: str, text: str) -> str:
     """Return the value of a setting for a message or a log."""
-    return HIDDEN if text and may_be_secret(name, text) else text
+    return HIDDEN if text and is_secret(name, text) else text

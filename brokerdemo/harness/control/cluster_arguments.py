@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions, up_options
 from brokerdemo.errors import ClusterError
-from brokerdemo.settings.names import may_be_secret
+from brokerdemo.settings.names import is_secret
 
 CHOSEN_BY_HARNESS: Final = ("name", "connect", "base_port", "data", "wait", "log_requests")
 """The options of `up` that say where and how a cluster runs. A temporary cluster must not collide with another."""
@@ -59,7 +59,7 @@ def options_of(arguments: Mapping[str, Any]) -> UpOptions:
 def describe(arguments: Mapping[str, Any]) -> str:
     """Format arguments as in a call, without the values of secret ones."""
     secret = {name for name, field in FIELDS.items() if _OPTIONS[field].secret}
-    if any(may_be_secret(str(name), str(value)) for name, value in dict(arguments.get("settings") or {}).items()):
+    if any(is_secret(str(name), str(value)) for name, value in dict(arguments.get("settings") or {}).items()):
         secret.add("settings")
     return ", ".join(f"{name}={'...' if name in secret else repr(value)}" for name, value in arguments.items())
 

@@ -106,31 +106,11 @@ def test_a_secret_is_never_printed(text: str, cli: Cli) -> None:
     assert "hunter2" not in ran.out + ran.err
 
 
-@pytest.mark.parametrize("url", ["https://hunter2@registry.test", "https://registry.test/?v=1&api_key=hunter2"])
-def test_a_url_with_a_token_is_accepted_but_not_shown(url: str, cli: Cli) -> None:
-    name = "KAFKA_CONFLUENT_SCHEMA_REGISTRY_URL"
-    ran = cli(["up", "--print-config", "--json", "--set", f"{name}={url}\nnum.partitions=3"])
-    assert ran.json["settings"]["set"]["value"] == f"{name}=***\nnum.partitions=3"
-    assert describe({"settings": {name: url}}) == "settings=..."
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://${HOST:?required}:9092",
-        "KAFKA_LOG4J_OPTS=-Dlog4j.configuration=file:///opt/kafka@3/log4j.properties",
-        "KAFKA_CONFLUENT_SCHEMA_REGISTRY_URL=https://registry.test/?v=1",
-    ],
-)
-def test_a_url_without_a_token_is_shown(text: str, cli: Cli) -> None:
+@pytest.mark.parametrize("url", ["ssh://git@registry.test/schemas", "https://registry.test/?partition_key=id"])
+def test_a_url_without_a_password_is_shown(url: str, cli: Cli) -> None:
+    text = f"KAFKA_CONFLUENT_SCHEMA_REGISTRY_URL={url}"
     assert cli(["up", "--print-config", "--json", "--set", text]).json["settings"]["set"]["value"] == text
-
-
-@pytest.mark.parametrize("name", ["num.partitions", "colour"])
-def test_an_error_does_not_show_the_token_in_a_url(name: str, cli: Cli) -> None:
-    ran = cli(["up", "--print-config", "--set", f"{name}=https://hunter2@registry.test"])
-    assert ran.code == Code.USAGE
-    assert "hunter2" not in ran.out + ran.err
+    assert url in cli(["up", "--print-config", "--set", f"num.partitions={url}"]).err
 
 
 def test_the_hint_for_a_missing_equals_sign_does_not_repeat_a_secret(cli: Cli) -> None:
