@@ -16,7 +16,7 @@ from hypothesis.internal.conjecture import providers
 
 from brokerdemo.__main__ import main
 from brokerdemo.cluster.processes import fork_server, launcher
-from brokerdemo.pytest_plugin.fixtures import Clusters
+from brokerdemo.pytest_plugin.clusters import Clusters
 
 pytest_plugins = ["tests.hangs", "tests.tiers"]
 

@@ -297,7 +297,6 @@ def _run_one(
 ) -> int:
     """Run a scenario, print its result and add it to `results`. Return the exit code. `like_kafka` is the option."""
     from brokerdemo.external.supervisor import DrillInterrupted
-    from brokerdemo.harness.control.cluster_spec import ClusterSpec
     from brokerdemo.scenario import report, runner
 
     paint, print_line = screen.look().paint, screen.say if as_json else screen.out
@@ -305,7 +304,7 @@ def _run_one(
     seed = scenario.seed if wanted.seed is None else wanted.seed
     where = _needs(scenario) if wanted.external is None else f"on {wanted.external.bootstrap}"
     print_line(f"{paint(scenario.name, 'strong')}   {where}, seed {seed}")
-    is_slow = ClusterSpec(scenario._usual_options, wanted.external).has_kafka_timing
+    is_slow = replace(scenario.spec, external=wanted.external).has_kafka_timing
     shown = replace(scenario, thresholds=(*scenario.external_thresholds, *scenario.thresholds)) if is_slow else scenario
     try:
         result = runner.run(scenario, wanted, lambda done: print_line(report.run_line(done, shown, repeat, paint)))

@@ -82,11 +82,6 @@ OF_AWAITED_FAULTS: Final = (
     "detect_ms", "elect_ms", "reassign_ms", "serve_ms", "recovery_ms", "first_ack_ms", "writable_ms", "replicated_ms",
 )  # fmt: skip
 """The metrics that have no value unless the scenario passes a fault to `recovered`."""
-REPLACEABLE: Final = frozenset({"writable_ms", "replicated_ms"})
-"""The built-in metrics whose names a scenario may also use for a custom metric, which then replaces the built-in one.
-
-Scenarios that were written before these metrics existed may already use the names.
-"""
 
 
 def of_fault(report: JSON) -> dict[str, Value]:

@@ -20,10 +20,10 @@ from brokerdemo.pytest_plugin.environment import stable_home
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
-    from brokerdemo.harness.control.asyncio_bridge import AnyLoopCluster
     from brokerdemo.harness.control.cluster_spec import ClusterSpec
-    from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers
     from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+    from brokerdemo.pytest_plugin.external_lifecycle import ExternalLifecycle
+    from brokerdemo.pytest_plugin.lifecycle import Lifecycle
 
 
 class Clusters:
@@ -33,7 +33,7 @@ class Clusters:
         self._keep = keep
         self._isolate = isolate
         self._choices = {"isolate": isolate, **choices}
-        self._by_shape: dict[str, tuple[Brokers, ExitStack]] = {}
+        self._by_shape: dict[str, tuple[Lifecycle, ExitStack]] = {}
         self._numbers = itertools.count(1)
         self._has_failed = False
         self._with_our_timing: set[str] = set()
@@ -49,11 +49,11 @@ class Clusters:
         self.undone: list[str] = []
         """What the cleanups have deleted or restored on an external cluster."""
 
-    def get(self, **shape: Any) -> "Brokers":
+    def get(self, **shape: Any) -> "Lifecycle":
         """Return the cluster for these marker arguments, starting it if necessary."""
         return self._get(self._key(shape), shape)
 
-    def for_session(self, **shape: Any) -> "Brokers":
+    def for_session(self, **shape: Any) -> "Lifecycle":
         """Return the cluster for a test that depends on `session_brokers`.
 
         That fixture's cluster keeps its records between tests, so the tests that expect empty topics do not share it.
@@ -73,7 +73,7 @@ class Clusters:
     def _key(self, shape: Mapping[str, Any]) -> str:
         return repr(sorted(by_precedence(declared=shape, environment=self._choices).items()))
 
-    def _get(self, key: str, shape: Mapping[str, Any]) -> "Brokers":
+    def _get(self, key: str, shape: Mapping[str, Any]) -> "Lifecycle":
         if key not in self._by_shape:
             self._by_shape[key] = self.start(**by_precedence(declared=shape, environment=self._choices))
         return self._by_shape[key][0]
@@ -94,7 +94,7 @@ class Clusters:
         kafka_version: int | None = None,
         like_kafka: bool | None = None,
         **more: Any,
-    ) -> tuple["Brokers", ExitStack]:
+    ) -> tuple["Lifecycle", ExitStack]:
         """Start a cluster. The parameters are the arguments of `@pytest.mark.brokers`.
 
         Args:
@@ -123,8 +123,8 @@ class Clusters:
         from brokerdemo.cluster.processes import launcher
         from brokerdemo.harness.control.cluster_arguments import check_names, options_of
         from brokerdemo.harness.control.cluster_spec import ClusterSpec
-        from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
         from brokerdemo.harness.observation.waiting import run_in_real_time
+        from brokerdemo.pytest_plugin.lifecycle import Lifecycle
 
         # The pid makes the name unique; the xdist worker name makes logs easier to attribute.
         worker = os.environ.get("PYTEST_XDIST_WORKER", "main")
@@ -144,10 +144,9 @@ class Clusters:
                 for _ in launcher.start(options):
                     pass
                 self.running.append(name)
-            brokers = Brokers(name, aio=_open(stack, ClusterSpec(options, is_running=self._keep)))
+            brokers = _open(stack, ClusterSpec(options, is_running=self._keep))
             if like_kafka is None and (session_timeout is None or options.certificates):
                 self._with_our_timing.add(name)
-            brokers.isolate, brokers._load_per_s = isolate, described.load_per_s
             if settings:
                 change = run_in_real_time(brokers.aio.config.set, "cluster", settings)
                 if reasons := {
@@ -157,52 +156,53 @@ class Clusters:
                 if change.warning:
                     self.warnings.append(change.warning)
             brokers.steady()  # `up` does not wait for full ISRs
-            return brokers, stack.pop_all()
+            return Lifecycle(brokers, isolate=isolate, load_per_s=described.load_per_s), stack.pop_all()
 
-    def clean_up(self, brokers: "Brokers") -> str:
+    def clean_up(self, cluster: "Lifecycle") -> str:
         """Clean up a cluster after a test, and return an error message or an empty string.
 
         If the cleanup fails, or the test has removed a broker, the cluster is discarded so that the next test gets a
         new one, unless a session-scoped fixture uses it.
         With `keep`, the cluster of the first failed test is left untouched for inspection.
         """
-        if brokers.name in self._with_our_timing and not self.has_failed_over_quickly:
-            self.has_failed_over_quickly = _has_killed_or_paused(brokers)
-        if self._keep and brokers.failed and not self._has_failed:
+        if cluster.brokers.name in self._with_our_timing and not self.has_failed_over_quickly:
+            self.has_failed_over_quickly = _has_killed_or_paused(cluster)
+        if self._keep and cluster.failed and not self._has_failed:
             self._has_failed = True
-            self._forget(brokers)
+            self._forget(cluster)
             return ""
-        with brokers.aio._cleaning_up():
-            trouble = brokers.clean_up()
-        if (trouble or brokers._has_lost_brokers()) and not brokers.kept:
-            self._forget(brokers)
+        trouble = cluster.clean_up()
+        if (trouble or cluster.has_lost_brokers()) and not cluster.kept:
+            self._forget(cluster)
         return trouble
 
     def fail_teardown(self, text: str) -> None:
         pytest.fail(text, pytrace=False)
 
-    def _forget(self, brokers: "Brokers") -> None:
-        (shape,) = (shape for shape, (known, _) in self._by_shape.items() if known is brokers)
+    def _forget(self, cluster: "Lifecycle") -> None:
+        (shape,) = (shape for shape, (known, _) in self._by_shape.items() if known is cluster)
         self._by_shape.pop(shape)[1].close()
 
     def close(self) -> None:
         while self._by_shape:
-            _, (brokers, stack) = self._by_shape.popitem()
-            brokers.stop_services()
+            _, (cluster, stack) = self._by_shape.popitem()
+            cluster.stop_services()
             stack.close()
 
 
-def _open(stack: ExitStack, spec: "ClusterSpec", **arguments: Any) -> "AnyLoopCluster":
+def _open(stack: ExitStack, spec: "ClusterSpec", **arguments: Any) -> "Brokers":
     from brokerdemo.harness.control.asyncio_bridge import AnyLoopCluster
     from brokerdemo.harness.control.cluster_spec import open_cluster
+    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
 
-    return stack.enter_context(open_cluster(spec, AnyLoopCluster, rng=random.Random(spec.options.seed), **arguments))
+    aio = stack.enter_context(open_cluster(spec, AnyLoopCluster, rng=random.Random(spec.options.seed), **arguments))
+    return Brokers(spec.options.name, aio=aio)
 
 
-def _has_killed_or_paused(brokers: "Brokers") -> bool:
+def _has_killed_or_paused(cluster: "Lifecycle") -> bool:
     """Return True if the current test has killed or paused a broker, which takes Kafka 9 s to notice."""
     try:
-        events = brokers.events(since=brokers._begin.seq)
+        events = cluster.brokers.events(since=cluster.test_start.seq)
     except (ClusterError, OSError):
         return False  # the cleanup reports what has happened to the supervisor
     faults = (event for event in events if event["event"] == "fault_injected" and isinstance(event["target"], int))
@@ -222,9 +222,9 @@ class ExternalClusters(Clusters):
         self._has_checked_others = False
         self._options = options
         self._stack = ExitStack()
-        self._brokers: ExternalBrokers | None = None
+        self._cluster: ExternalLifecycle | None = None
 
-    def get(self, **shape: Any) -> "Brokers":
+    def get(self, **shape: Any) -> "Lifecycle":
         from brokerdemo.external.requirements import APPLIED_OPTIONS, IGNORED_OPTIONS
         from brokerdemo.harness.control.cluster_arguments import describe
 
@@ -234,19 +234,19 @@ class ExternalClusters(Clusters):
         if unapplied:
             self._warn(f"{describe(unapplied)} cannot be applied to an external cluster; tests use it as it is")
         is_dedicated = shape.get("isolate", self._isolate) and not self._options.shared
-        if self._brokers is None:
-            self._brokers = self._supervise(shape.get("seed", 42), is_dedicated=is_dedicated)
-            self.undone = self._brokers._undone
-        elif shape.get("seed") != self._brokers.shape.get("seed"):
-            self._brokers.aio.random.seed(shape.get("seed", 42))
-        here = len(self._brokers.view().brokers)
+        if self._cluster is None:
+            self._cluster = self._supervise(shape.get("seed", 42), is_dedicated=is_dedicated)
+            self.undone = self._cluster.undone
+        elif shape.get("seed") != self._cluster.shape.get("seed"):
+            self._cluster.brokers.aio.random.seed(shape.get("seed", 42))
+        here = len(self._cluster.brokers.view().brokers)
         if (wanted := shape.get("n", 1)) > here:
             pytest.skip(f"this test needs {wanted} brokers, and the cluster has {here}")
-        self._brokers.shape, self._brokers.isolate = shape, is_dedicated
-        if self._brokers.isolate and not self._has_checked_others:
+        self._cluster.shape, self._cluster.isolate = shape, is_dedicated
+        if self._cluster.isolate and not self._has_checked_others:
             self._has_checked_others = True
-            self._warn_of_others(*self._brokers.others())
-        return self._brokers
+            self._warn_of_others(*self._cluster.others())
+        return self._cluster
 
     def _warn_of_others(self, topics: list[str], groups: list[str]) -> None:
         from brokerdemo.plurals import some
@@ -258,15 +258,15 @@ class ExternalClusters(Clusters):
                 "  try: pytest --brokers-shared if others use it; -o brokers_isolate=false only limits the cleanup"
             )
 
-    def for_session(self, **shape: Any) -> "Brokers":
+    def for_session(self, **shape: Any) -> "Lifecycle":
         return self.get(**shape)
 
-    def _supervise(self, seed: int, *, is_dedicated: bool) -> "ExternalBrokers":
+    def _supervise(self, seed: int, *, is_dedicated: bool) -> "ExternalLifecycle":
         from brokerdemo.external import drill_report
         from brokerdemo.external.supervisor import Needs
         from brokerdemo.harness.control.cluster_spec import ClusterSpec
-        from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers
         from brokerdemo.plurals import some
+        from brokerdemo.pytest_plugin.external_lifecycle import ExternalLifecycle
 
         def report(drill: drill_report.DrillReport) -> None:
             if drill["stops"]:
@@ -278,13 +278,13 @@ class ExternalClusters(Clusters):
         with summary.uncaptured(self._config):
             needs = Needs(owns_new_topics=is_dedicated, locks_per_test=True)
             spec = ClusterSpec(UpOptions(name=name, seed=seed), self._options)
-            brokers = ExternalBrokers(name, _open(self._stack, spec, needs=needs, on_report=report), self._options)
+            brokers = _open(self._stack, spec, needs=needs, on_report=report)
         if topics := cast("list[str]", brokers.view().status.get("unreplicated_topics")):
             self._warn(f"these topics have one replica, and are offline while its broker is down: {some(topics)}")
-        return brokers
+        return ExternalLifecycle(brokers, self._options)
 
-    def clean_up(self, brokers: "Brokers") -> str:
-        return brokers.clean_up()
+    def clean_up(self, cluster: "Lifecycle") -> str:
+        return cluster.clean_up()
 
     def fail_teardown(self, text: str) -> None:
         summary.fail_teardown(self._config, text)
@@ -293,10 +293,10 @@ class ExternalClusters(Clusters):
         """Restore the cluster to its original state. Fail the last test's teardown if that is not possible."""
         from brokerdemo.external.supervisor import DrillInterrupted
 
-        if self._brokers is not None:
-            self._brokers.stop_services()
+        if self._cluster is not None:
+            self._cluster.stop_services()
             with suppress(ClusterError):  # the supervisor has ended, which is reported below
-                warnings = cast("list[str]", self._brokers.view().status.get("warnings"))
+                warnings = cast("list[str]", self._cluster.brokers.view().status.get("warnings"))
                 summary.add(self._config, *(f"warning: {sentence}" for sentence in warnings))
         try:
             with stable_home():

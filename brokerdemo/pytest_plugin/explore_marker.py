@@ -180,7 +180,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
         return (yield)
     from brokerdemo.pytest_plugin.explored_run import explored_run
 
-    brokers = item.stash.get(IN_USE, None) or item.session.stash[IN_USE]
+    brokers = (item.stash.get(IN_USE, None) or item.session.stash[IN_USE]).brokers
     with explored_run(brokers, run.point, run.options.client, run.history, run.destination):
         run.is_in_body = True
         try:

@@ -33,23 +33,13 @@ from brokerdemo.pytest_plugin.requested_by_name import depends_on, is_of_plugin,
 
 if TYPE_CHECKING:
     from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
-    from brokerdemo.harness.observation.observer import WITHIN
     from brokerdemo.pytest_plugin.certify_fixture import Certify
-
-__all__ = ["WITHIN", "Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
+    from brokerdemo.pytest_plugin.lifecycle import Lifecycle
 
 _T = TypeVar("_T")
-_HEALED = pytest.StashKey["Brokers"]()
+_HEALED = pytest.StashKey["Lifecycle"]()
 """The cluster of `session_brokers`, if `_session_brokers_healed` cleans it up after this test."""
 _SESSION_ZOOKEEPER = pytest.StashKey[ZooKeeper]()
-
-
-def __getattr__(name: str) -> Any:
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from brokerdemo.harness.fixtures import synchronous_cluster
-
-    return getattr(synchronous_cluster, name)
 
 
 @pytest.fixture
@@ -72,7 +62,7 @@ def brokers(
         request.getfixturevalue("session_brokers")
     cluster = request.node.stash[IN_USE] = _cluster_of(shape, _broker_clusters, uses_session=uses_session)
     if cluster is request.node.stash.get(_HEALED, None):
-        yield cluster
+        yield cluster.brokers
         return
     yield from _one_test(cluster, _broker_clusters)
     got_session = "session_brokers" in request.fixturenames and is_of_plugin(request.node, "session_brokers")
@@ -116,7 +106,7 @@ def session_brokers(
     cluster.keep()
     request.session.stash[IN_USE] = cluster
     with stable_home():
-        yield cluster
+        yield cluster.brokers
 
 
 @pytest.fixture(autouse=True)
@@ -149,12 +139,12 @@ def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Gen
     cluster = request.session.stash.get(IN_USE, None)
     if (
         cluster is None
-        or not cluster._is_in_test
+        or not cluster.is_in_test
         or fixturedef.scope == "function"
         or not depends_on(request, fixturedef, "session_brokers")
     ):
         return (yield)
-    with cluster._outliving_test():
+    with cluster.outliving_test():
         return (yield)
 
 
@@ -225,7 +215,7 @@ def _naming_the_marker(shape: Mapping[str, Any]) -> Iterator[None]:
         raise pytest.fail.Exception(message, pytrace=False) from None
 
 
-def _cluster_of(shape: Mapping[str, Any], clusters: "Clusters", *, uses_session: bool) -> "Brokers":
+def _cluster_of(shape: Mapping[str, Any], clusters: "Clusters", *, uses_session: bool) -> "Lifecycle":
     """Return the cluster that has these marker arguments. Fail the test with a short message if they are invalid."""
     require_trio()
     require_sockets(unix=True)
@@ -233,15 +223,15 @@ def _cluster_of(shape: Mapping[str, Any], clusters: "Clusters", *, uses_session:
         return clusters.for_session(**shape) if uses_session else clusters.get(**shape)
 
 
-def _one_test(cluster: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
+def _one_test(cluster: "Lifecycle", clusters: "Clusters") -> Iterator["Brokers"]:
     """Yield the cluster to one test, and undo the test's changes afterwards."""
     require_sockets(unix=True)
     with stable_home():
         cluster.begin_test()
-        cluster.aio._overruns.clear()
-        cluster._is_in_test = True
-        yield cluster
-        cluster._is_in_test = False
+        cluster.brokers.aio._overruns.clear()
+        cluster.is_in_test = True
+        yield cluster.brokers
+        cluster.is_in_test = False
         trouble = clusters.clean_up(cluster)
     if trouble:
         clusters.fail_teardown(f"the test left the cluster unable to recover:\n{visible_lines(trouble)}")
@@ -271,11 +261,11 @@ def certify(
                 with _naming_the_marker(shape):
                     cluster, running = _broker_clusters.start(**shape)
                 stack.enter_context(running)
-            elif not (cluster := _cluster_of(shape, _broker_clusters, uses_session=False))._is_in_test:
+            elif not (cluster := _cluster_of(shape, _broker_clusters, uses_session=False)).is_in_test:
                 test = _one_test(cluster, _broker_clusters)  # unless the test's `brokers` does that
                 next(test)
                 stack.callback(next, test, None)
-            yield cluster
+            yield cluster.brokers
 
     return Certify(
         request.node, _shape_of(request.node.get_closest_marker("brokers"), {}), new_cluster, tmp_path_factory

@@ -135,27 +135,28 @@ def pytest_runtest_makereport(
     """Add the `brokers` section to a failed test before its cluster is healed, and warn of crashes in a passed one."""
     report = yield
     # `item.funcargs` lacks the cluster if a fixture that depends on it has failed, such as one that starts a service.
-    brokers = item.stash.get(IN_USE, None)
+    cluster = item.stash.get(IN_USE, None)
     if call.when == "teardown":
-        if brokers is not None:
+        if cluster is not None:
             del item.stash[IN_USE]
         return report
     if report.failed and (zookeeper := item.stash.get(ZOOKEEPER_IN_USE, None)) is not None:
         _add_report(
             item, report, "zookeeper", lambda test, reports: zookeeper._explain(test, report.longreprtext, reports)
         )
-    if brokers is None and has_cluster(item, "session_brokers"):
-        brokers = item.session.stash.get(IN_USE, None)
-    if brokers is not None and call.when == "call":
+    if cluster is None and has_cluster(item, "session_brokers"):
+        cluster = item.session.stash.get(IN_USE, None)
+    if cluster is not None and call.when == "call":
+        brokers = cluster.brokers
         summary.add(item.config, *(f"warning: {item.nodeid}: {overrun}" for overrun in brokers.aio._overruns))
         crashes = [crash for service in brokers.services for crash in service._take_crashes()]
         if report.passed and not item.stash.get(VARIANT, ""):  # an explored fault may allow a service to exit
             for crash in crashes:
                 summary.warn_of_test(item, f"a service crashed during this test: {crash}")
-    if report.failed and brokers is not None:
-        kept = f"\n{summary.kept(brokers.name)}" if item.config.getoption("--brokers-keep") else ""
+    if report.failed and cluster is not None:
+        kept = f"\n{summary.kept(cluster.brokers.name)}" if item.config.getoption("--brokers-keep") else ""
         _add_report(
-            item, report, "brokers", lambda test, reports: brokers.explain(test, reports, report.longreprtext), kept
+            item, report, "brokers", lambda test, reports: cluster.explain(test, reports, report.longreprtext), kept
         )
     return report
 

@@ -12,8 +12,8 @@ import pytest
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
-    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
     from brokerdemo.harness.zookeeper.fixture import ZooKeeper
+    from brokerdemo.pytest_plugin.lifecycle import Lifecycle
 
 
 def _why_unsupported() -> str:
@@ -30,7 +30,7 @@ if UNSUPPORTED:
     pytest_plugins = ["brokerdemo.pytest_plugin.unsupported"]
 else:
     pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("summary", "hooks", "fixtures", "explore_marker")]
-    IN_USE: "pytest.StashKey[Brokers]" = pytest.StashKey()
+    IN_USE: "pytest.StashKey[Lifecycle]" = pytest.StashKey()
     """The cluster of a test, and in the session's stash that of `session_brokers`."""
     ZOOKEEPER_IN_USE: "pytest.StashKey[ZooKeeper]" = pytest.StashKey()
     """The coordination service of a test."""

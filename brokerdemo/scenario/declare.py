@@ -18,9 +18,9 @@ from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, 
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.requirements import NEEDS
-from brokerdemo.external.requirements import why_impossible as why_impossible
-from brokerdemo.harness.control.cluster_arguments import FIELDS, check_names, options_of
-from brokerdemo.observe.metrics import BUILT_IN, REPLACEABLE, Kind
+from brokerdemo.harness.control.cluster_arguments import FIELDS, check_names, options_of, reason_of
+from brokerdemo.harness.control.cluster_spec import ClusterSpec
+from brokerdemo.observe.metrics import BUILT_IN, Kind
 from brokerdemo.scenario.assertions import ExplainingLoader
 from brokerdemo.scenario.mistakes import explain
 from brokerdemo.scenario.script import run_if_only_declared
@@ -42,26 +42,16 @@ class Scenario:
     """The name of the decorated function."""
     story: Story
     """The decorated function."""
-    brokers: int
-    """The number of brokers."""
-    topics: tuple[TopicSpec, ...]
-    """The topics that the cluster starts with."""
-    session_timeout_ms: int
-    """The brokers' session timeout, in milliseconds."""
-    certificates: bool
-    """Whether the session of a dead broker is closed immediately, instead of timing out."""
-    load_per_s: int
-    """The prober's writes per second, or 0 for no load."""
-    coordination: int
-    """The number of coordination servers."""
+    up_fields: Mapping[str, Any] = field(repr=False)
+    """The fields of the cluster's `UpOptions` that the declaration, or the user who runs it, has chosen."""
+    spec: ClusterSpec = field(init=False)
+    """The cluster that `up_fields` describes."""
     thresholds: tuple[Threshold, ...]
     """The thresholds that the metrics must meet."""
     metrics: Mapping[str, Kind]
     """The kind of each custom metric, by name."""
     repeat: int
     """The default number of runs."""
-    seed: int
-    """The default random seed."""
     timeout_ms: int
     """The timeout for the function in each run, in milliseconds."""
     file: Path
@@ -70,43 +60,70 @@ class Scenario:
     """The cluster settings that are applied before the function is called."""
     away: int = 1
     """The maximum number of brokers that the scenario takes down at the same time."""
-    kafka_version: int | None = None
-    """The version of Apache Kafka whose transaction protocol and limits the cluster has, or None for the default."""
     external_thresholds: tuple[Threshold, ...] = ()
     """The thresholds that apply only on an external cluster, and with `like_kafka`."""
-    up_fields: Mapping[str, Any] = field(default_factory=dict, repr=False)
-    """Further fields of the cluster's `UpOptions`, such as `racks`."""
     needs: tuple[str, ...] = ()
     """What the function declares that it needs from its cluster."""
-    like_kafka: bool = False
-    """Whether the cluster has the defaults of Apache Kafka 4."""
-    declared_behaviour: Mapping[str, Any] = field(default_factory=dict, repr=False)
-    """The values that the declaration gives for `like_kafka`, and for the fields whose defaults that chooses."""
+
+    def __post_init__(self) -> None:
+        try:
+            object.__setattr__(self, "spec", ClusterSpec(UpOptions(**self.up_fields)))
+        except ClusterError as error:
+            raise ValueError(reason_of(error)) from None
 
     def with_behaviour(self, *, defaults: Mapping[str, Any], overrides: Mapping[str, Any]) -> "Scenario":
-        """Return a copy with other values for `like_kafka`, `session_timeout_ms`, `certificates` or `kafka_version`.
-
-        Args:
-            defaults: The values that apply unless the scenario declares its own.
-            overrides: The values that replace those of the declaration.
-        """
-        chosen = by_precedence(command_line=overrides, declared=self.declared_behaviour, environment=defaults)
-        if not (chosen.get("like_kafka") or self.like_kafka):
-            version = overrides.get("kafka_version") or self.kafka_version or defaults.get("kafka_version")
-            return replace(self, kafka_version=version)
-        options = UpOptions(**chosen)
+        """Return a copy with further `up_fields`. The `defaults` yield to the declaration, and it to `overrides`."""
+        if not by_precedence(command_line=overrides, declared=self.up_fields, environment=defaults).get("like_kafka"):
+            # The timing of the environment only adjusts Kafka's.
+            defaults = {name: value for name, value in defaults.items() if name == "kafka_version"}
         return replace(
-            self,
-            like_kafka=options.like_kafka,
-            session_timeout_ms=options.session_timeout_ms,
-            certificates=options.certificates,
-            kafka_version=options.kafka_version,
+            self, up_fields=by_precedence(command_line=overrides, declared=self.up_fields, environment=defaults)
         )
 
     @property
-    def _usual_options(self) -> UpOptions:
-        """The options of the scenario's cluster, without those that it declares one by one."""
-        return UpOptions(like_kafka=self.like_kafka)
+    def brokers(self) -> int:
+        """The number of brokers."""
+        return len(self.spec.options.ids)
+
+    @property
+    def topics(self) -> tuple[TopicSpec, ...]:
+        """The topics that the cluster starts with."""
+        return self.spec.options.initial_topics
+
+    @property
+    def session_timeout_ms(self) -> int:
+        """The brokers' session timeout, in milliseconds."""
+        return self.spec.options.session_timeout_ms
+
+    @property
+    def certificates(self) -> bool:
+        """Whether the session of a dead broker is closed immediately, instead of timing out."""
+        return self.spec.options.certificates
+
+    @property
+    def load_per_s(self) -> int:
+        """The prober's writes per second, or 0 for no load."""
+        return self.spec.options.load_per_s
+
+    @property
+    def coordination(self) -> int:
+        """The number of coordination servers."""
+        return self.spec.options.coordination
+
+    @property
+    def seed(self) -> int:
+        """The default random seed."""
+        return cast("int", self.spec.options.seed)
+
+    @property
+    def like_kafka(self) -> bool:
+        """Whether the cluster has the defaults of Apache Kafka 4."""
+        return self.spec.options.like_kafka
+
+    @property
+    def kafka_version(self) -> int | None:
+        """The version of Apache Kafka whose transaction protocol and limits the cluster has, or None for the default."""
+        return self.spec.options.kafka_version if self.like_kafka else self.up_fields.get("kafka_version")
 
     @property
     def doc(self) -> str:
@@ -220,56 +237,49 @@ def scenario(
         check_names(cluster, others=_OWN_ARGUMENTS)
     except ValueError as error:
         raise TypeError(f"@scenario {error}") from None
-    up_fields = {}
-    if cluster:
-        described = options_of({"brokers": brokers, "coordination": coordination, **cluster})
-        up_fields, brokers = {FIELDS[name]: getattr(described, FIELDS[name]) for name in cluster}, len(described.ids)
+    described = options_of({"brokers": brokers, "coordination": coordination, **cluster})
+    up_fields = {FIELDS[name]: getattr(described, FIELDS[name]) for name in cluster} | {
+        "brokers": brokers,
+        "topics": None if topics is None else _topic_specs(topics),
+        "session_timeout_ms": None if session_timeout is None else parse_ms(session_timeout),
+        "certificates": None if certificates is ... else bool(certificates),
+        "load_per_s": parse_load(str(load)),
+        "coordination": coordination,
+        "seed": seed,
+        "kafka_version": kafka_version,
+        "like_kafka": like_kafka,
+    }
     own = dict(metrics or {})
-    if clash := sorted(own.keys() & BUILT_IN.keys() - REPLACEABLE):
+    if clash := sorted(own.keys() & BUILT_IN.keys()):
         raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
-    wanted = {"demo": (6, min(3, brokers))} if topics is None else topics
-    try:
-        specs = tuple(TopicSpec(name=name, partitions=count, rf=rf) for name, (count, rf) in wanted.items())
-    except (AttributeError, TypeError, ValueError):
-        raise ValueError(f"topics={topics!r}: give partitions and replicas, as in {{'orders': (6, 3)}}") from None
 
     def declare(story: Story) -> Scenario:
         if not inspect.iscoroutinefunction(story):
             raise ValueError(f"{getattr(story, '__name__', story)!r} must be an async function that takes a Cluster")
         run_if_only_declared(story, caller=sys._getframe(1))
-        behaviour = {
-            "like_kafka": like_kafka,
-            "session_timeout_ms": None if session_timeout is None else parse_ms(session_timeout),
-            "certificates": None if certificates is ... else bool(certificates),
-            "kafka_version": kafka_version,
-        }
-        declared = {name: value for name, value in behaviour.items() if value is not None}
-        usual = UpOptions()
         return Scenario(
             name=story.__name__,
             story=story,
-            brokers=brokers,
-            topics=specs,
-            session_timeout_ms=declared.get("session_timeout_ms", usual.session_timeout_ms),
-            certificates=usual.certificates if certificates is ... else bool(certificates),
-            load_per_s=parse_load(str(load)),
-            coordination=coordination,
+            up_fields={name: value for name, value in up_fields.items() if value is not None},
             thresholds=parse_all(thresholds or {}, metrics=own),
             metrics=own,
             repeat=repeat,
-            seed=seed,
             timeout_ms=parse_ms(timeout),
             file=Path(inspect.getsourcefile(story) or "?"),
             settings=dict(settings or {}),
             away=away,
             needs=tuple(needs),
-            kafka_version=kafka_version,
-            up_fields=up_fields,
             external_thresholds=parse_all(external_thresholds or {}, metrics=own),
-            declared_behaviour=declared,
-        ).with_behaviour(defaults={}, overrides={})
+        )
 
     return declare
+
+
+def _topic_specs(topics: Mapping[str, tuple[int, int]]) -> tuple[TopicSpec, ...]:
+    try:
+        return tuple(TopicSpec(name=name, partitions=count, rf=rf) for name, (count, rf) in topics.items())
+    except (AttributeError, TypeError, ValueError):
+        raise ValueError(f"topics={topics!r}: give partitions and replicas, as in {{'orders': (6, 3)}}") from None
 
 
 # --- scenario files

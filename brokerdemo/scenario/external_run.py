@@ -26,6 +26,12 @@ from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import Threshold
 from brokerdemo.settings.assignments import as_texts
 
+_POSSIBLE_ANYWHERE = (
+    "brokers", "topics", "session_timeout_ms", "certificates", "load_per_s", "coordination", "seed", "kafka_version",
+    "like_kafka",
+)  # fmt: skip
+"""The `up_fields` with which a scenario still runs on an external cluster. Its report names those not applied."""
+
 
 def split_thresholds(scenario: Scenario) -> tuple[tuple[Threshold, ...], tuple[Threshold, ...]]:
     """Return the thresholds that are judged on an external cluster, and those that are skipped."""
@@ -53,7 +59,8 @@ def _why_impossible(scenario: Scenario, options: ExternalOptions) -> ClusterErro
     declared = [*scenario.needs, *(["replica_moves"] if requirements.awaits_replica_moves(scenario.story) else [])]
     if error := requirements.why_impossible(scenario.story, options, declared):
         return error
-    return only_here(f"the option {', '.join(scenario.up_fields)}") if scenario.up_fields else None
+    further = [name for name in scenario.up_fields if name not in _POSSIBLE_ANYWHERE]
+    return only_here(f"the option {', '.join(further)}") if further else None
 
 
 def _needs_of(scenario: Scenario) -> Needs:
@@ -140,12 +147,12 @@ def _not_applied(scenario: Scenario, status: ExternalStatus) -> Iterator[str]:
     """Yield the arguments of `@scenario` that describe another cluster than this one."""
     if scenario.brokers != len(status["brokers"]):
         yield f"brokers={scenario.brokers} (it has {len(status['brokers'])})"
-    usual = scenario._usual_options
+    usual = UpOptions(like_kafka=scenario.like_kafka)
     if scenario.session_timeout_ms not in (usual.session_timeout_ms, status["session_timeout_ms"]):
         yield f"session_timeout={scenario.session_timeout_ms}ms"
     if scenario.coordination != usual.coordination:
         yield f"coordination={scenario.coordination}"
-    if "kafka_version" in scenario.declared_behaviour:
+    if "kafka_version" in scenario.up_fields:
         yield f"kafka_version={scenario.kafka_version}"
     existing = {topic["name"]: topic["partitions"] for topic in (*status["topics"], *status["internal_topics"])}
     for topic in scenario.topics:

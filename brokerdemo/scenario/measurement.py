@@ -63,14 +63,13 @@ class Measurement:
         # Take the moments before the cluster is healed. Otherwise our own repairs would count as the recovery.
         unhealed = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
         for fault in cluster.awaited:
-            moments = metrics.of_moments(unhealed[fault])
-            self._note({name: value for name, value in moments.items() if name not in self._scenario.metrics}, fault)
+            self._note(metrics.of_moments(unhealed[fault]), fault)
         cluster._is_cleaning_up = True
         check = await self._heal()
         for fault in cluster.awaited:
             self._note(metrics.of_fault(await self._final_timeline(fault)), fault)
         # Beside faults, a restart's 0 would satisfy a threshold such as `min<500` that is meant for them.
-        if cluster._restarts and not cluster.awaited and "writable_ms" not in self._scenario.metrics:
+        if cluster._restarts and not cluster.awaited:
             for value in _writable_after_restarts(cluster._restarts, await cluster.events(since=0)):
                 self._note({"writable_ms": value}, "")
         for made in (*(load.last_check for load in cluster._stopped_loads), *([check] if check else [])):

@@ -34,7 +34,6 @@ from brokerdemo.external import drill_report, notices
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster as fresh_cluster  # a released exercise imports it
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.observe.visible_text import displayed
@@ -133,8 +132,8 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
 
 
 def _spec_of(scenario: Scenario, options: RunOptions) -> ClusterSpec:
-    """Return the cluster for the runs. Each run adds what the scenario declares to a new one, and reports mistakes."""
-    spec = ClusterSpec(scenario._usual_options, options.external)
+    """Return the cluster for the runs. A new one is started for each run."""
+    spec = replace(scenario.spec, external=options.external)
     if options.cluster is None:
         return spec
     with suppress(ClusterError):  # the first run reports a cluster that does not respond
@@ -282,18 +281,12 @@ def _opened(result: Result, run: Run, spec: ClusterSpec, arguments: Mapping[str,
     scenario = result.scenario
     spec = spec.changed(
         name=f"{scenario.cluster_prefix}-{os.getpid()}-{run.number}",
-        brokers=scenario.brokers,
-        session_timeout_ms=scenario.session_timeout_ms,
-        coordination=scenario.coordination,
-        kafka_version=scenario.kafka_version,
-        topics=scenario.topics,
         base_port=0,
         seed=run.seed,
-        certificates=scenario.certificates,
+        load_per_s=0,  # the load begins once the cluster is steady
         # Request logging takes time and would distort the metrics, so enable it only if the scenario needs it.
         logs_requests="watch" in scenario.needs
         or any(is_method_call(node, "watch") for node in nodes_of(str(scenario.file))),
-        **scenario.up_fields,
     )
     # Choose the controller from the seed, so that roles do not depend on which broker starts first.
     controller = random.Random(f"{run.seed}/{run.number}/controller").choice(spec.options.ids)

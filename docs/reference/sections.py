@@ -24,11 +24,10 @@ MISSING = "(undocumented)"
 """Replaces the docstring of a public name that has none. A test fails if it appears on a page."""
 
 INTERNAL = {
-    "Brokers": "begin_test clean_up explain failed isolate keep kept stop_services",
     "Cluster": "awaited unique_topics watches",
     "ConfigChange": "warn_if_rejected",
     "ClusterError": "from_json to_json",
-    "Scenario": "cluster_prefix kind_of topic_flags",
+    "Scenario": "cluster_prefix kind_of spec topic_flags up_fields with_behaviour",
     "Seen": "is_known",
     "SelectedRequest": "blocking client group nth owner request times topic",
     "StateChanges": "end publish",

@@ -15,7 +15,7 @@ from kafka.structs import OffsetAndMetadata
 from brokerdemo.client.admin import connected
 from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.kafka import errors as our_errors
-from brokerdemo.pytest_plugin.fixtures import Brokers
+from brokerdemo.scenario import Brokers
 from tests.kafka_clients.transient_errors import ask_admin
 
 TOPIC, BROKER = confluent.ResourceType.TOPIC, confluent.ResourceType.BROKER

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from brokerdemo.pytest_plugin.fixtures import Brokers
+from brokerdemo.scenario import Brokers
 
 from .client_process import ClientProcess
 from .load import CLIENTS

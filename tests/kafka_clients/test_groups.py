@@ -11,7 +11,7 @@ from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaExcepti
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC
-from brokerdemo.pytest_plugin.fixtures import Brokers
+from brokerdemo.scenario import Brokers
 from tests.kafka_clients.group_setup import PARTITIONS, PAUSE_S, Source, group_in_partition_0
 
 from .client_process import PATIENCE_S, ClientProcess

@@ -8,6 +8,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.pytest_plugin.plugin import IN_USE
 
 pytestmark = pytest.mark.brokers(
     n=3,
@@ -58,11 +59,11 @@ def test_a_quick_restart_does_not_shorten_the_outage(brokers):
     assert not brokers.event("broker_registered", since=fault.seq, broker=fault.target)["replaced"]
 
 
-def test_the_cleanup_does_not_wait_for_a_session(brokers, _broker_clusters):  # noqa: PT019
+def test_the_cleanup_does_not_wait_for_a_session(brokers, request):
     brokers.configure("cluster", {"session.timeout.ms": "30000"})
     brokers.event("session_timeout_changed", broker=brokers.controller)
     fault = brokers.kill("controller")
-    assert _broker_clusters.clean_up(brokers) == ""
+    assert request.node.stash[IN_USE].clean_up() == ""
     assert brokers.event("broker_registered", since=fault.seq, broker=fault.target)["replaced"]
 
 

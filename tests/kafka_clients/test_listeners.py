@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import Producer
 
 from brokerdemo.client.client_config import parse_bootstrap
-from brokerdemo.pytest_plugin.fixtures import Brokers
+from brokerdemo.scenario import Brokers
 from tests.kafka_clients.transient_errors import ask
 
 PATIENCE_S = 30

@@ -14,7 +14,8 @@ from aiokafka import AIOKafkaConsumer
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from kafka import KafkaProducer
 
-from brokerdemo.pytest_plugin.fixtures import Brokers
+from brokerdemo.pytest_plugin.lifecycle import Lifecycle
+from brokerdemo.scenario import Brokers
 
 PATIENCE_S = 30
 PASSWORD = 'a=b "c\\'
@@ -102,7 +103,7 @@ def test_a_wrong_password_is_rejected(brokers: Brokers, wrong: dict[str, str], t
     brokers.until(lambda: consumer.poll(0) is None and "wrong user or password" in str(errors), within="60s")
     consumer.close()
     assert brokers.event("login_rejected", client_id="rdkafka")["reason"].endswith("wrong user or password")
-    report = brokers.explain("wrong password", tmp_path, "it has failed")
+    report = Lifecycle(brokers).explain("wrong password", tmp_path, "it has failed")
     assert "rejected the login of client rdkafka: " in report
     assert "no client had been rejected" not in report
 

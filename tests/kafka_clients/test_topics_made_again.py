@@ -8,7 +8,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import NewTopic
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC
-from brokerdemo.pytest_plugin.fixtures import Brokers
+from brokerdemo.scenario import Brokers
 
 from .client_process import PATIENCE_S
 from .group_setup import group_in_partition_0

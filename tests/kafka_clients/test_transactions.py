@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Producer
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
-from brokerdemo.pytest_plugin.fixtures import Brokers
+from brokerdemo.scenario import Brokers
 
 from .client_process import PATIENCE_S, ClientProcess
 from .group_setup import PARTITIONS, PAUSE_S, Source, group_in_partition_0

@@ -69,7 +69,7 @@ def _combine(values: Mapping[str, Any]) -> UpOptions | str:
     try:
         return UpOptions(base_port=0, **{_WITH_ALIASES[name]: value for name, value in values.items()})
     except ClusterError as error:
-        return _reason(error)
+        return reason_of(error)
 
 
 def _parse(name: str, value: Any) -> Any:
@@ -90,7 +90,7 @@ def _parse(name: str, value: Any) -> Any:
             raise ValueError("give the names of the racks, as in ['a', 'b', 'c']")
         return option.read(",".join(map(str, value)) if isinstance(value, list | tuple | range) else str(value))
     except (ValueError, ClusterError) as error:
-        raise InvalidArguments({name: value}, _reason(error)) from None
+        raise InvalidArguments({name: value}, reason_of(error)) from None
 
 
 def _topics(topics: Any) -> tuple[TopicSpec, ...]:
@@ -100,6 +100,6 @@ def _topics(topics: Any) -> tuple[TopicSpec, ...]:
         raise ValueError("give each topic a valid name, partitions and replicas, as in {'orders': (6, 3)}") from None
 
 
-def _reason(error: Exception) -> str:
+def reason_of(error: Exception) -> str:
     """Return the message of an error without its advice, which is a command line."""
     return "; ".join(filter(None, (error.what, error.why))) if isinstance(error, ClusterError) else str(error)

@@ -6,7 +6,7 @@ Callers ask the spec what the cluster lacks and how long its failovers take, ins
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from brokerdemo.client.connection import PLAIN_PORT
 from brokerdemo.client.security_settings import Login
@@ -14,17 +14,18 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.external import supervisor
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
-from brokerdemo.external.drill_report import DrillReport
-from brokerdemo.external.journal import JournalFile
 from brokerdemo.external.requirements import ONLY_HERE
-from brokerdemo.harness.control import fresh_cluster
-from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.settings.like_kafka import patience_ms
 
+if TYPE_CHECKING:
+    from brokerdemo.external.drill_report import DrillReport
+    from brokerdemo.external.journal import JournalFile
+    from brokerdemo.external.supervisor import Needs
+    from brokerdemo.harness.control.cluster import Cluster
+
 _TIMING = ("like_kafka", "session_timeout_ms", "certificates")
-_Handle = TypeVar("_Handle", bound=Cluster)
+_Handle = TypeVar("_Handle", bound="Cluster")
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +88,9 @@ class ClusterSpec:
 def open_cluster(
     spec: ClusterSpec,
     handle: type[_Handle],
-    needs: supervisor.Needs | None = None,
-    on_report: Callable[[DrillReport], object] = lambda report: None,
-    journal_file: JournalFile | None = None,
+    needs: "Needs | None" = None,
+    on_report: "Callable[[DrillReport], object]" = lambda report: None,
+    journal_file: "JournalFile | None" = None,
     **arguments: Any,
 ) -> Iterator[_Handle]:
     """Start, find or supervise a cluster for the time of a block, and yield `handle(client, **arguments)` for it.
@@ -97,6 +98,10 @@ def open_cluster(
     The argument `patience_ms` is the spec's `min_timeout_ms` by default. `needs`, `on_report` and `journal_file` apply
     to an external cluster; see `supervised`. Raises ClusterError.
     """
+    # These are imported late, because listing scenarios needs only their specs.
+    from brokerdemo.external import supervisor
+    from brokerdemo.harness.control import fresh_cluster
+
     name, arguments = spec.options.name, {"patience_ms": spec.min_timeout_ms, **arguments}
     with ExitStack() as stack:
         if spec.external:

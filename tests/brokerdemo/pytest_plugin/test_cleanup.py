@@ -1,6 +1,6 @@
 """The cleanup after a test undoes each kind of change, and the plugin's clusters are stopped or kept as promised.
 
-The tests drive `Clusters` and `Brokers` as the fixtures do, which saves the start of a pytest for each.
+The tests drive `Clusters` and `Lifecycle` as the fixtures do, which saves the start of a pytest for each.
 """
 
 import gc
@@ -20,7 +20,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.errors import ClusterError
 from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
-from brokerdemo.pytest_plugin.fixtures import Clusters
+from brokerdemo.pytest_plugin.clusters import Clusters
 from tests.brokerdemo.scenario.pytest_in_project import run
 from tests.kafka_clients import transient_errors
 
@@ -35,11 +35,16 @@ def clusters(request):
 
 
 @pytest.fixture
-def cluster(clusters):
-    """A cluster on which a test has begun, and which no fixture cleans up."""
-    brokers = clusters.get(**SHAPE)
-    brokers.begin_test()
-    return brokers
+def lifecycle(clusters):
+    """The lifecycle of a cluster on which a test has begun, and which no fixture cleans up."""
+    lifecycle = clusters.get(**SHAPE)
+    lifecycle.begin_test()
+    return lifecycle
+
+
+@pytest.fixture
+def cluster(lifecycle):
+    return lifecycle.brokers
 
 
 def produce(brokers, client_id="shop"):
@@ -136,39 +141,39 @@ def add_a_broker(brokers):
         add_a_broker,
     ],
 )
-def test_the_cleanup_undoes_a_test(test, cluster, clusters):
+def test_the_cleanup_undoes_a_test(test, cluster, lifecycle, clusters):
     test(cluster)
-    assert clusters.clean_up(cluster) == ""
-    assert (clusters.get(**SHAPE), state_of(cluster)) == (cluster, CLEAN)
+    assert clusters.clean_up(lifecycle) == ""
+    assert (clusters.get(**SHAPE), state_of(cluster)) == (lifecycle, CLEAN)
 
 
-def test_the_cleanup_gives_brokers_the_ports_back_that_they_had_before_the_test(cluster):
+def test_the_cleanup_gives_brokers_the_ports_back_that_they_had_before_the_test(cluster, lifecycle):
     cluster.restart(1, new_port=True)  # as a session's fixture may
-    cluster.begin_test()
+    lifecycle.begin_test()
     bootstrap = cluster.bootstrap
     cluster.restart("all", new_port=True)
     cluster.restart(2, new_port=True)
     cluster.kill(2)
-    assert (cluster.clean_up(), cluster.bootstrap, state_of(cluster)) == ("", bootstrap, CLEAN)
+    assert (lifecycle.clean_up(), cluster.bootstrap, state_of(cluster)) == ("", bootstrap, CLEAN)
 
 
 @pytest.mark.long
-def test_a_broker_keeps_its_new_port_while_another_program_has_the_old_one(cluster):
+def test_a_broker_keeps_its_new_port_while_another_program_has_the_old_one(cluster, lifecycle):
     bootstrap, old_port = cluster.bootstrap, cluster.view().status["brokers"][0]["port"]
     cluster.restart(1, new_port=True)
     with socket.create_server(("127.0.0.1", old_port)), pytest.warns(match="broker 1 keeps its new ports"):
-        assert (cluster.clean_up(), state_of(cluster)) == ("", CLEAN)
-    assert (cluster.clean_up(), cluster.bootstrap) == ("", bootstrap)
+        assert (lifecycle.clean_up(), state_of(cluster)) == ("", CLEAN)
+    assert (lifecycle.clean_up(), cluster.bootstrap) == ("", bootstrap)
 
 
 @pytest.fixture
 def kept(clusters):
     """The cluster of a session, on which a test has begun."""
-    brokers, stack = clusters.start(**SHAPE)
+    lifecycle, stack = clusters.start(**SHAPE)
     with stack:
-        brokers.keep()
-        brokers.begin_test()
-        yield brokers
+        lifecycle.keep()
+        lifecycle.begin_test()
+        yield lifecycle
 
 
 def change_a_setting_and_undo_it(brokers):
@@ -186,44 +191,48 @@ def create_the_offsets_topic(brokers):
     brokers.create_topic("__consumer_offsets", partitions=2)
 
 
-def replace_an_inherited_offsets_topic(brokers):
-    commit(brokers)
-    assert brokers.clean_up() == ""
-    brokers.begin_test()
-    assert len(brokers.view().topic("__consumer_offsets")) == 8
-    brokers.create_topic("__consumer_offsets", partitions=2)
-
-
 @pytest.mark.parametrize(
     "test",
     [
         change_a_setting_and_undo_it,
-        replace_an_inherited_offsets_topic,
         pytest.param(add_a_broker_and_remove_it, marks=pytest.mark.long),
         pytest.param(create_the_offsets_topic, marks=pytest.mark.long),
     ],
 )
 def test_an_offsets_topic_that_a_test_has_shaped_ends_with_it(test, kept):
-    test(kept)
-    assert (kept.clean_up(), kept.view().status["internal_topics"]) == ("", [])
+    test(kept.brokers)
+    assert (kept.clean_up(), kept.brokers.view().status["internal_topics"]) == ("", [])
+
+
+def test_an_offsets_topic_that_replaces_an_inherited_one_ends_with_its_test(kept):
+    commit(kept.brokers)
+    assert kept.clean_up() == ""
+    kept.begin_test()
+    assert len(kept.brokers.view().topic("__consumer_offsets")) == 8
+    create_the_offsets_topic(kept.brokers)
+    assert (kept.clean_up(), kept.brokers.view().status["internal_topics"]) == ("", [])
 
 
 def test_the_changes_of_a_sessions_fixture_that_starts_during_a_test_are_kept(kept):
-    with kept._outliving_test():
-        kept.configure("cluster", {"offsets.topic.num.partitions": "2"})
-        kept.create_topic("__consumer_offsets", partitions=2)
-        kept.restart(1, new_port=True)
-    bootstrap = kept.bootstrap
-    assert (kept.clean_up(), kept.bootstrap, len(kept.view().topic("__consumer_offsets"))) == ("", bootstrap, 2)
+    with kept.outliving_test():
+        kept.brokers.configure("cluster", {"offsets.topic.num.partitions": "2"})
+        kept.brokers.create_topic("__consumer_offsets", partitions=2)
+        kept.brokers.restart(1, new_port=True)
+    bootstrap = kept.brokers.bootstrap
+    assert (kept.clean_up(), kept.brokers.bootstrap, len(kept.brokers.view().topic("__consumer_offsets"))) == (
+        "",
+        bootstrap,
+        2,
+    )
 
 
-def test_what_a_leftover_client_creates_between_tests_is_deleted(cluster):
+def test_what_a_leftover_client_creates_between_tests_is_deleted(cluster, lifecycle):
     cluster.topic("late", exact=True)
-    cluster.begin_test()
+    lifecycle.begin_test()
     assert state_of(cluster) == CLEAN
 
 
-def test_a_client_that_only_a_reference_cycle_keeps_alive_is_finalized(cluster):
+def test_a_client_that_only_a_reference_cycle_keeps_alive_is_finalized(cluster, lifecycle):
     class Client:
         pass
 
@@ -231,30 +240,30 @@ def test_a_client_that_only_a_reference_cycle_keeps_alive_is_finalized(cluster):
     client.itself, reference = client, weakref.ref(client)
     gc.collect()  # moves it to the oldest generation, which is rarely collected
     del client
-    assert (cluster.clean_up(), reference()) == ("", None)
+    assert (lifecycle.clean_up(), reference()) == ("", None)
 
 
-def test_a_service_ends_with_its_test_or_with_the_session_that_started_it(cluster):
+def test_a_service_ends_with_its_test_or_with_the_session_that_started_it(cluster, lifecycle):
     of_session = cluster.service("sleep 600")
-    cluster.begin_test()
+    lifecycle.begin_test()
     of_test = cluster.service("sleep 600")
-    assert (cluster.clean_up(), of_session.exit_code, of_test.exit_code) == ("", None, -15)
+    assert (lifecycle.clean_up(), of_session.exit_code, of_test.exit_code) == ("", None, -15)
     session = Clusters()
-    session._by_shape["any"] = (cluster, ExitStack())
+    session._by_shape["any"] = (lifecycle, ExitStack())
     session.close()
     assert of_session.exit_code == -15
 
 
-def test_a_report_has_the_requests_and_the_watches_of_the_failed_test_only(cluster, tmp_path):
+def test_a_report_has_the_requests_and_the_watches_of_the_failed_test_only(cluster, lifecycle, tmp_path):
     with cluster.watch():
         produce(cluster, "earlier")
-    cluster.clean_up()
-    cluster.begin_test()
+    lifecycle.clean_up()
+    lifecycle.begin_test()
     produce(cluster, "failed")
-    assert "What watch() found" not in cluster.explain("test_shop", tmp_path)
+    assert "What watch() found" not in lifecycle.explain("test_shop", tmp_path)
     requests = "".join(log.read_text() for log in tmp_path.rglob("requests.ndjson"))
-    assert ('"failed"' in requests, '"earlier"' in requests, cluster.failed) == (True, False, True)
-    cluster.clean_up()
+    assert ('"failed"' in requests, '"earlier"' in requests, lifecycle.failed) == (True, False, True)
+    lifecycle.clean_up()
 
 
 def test_reset_closes_an_open_watch_and_restores_the_settings_first(cluster):
@@ -270,17 +279,17 @@ def test_reset_closes_an_open_watch_and_restores_the_settings_first(cluster):
         shell.end_watch({})
 
 
-def test_a_cluster_that_has_lost_a_broker_is_replaced(cluster, clusters):
+def test_a_cluster_that_has_lost_a_broker_is_replaced(cluster, lifecycle, clusters):
     ask(cluster, "remove", targets=[2])
-    assert clusters.clean_up(cluster) == ""
+    assert clusters.clean_up(lifecycle) == ""
     assert cluster.name not in state_dir.known()
 
 
 @pytest.mark.long
-def test_the_cluster_of_a_session_gets_a_new_broker_for_a_lost_one(cluster, clusters):
-    cluster.keep()
+def test_the_cluster_of_a_session_gets_a_new_broker_for_a_lost_one(cluster, lifecycle, clusters):
+    lifecycle.keep()
     ask(cluster, "remove", targets=[1])
-    assert (clusters.clean_up(cluster), cluster.brokers, cluster.view().not_steady()) == ("", (2, 3), [])
+    assert (clusters.clean_up(lifecycle), cluster.brokers, cluster.view().not_steady()) == ("", (2, 3), [])
     clusters.close()
 
 

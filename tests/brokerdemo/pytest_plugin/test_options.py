@@ -12,7 +12,7 @@ from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.harness.control import fresh_cluster
 from brokerdemo.harness.zookeeper.fixture import zookeeper_server
 from brokerdemo.observe.events import NO_FENCE
-from brokerdemo.pytest_plugin.fixtures import Clusters
+from brokerdemo.pytest_plugin.clusters import Clusters
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 

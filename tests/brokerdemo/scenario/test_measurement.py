@@ -5,7 +5,6 @@ A scripted supervisor stands in for the cluster.
 
 import json
 from copy import deepcopy
-from dataclasses import replace
 
 import pytest
 import trio
@@ -204,7 +203,7 @@ MOVED = {"event": "replica_moves_finished", "partitions": ["demo/0"], "t_ns": 15
     ],
 )
 def test_timing_something_other_than_the_move_gets_a_warning(metric, brokers, events, heals_ns, replicated_ns, warning):
-    declared = replace(scenario(thresholds={metric: "max<500"})(story), brokers=brokers)
+    declared = scenario(brokers=brokers, thresholds={metric: "max<500"})(story)
     calls_ns = {FAULT["fault"]: replicated_ns} if replicated_ns else {}
     found = run_warnings.of_moves(declared, [FAULT | {"kind": "kill", "t_ns": 10}], events, heals_ns, calls_ns)
     assert [sentence[: len(warning)] for sentence in found] == [warning] * bool(warning)

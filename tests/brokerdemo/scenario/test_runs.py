@@ -196,15 +196,14 @@ def test_the_verdict_says_that_writes_failed_for_longer_than_recovery_ms(
 
 
 @pytest.mark.processes
-def test_a_scenario_may_record_a_newer_built_in_metric_itself(home: Path, call: Call, shared: Shared) -> None:
+def test_the_moments_of_a_recovery_are_in_order(home: Path, call: Call, shared: Shared) -> None:
     body = """\
 fault = await cluster.kill('random,!controller')
 await cluster.restart(fault.target)
 recovery = await cluster.replicated(fault)
-assert recovery.serving_ms <= recovery.writable_ms <= recovery.replicated_ms
-cluster.metric('replicated_ms', 7)"""
-    limits = "thresholds={'replicated_ms': ['max==7', 'count==1'], 'writable_ms': 'min>0'}"
-    code, out, _ = call(*shared, str(write(home, "own", body, f"{SMALL}, metrics={{'replicated_ms': 'ms'}}, {limits}")))
+assert recovery.serving_ms <= recovery.writable_ms <= recovery.replicated_ms"""
+    limits = "thresholds={'replicated_ms': 'count==1', 'writable_ms': 'min>0'}"
+    code, out, _ = call(*shared, str(write(home, "own", body, f"{SMALL}, {limits}")))
     assert code == 0, out
 
 
@@ -336,12 +335,10 @@ def test_a_scenario_that_hangs_is_stopped_and_healed(home: Path, call: Call, sha
     [
         ("cluster.frobnicate()", SMALL, "AttributeError"),
         ("await cluster.kill('leader:nope/0')", SMALL, "partition nope/0 does not exist"),
-        ("pass", "brokers=2, topics={'t': (2, 3)}", "3"),
     ],
 )
 def test_a_broken_scenario_is_11(body: str, arguments: str, says: str, home: Path, call: Call, shared: Shared) -> None:
-    where = shared if arguments == SMALL else ()  # the other case fails to start its cluster
-    code, out, _ = call(*where, str(write(home, "broken", body, arguments)), "--junit", "j.xml")
+    code, out, _ = call(*shared, str(write(home, "broken", body, arguments)), "--junit", "j.xml")
     assert code == 11
     assert says in out
     suite = ElementTree.parse(home / "j.xml").getroot()[0]
@@ -525,6 +522,7 @@ def test_built_in_scenarios_load_and_are_documented() -> None:
         ({"session_timeout": "15"}, "has no unit"),
         ({"metrics": {"recovery_ms": "ms"}}, "measured by every run already"),
         ({"brokers": 0}, "at least one broker"),
+        ({"brokers": 2, "topics": {"t": (2, 3)}}, "topic t cannot have 3 replicas"),
     ],
 )
 def test_a_wrong_declaration_fails_at_import(arguments: dict[str, Any], says: str) -> None:

@@ -14,7 +14,7 @@ from kazoo.client import KazooClient
 from brokerdemo.harness.observation.view import Fault
 
 if TYPE_CHECKING:
-    from brokerdemo.pytest_plugin.fixtures import Brokers
+    from brokerdemo.scenario import Brokers
 
 
 PAUSE_S = 0.02

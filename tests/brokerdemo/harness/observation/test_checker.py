@@ -10,7 +10,7 @@ from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 
 if TYPE_CHECKING:
-    from brokerdemo.pytest_plugin.fixtures import Brokers
+    from brokerdemo.scenario import Brokers
 
 
 def started(broker: int, epoch: int, topic: str = "t") -> dict[str, Any]:

@@ -119,8 +119,7 @@ def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, h
     spy.remove_broker(spy.add_broker(within=within))
     spy.steady(within=within)
 
-    called_by_the_plugin = {"keep", "begin_test", "stop_services", "explain", "clean_up"}
-    assert {name for name, *_ in spy.method_calls} == methods_of(Brokers) - called_by_the_plugin
+    assert {name for name, *_ in spy.method_calls} == methods_of(Brokers)
 
 
 def test_the_properties_of_the_fixtures_can_be_read(brokers, zookeeper):
