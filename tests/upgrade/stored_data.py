@@ -1,13 +1,18 @@
 """Generates the archives of data that released versions have stored, and reads such data back for comparison.
 
-    python tests/upgrade/stored_data.py COMMIT...
+    python -m tests.upgrade.stored_data COMMIT...
 
 runs each of these commits, stores data with it, and writes these files to tests/upgrade/stored/:
 
     COMMIT-down.tar.xz                   its data directory after `brokerdemo down`
     COMMIT-kill.tar.xz                   the same after SIGKILL to all of its processes at once
     COMMIT-down.json, COMMIT-kill.json   the znodes and records that clients could read before the stop
-    COMMIT-recording.json.xz             the event log of a failover and its report, if the commit records samples
+    COMMIT-recording.json.xz             the event log of a series of faults, and their reports
+    COMMIT-eligible.tar.xz               a data directory in which a partition waits for an eligible leader replica
+    COMMIT-drill.tar.xz                  a data directory, and the journal of a drill that was killed on that cluster
+    manual.tar.xz                        the manual of the latest release, and the tests that run its examples
+
+A file of a commit that exists is kept, and one whose feature the commit lacks is left out.
 """
 
 import json
@@ -17,10 +22,12 @@ import shutil
 import signal
 import subprocess
 import sys
+import tarfile
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -31,6 +38,21 @@ from kazoo.security import make_digest_acl
 
 ROOT = Path(__file__).resolve().parents[2]
 STORED = Path(__file__).with_name("stored")
+RELEASES = (
+    "41f4bd1", "8e2d3b9", "d5367be", "34d4b522", "3aa574fe", "c7aea2b5", "9cb20d55", "6fd3b7f9", "32000754", "543e532f",
+    "da0c9b85", "09a49fc8", "d5f138fa",
+)  # fmt: skip
+EXAMPLE_TESTS = (
+    "tests/tour/test_readme.py",
+    "tests/docs/test_examples.py",
+    "tests/docs/test_containers.py",
+    "tests/brokerdemo/certify/test_examples.py",
+    "tests/brokerdemo/certify/test_certify.py::test_a_careful_program_survives",
+    "tests/brokerdemo/scenario/test_runs.py::test_the_example_of_the_manual_passes",
+    "tests/coordination/recipes/test_docs.py",
+    "tests/coordination/server/test_ensemble_page.py",
+)
+"""The tests that run the manual's examples. The whole files among them are stored with the manual."""
 ID_EXPIRATION = "transactional.id.expiration.ms"
 Run = Callable[..., str]
 """A function that runs `brokerdemo` with the given arguments and returns its output."""
@@ -68,16 +90,105 @@ def _expire_an_id(run: Run, bootstrap: str) -> None:
     run("config", "set", "cluster", f"{ID_EXPIRATION}=-1")
 
 
-def _record_a_failover(run: Run, home: Path) -> dict[str, Any]:
-    """Kill the leader of a partition with 30 records, of which a group has read 20. Return the recording."""
-    run("up", "-n", "3", "-d", "--base-port", "auto", "--topic", "none")
-    _write_records(addresses_of(run, records=True)["records"])
-    OPEN_TRANSACTIONS.clear()
-    run("kill", "leader:orders/0")
-    run("restart", "dead")
+FURTHER_FAULTS = (
+    "pause 2", "resume 2", "kill 1 --signal TERM", "restart 1", "cut 1 2", "heal", "slow 3 400ms", "heal",
+    "on Produce:after:drop", "heal", "kill 3 --lose-disk", "restart 3", "restart 2", "kill coordination", "heal",
+)  # fmt: skip
+
+
+def _record_faults(run: Run, home: Path, *, records: bool) -> dict[str, Any]:
+    """Kill the leader of a partition with 30 records, of which a group has read 20. Return the recording.
+
+    Those of `FURTHER_FAULTS` that the release has follow, while a producer writes.
+    """
+    run("up", "-n", "3", "-d", "--base-port", "auto", "--topic", "demo:3:3")
+    bootstrap = addresses_of(run, records=records).get("records")
+    if bootstrap:
+        _write_records(bootstrap)
+        OPEN_TRANSACTIONS.clear()
+    killed = json.loads(run("kill", "leader:orders/0" if records else "leader:demo/0", "--json"))
+    run("restart", str(killed.get("faults", [killed])[0]["target"]))
+    with _producing(bootstrap):
+        for command in FURTHER_FAULTS:
+            with suppress(subprocess.CalledProcessError):
+                run(*command.split())
+    log = home / "clusters" / "default" / "events.ndjson"
+    faults = [
+        event["fault"] for event in map(json.loads, log.read_text().splitlines()) if event["event"] == "fault_injected"
+    ]
+    reports = {fault: json.loads(run("timeline", fault, "--json")) for fault in faults}
     run("down")
-    events = (home / "clusters" / "default" / "events.ndjson").read_text()
-    return {"events": events, "report": json.loads(run("timeline", "f1", "--json"))}
+    return {"events": log.read_text(), "reports": reports}
+
+
+@contextmanager
+def _producing(bootstrap: str | None) -> Iterator[None]:
+    from confluent_kafka import Producer
+
+    def produce() -> None:
+        producer = Producer({"bootstrap.servers": bootstrap, "client.id": "shop", "log_level": 0})
+        while not has_ended.wait(0.02):
+            producer.produce("orders", b"order", partition=1)
+
+    has_ended = threading.Event()
+    if bootstrap:
+        threading.Thread(target=produce).start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+
+
+LIKE_KAFKA = ("up", "-n", "3", "-d", "--base-port", "auto", "--like-kafka", "--certificates", "--topic", "none")
+
+
+def _wait_for_an_eligible_replica(run: Run, data: Path) -> None:
+    """Leave orders/0 offline. Its last leader, broker 1, was killed, so broker 2 must lead next."""
+    from confluent_kafka import Producer
+    from confluent_kafka.admin import AdminClient, NewTopic
+
+    run(*LIKE_KAFKA, "--data", str(data))
+    about = {"bootstrap.servers": addresses_of(run, records=True)["records"]}
+    admin = AdminClient(about)
+    topic = NewTopic("orders", 1, replica_assignment=[[1, 2]], config={"min.insync.replicas": "2"})
+    admin.create_topics([topic])["orders"].result(30)
+    producer = Producer(about)
+    for number in range(5):
+        producer.produce("orders", str(number))
+    assert producer.flush(30) == 0
+    run("kill", "2", "--signal", "TERM")
+    run("kill", "1")
+    state = json.loads(run("zk", "get", "/topics/orders/partitions/0/state"))
+    assert (state["leader"], sorted(state["elr"]), state["last_leader"]) == (-1, [1, 2], 1), state
+
+
+DRILL = """
+import os, signal
+from brokerdemo.scenario import scenario
+
+@scenario(topics={"left": (1, 3)})
+async def drill(cluster):
+    await cluster.configure("topic:payments", {"retention.ms": "60000"})
+    await cluster.kill(2)
+    print("killed", flush=True)
+    os.kill(os.getpid(), signal.SIGSTOP)
+"""
+
+
+def _interrupt_a_drill(run: Run, data: Path, environment: dict[str, str]) -> None:
+    """Kill a drill that has created a topic, changed a setting and killed a broker. Its journal stays beside `data`."""
+    run("up", "-n", "3", "-d", "--base-port", "auto", "--data", str(data), "--topic", "payments:1:3")
+    (data.parent / "drill.py").write_text(DRILL)
+    in_team = "BROKERDEMO_HOME=$TEAM brokerdemo"
+    command = ["brokerdemo", "scenario", "run", "drill.py", "--bootstrap", addresses_of(run, records=True)["records"]]
+    command += ["--kill", f"{in_team} kill {{broker}}", "--restart", f"{in_team} restart {{broker}}"]
+    home = data.parent / "operator"
+    environment = environment | {"TEAM": environment["BROKERDEMO_HOME"], "BROKERDEMO_HOME": str(home)}
+    with subprocess.Popen(command, cwd=data.parent, env=environment, stdout=subprocess.PIPE, text=True) as drill:
+        assert "killed\n" in drill.stdout
+        _kill_all(home)
+    shutil.move(home / "drills", data.parent)
+    run("down")
 
 
 def _write_records(bootstrap: str) -> None:
@@ -125,6 +236,12 @@ OPEN_TRANSACTIONS: list[Any] = []
 
 
 # --- reading
+
+
+def unpack(name: str, directory: Path) -> None:
+    with tarfile.open(STORED / f"{name}.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 and later
+        archive.extractall(directory)
 
 
 def found(addresses: dict[str, str]) -> dict[str, Any]:
@@ -230,22 +347,33 @@ def check_out(commit: str, directory: Path) -> None:
 
 
 def store(commit: str) -> None:
-    """Store data with a released commit, and archive its data directory after a kill and after a clean stop."""
-    with tempfile.TemporaryDirectory() as scratch:
-        source, home = Path(scratch, "source"), Path(scratch, "home")
+    """Store data with a released commit, and archive it."""
+    with tempfile.TemporaryDirectory() as scratch, ExitStack() as stack:
+        source, home, data = Path(scratch, "source"), Path(scratch, "home"), Path(scratch, "data")
+        stack.callback(_kill_all, home)
         check_out(commit, source)
-        environment = {**os.environ, "PYTHONPATH": str(source), "BROKERDEMO_HOME": str(home)}
+        path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
+        environment = {**os.environ, "PYTHONPATH": str(source), "BROKERDEMO_HOME": str(home), "PATH": path}
+        has_records = (source / "brokerdemo/kafka").exists()
 
         def run(*words: str) -> str:
             command = [sys.executable, "-m", "brokerdemo", *words]
-            return subprocess.run(
-                command, cwd=source, env=environment, stdout=subprocess.PIPE, text=True, check=True
-            ).stdout
+            return subprocess.check_output(command, cwd=source, env=environment, text=True)
+
+        def archive(name: str, *others: str) -> None:
+            subprocess.run(
+                ["tar", "-cSJf", str(STORED / f"{commit}-{name}"), "-C", scratch, "data", *others], check=True
+            )
+            shutil.rmtree(data)
+
+        def lacks(name: str) -> bool:
+            return not (STORED / f"{commit}-{name}").exists()
 
         for end in ("kill", "down"):
-            data = Path(scratch, "data")
+            if not lacks(f"{end}.tar.xz"):
+                continue
             run("up", "-n", "2", "-d", "--base-port", "auto", "--data", str(data), "--topic", "none")
-            addresses = addresses_of(run, records=(source / "brokerdemo" / "kafka").exists())
+            addresses = addresses_of(run, records=has_records)
             if ID_EXPIRATION in run("config", "get"):
                 _expire_an_id(run, addresses["records"])
             fill(run, addresses)
@@ -255,11 +383,22 @@ def store(commit: str) -> None:
             else:
                 _kill_all(home)
             OPEN_TRANSACTIONS.clear()
-            subprocess.run(["tar", "-cSJf", str(STORED / f"{commit}-{end}.tar.xz"), "-C", scratch, "data"], check=True)
-            shutil.rmtree(data)
-        if (source / "brokerdemo" / "observe" / "samples.py").exists():
-            recording = json.dumps(_record_a_failover(run, home))
+            archive(f"{end}.tar.xz")
+        if lacks("recording.json.xz"):
+            recording = json.dumps(_record_faults(run, home, records=has_records))
             (STORED / f"{commit}-recording.json.xz").write_bytes(lzma.compress(recording.encode()))
+        if lacks("eligible.tar.xz") and (source / "brokerdemo/controller/eligible_leaders.py").exists():
+            _wait_for_an_eligible_replica(run, data)
+            _kill_all(home)
+            archive("eligible.tar.xz")
+        if lacks("drill.tar.xz") and (source / "brokerdemo/external/journal.py").exists():
+            _interrupt_a_drill(run, data, environment)
+            archive("drill.tar.xz", "drills")
+        if commit == RELEASES[-1]:
+            pages = [str(page.relative_to(source)) for page in sorted(source.glob("docs/**/*.md"))]
+            tests = ["tests/docs/pages.py", *(test for test in EXAMPLE_TESTS if "::" not in test)]
+            manual = ["README.md", *pages, "examples", *tests]
+            subprocess.run(["tar", "-cJf", str(STORED / "manual.tar.xz"), "-C", source, *manual], check=True)
 
 
 def _kill_all(home: Path) -> None:
