@@ -67,7 +67,7 @@ long-simulated:
 
 # The parts of `make test-long`. Each runs alone as `make test-long-NAME`, and `rest` has all other long tests.
 LONG_PARTS := scenarios dashboard explore explore-bugs explore-healthy certify-corpus commands sequences cluster \
-  exercises upgrade last-release older-releases seeds-1 broker-breakages server-breakages recipe-seeds \
+  exercises upgrade released-manual seeds-1 broker-breakages server-breakages recipe-seeds \
   recipe-breakages rest
 SIMULATED_PARTS := seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages
 # Further seeds and exhaustive searches, which only the nightly workflow runs.
@@ -83,9 +83,8 @@ LONG.sequences := tests/brokerdemo/cli/test_witness.py -k random_sequence
 LONG.cluster := tests/brokerdemo/cluster/ -k 'not nightly-'
 LONG.random-faults := tests/brokerdemo/cluster/test_random_faults.py -k nightly-
 LONG.exercises := tests/brokerdemo/exercise/
-LONG.upgrade := tests/upgrade/ -k 'not test_releases'
-LONG.last-release := tests/upgrade/test_releases.py -k 09a49fc8
-LONG.older-releases := tests/upgrade/test_releases.py -k 'not 09a49fc8'
+LONG.upgrade := tests/upgrade/ -k 'not test_released_manual'
+LONG.released-manual := tests/upgrade/test_released_manual.py
 LONG.seeds-1 := tests/simulation/test_simulation.py -k 'not later_seeds and not 200_seeds'
 LONG.seeds-2 := tests/simulation/test_simulation.py -k later_seeds
 LONG.broker-breakages := tests/simulation/test_simulation.py -k '200_seeds and not servers'
@@ -96,7 +95,7 @@ LONG.recipe-breakages := tests/simulation/test_recipe_histories.py -k 200_seeds
 LONG.rest = tests/ $(patsubst %,--deselect=%,$(sort $(filter tests/%,$(foreach part,$(LONG_PARTS:rest=),$(LONG.$(part))))))
 LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
 # These parts often wait, so they get another worker unless WORKERS is given. The simulation uses all cores by itself.
-WAITING_PARTS := explore certify-corpus commands sequences exercises upgrade last-release older-releases
+WAITING_PARTS := explore certify-corpus commands sequences exercises upgrade released-manual
 $(WAITING_PARTS:%=test-long-%): LONG_WORKERS = $(if $(filter file,$(origin WORKERS)),$(call cores_plus,2),$(WORKERS))
 $(SIMULATED_PARTS:%=test-long-%) test-long-seeds-2 test-long-recipe-seeds-2: LONG_WORKERS = 0
 # A browser without a GPU needs a core besides its cluster's. With less, the page skips states that last a few seconds.

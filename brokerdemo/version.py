@@ -5,12 +5,10 @@ run this module too (`tool.hatch.version` in pyproject.toml).
 """
 
 import functools
-import importlib.metadata
-import subprocess
-from datetime import UTC, datetime
 from pathlib import Path
 
-SERIES = "0.8"
+SERIES = "0.9"
+"""Each release has a series of its own."""
 _FORMAT = "%ct %h"
 _ARCHIVED = "$Format:%ct %h$"  # `git archive` puts the values here
 
@@ -18,6 +16,11 @@ _ARCHIVED = "$Format:%ct %h$"  # `git archive` puts the values here
 @functools.cache
 def version() -> str:
     """Return the version, from git, the source archive or the installed package. Fall back to `SERIES`.0."""
+    # These are imported late, because most commands need only `SERIES`.
+    import importlib.metadata
+    import subprocess
+    from datetime import UTC, datetime
+
     checkout = Path(__file__).resolve().parent.parent
     stamp = "" if _ARCHIVED.startswith("$") else _ARCHIVED
     if (checkout / ".git").exists():

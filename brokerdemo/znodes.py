@@ -254,7 +254,7 @@ class Worker:
         incarnation: Identifies the process, and is new at each start.
         secure_port: The port for TLS and SASL, or 0 if there is none.
         intact_since: The broker epoch since which the broker has provably lost no records. It is `THIS_REGISTRATION`
-            after a possible loss, and 0 for a broker of an earlier release.
+            after a possible loss, and 0 in a registration that an earlier release has left behind.
         endpoints: The advertised addresses that `host`, `port` and `secure_port` do not imply, by listener name.
         is_bound_to_loopback: The broker listens on loopback only, whatever it advertises.
         clean_since: Like `intact_since`, but any unclean stop counts as a possible loss, as in Kafka. It is 0 unless

@@ -3,7 +3,7 @@
 # From the bottom up. A package or module imports only from the layers below its own, so there can be no cycle.
 LAYERS = {
     "coordination": [
-        "durations errors exception_groups faults moved_modules ports process_guard properties secret tls_connection",
+        "durations errors exception_groups faults ports process_guard properties secret tls_connection",
         "durable_file paths wire",
         "auth closed_pipes connect_string storage text_files tree zab",
         "client processors tls",

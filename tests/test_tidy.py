@@ -171,7 +171,6 @@ def test_cores_import_only_cores() -> None:
         "brokerdemo.observe.event_types",
         "brokerdemo.plurals",
         "brokerdemo.topic_partition",
-        "coordination.moved_modules",
     )
     cores = {package for package in LAYER_OF if package in SANS_IO}
     imported = {target for module, target, _ in arrows() if package_of(module) in cores}

@@ -17,7 +17,3 @@ The other folders make it a Kafka broker:
 `sample.py` reports the logs and the clients to the dashboard.
 The definitions of the settings are in `brokerdemo.settings`.
 """
-
-from coordination.moved_modules import keep_importable
-
-keep_importable(__name__)

@@ -22,7 +22,6 @@ from brokerdemo.cli import COMMANDS, screen, signals
 from brokerdemo.errors import ClusterError, Code, cause
 
 _FLAGS = ("--no-color", "--ascii", "--quiet", "-q")
-_CLUSTER = ("--cluster", "--name")
 
 MEANING: Mapping[Code, str] = {
     Code.OK: "success",
@@ -147,24 +146,20 @@ def _globals(
 
 
 def globals_first(argv: list[str]) -> list[str]:
-    """Move the global options to the front, where typer expects them. Arguments after `--` are left alone.
-
-    `--name` is an alias for `--cluster`, except for `up` and `run`, which have their own `--name` option.
-    """
+    """Move the global options to the front, where typer expects them. Arguments after `--` are left alone."""
     front: list[str] = []
     rest: list[str] = []
     words = iter(argv)
-    names = _CLUSTER if command_of(argv) not in ("up", "run") else _CLUSTER[:1]
     for word in words:
         option, equals, value = word.partition("=")
         if word == "--":
             rest += [word, *words]
         elif word in _FLAGS:
             front.append(word)
-        elif option in names:
+        elif option == "--cluster":
             value = value if equals else next(words, "")
             if not value:
-                raise ClusterError(Code.USAGE, f"{option} needs a name", "", f"brokerdemo status {option} default")
+                raise ClusterError(Code.USAGE, "--cluster needs a name", "", "brokerdemo status --cluster default")
             front += ["--cluster", value]
         else:
             rest.append(word)
@@ -175,7 +170,7 @@ def command_of(argv: list[str]) -> str | None:
     """Return the command name: the first argument that is neither an option nor the value of `--cluster`."""
     words = iter(argv)
     for word in words:
-        if word in _CLUSTER:
+        if word == "--cluster":
             next(words, None)
         elif not word.startswith("-"):
             return word

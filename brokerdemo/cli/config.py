@@ -86,7 +86,7 @@ def get(
     if as_json:
         screen.emit(reply, schema="brokerdemo.settings/1")
         return
-    settings = reply.get("settings", ())  # missing in responses from the first release
+    settings = reply.get("settings", ())
     if key:
         screen.out(str(settings[0]["value"] if settings else reply["config"][key]))
         _warn_of_rejections(reply)

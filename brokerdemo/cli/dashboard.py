@@ -109,8 +109,8 @@ def _place() -> state_dir.StateDir:
     """Return the state directory of the running cluster or, if there is none, of the one that `up` would start."""
     try:
         return state_dir.select()
-    except ClusterError:
-        if len(state_dir.running()) > 1:
+    except ClusterError as error:
+        if error.code != Code.NOT_FOUND or len(state_dir.running()) > 1:
             raise
         return state_dir.layout(os.environ.get("BROKERDEMO_CLUSTER") or state_dir.DEFAULT_NAME)
 

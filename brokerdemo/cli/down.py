@@ -54,7 +54,7 @@ def down(
     how: dict[str, int] = {"force": force, "keep_data": keep_data}
     if (within_ms := opt.duration_ms(within, "--within")) is not None:
         how["within_ms"] = within_ms
-    names = state_dir.running() if every else [state_dir.select().name]
+    names = state_dir.running() if every else [state_dir.select_of_any_release().name]
     if every and names and not yes:
         opt.confirm(f"Stop {len(names)} clusters ({', '.join(names)})?", "brokerdemo down --all -y")
     stopped = []
@@ -76,7 +76,7 @@ def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = N
     """
     began, place = time.monotonic(), state_dir.layout(name)
     try:
-        result = ControlClient.find(name).call(verbs.down(**how), on_step)
+        result = ControlClient.of(state_dir.select_of_any_release(name)).call(verbs.down(**how), on_step)
     except ClusterError as error:
         recorded = state_dir.read_cluster_json(place)
         pid = recorded.get("pid")

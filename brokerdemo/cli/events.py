@@ -217,8 +217,8 @@ def _find_stop(
         model = ClusterModel(recorded)
         incident = incident_of(model, model.stop(name), verbose=verbose)
         return {**model.stop_report(model.stop(name)), "changes": own_changes(model.stop(name), incident)}, incident
-    except ClusterError as error:  # a supervisor of an earlier release has another code
-        if error.code == Code.NOT_FOUND and re.fullmatch(r"s\d+", name):
+    except ClusterError as error:
+        if error.code != Code.NOT_FOUND or re.fullmatch(r"s\d+", name):
             raise
         return None
 

@@ -123,10 +123,9 @@ def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
         late, reply = PrintedError(error.code, error.what, error.why, error.do), error.result
     except Interrupted:
         raise Interrupted(still_down_text(verb, args["targets"], args.get("signal"), args.get("for_ms"))) from None
-    # The first release's supervisor responds with a single fault or a plain list.
-    faults: list[FaultReport] = reply if isinstance(reply, list) else reply.get("faults", [reply])
+    faults: list[FaultReport] = reply["faults"]
     if as_json:
-        # For backward compatibility, the fields of a single fault also appear at the top level.
+        # The fields of a single fault also appear at the top level.
         only: Mapping[str, Any] = faults[0] if len(faults) == 1 else {}
         answer = {**only, "schema": "brokerdemo.faults/1", "faults": faults}
         screen.emit({**answer, "error": late.to_json()} if late else answer)
@@ -153,12 +152,9 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
 
 
 def live_incident(client: "ControlClient", name: str, *, verbose: bool = False) -> "IncidentReport | None":
-    """Return the incident of a fault or a stop, or None if the supervisor is too old or has just stopped."""
-    if verbose:
-        with suppress(ClusterError):  # an earlier release does not know this argument, and always lists every step
-            return client.call(verbs.incident(fault=name, verbose=True))
+    """Return the incident of a fault or a stop, or None if the supervisor has just stopped."""
     with suppress(ClusterError):
-        return client.call(verbs.incident(fault=name))
+        return client.call(verbs.incident(fault=name, verbose=verbose))
     return None
 
 

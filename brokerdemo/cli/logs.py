@@ -118,7 +118,7 @@ class _Reader:
 
     def __init__(self, place: state_dir.StateDir, targets: list[str]) -> None:
         self._place = place
-        self._targets = ["coordination" if target == "coordinator" else target for target in targets]
+        self._targets = targets
         self._offset_ns = _clock_offset_ns(place)
         self._positions: dict[Path, tuple[int, int]] = {}  # the inode, and the number of bytes read
         processes = {process for process, path in _files(place) if path.is_file()}

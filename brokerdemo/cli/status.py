@@ -1,8 +1,4 @@
-"""The commands `status` and `ps`: the state of the cluster, once, live (`--watch`) or as a health check (`--check`).
-
-A cluster started by the first release omits `members`, `unsafe`, `prober` and `replica_moves_due` from its
-status, so these fields are read with `get`.
-"""
+"""The commands `status` and `ps`: the state of the cluster, once, live (`--watch`) or as a health check (`--check`)."""
 
 from collections.abc import Sequence
 from contextlib import nullcontext

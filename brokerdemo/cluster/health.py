@@ -1,8 +1,4 @@
-"""Selects the conditions that a cluster's status shows, for `status`, `restart` and the dashboard.
-
-A cluster started by the first release omits `members`, `faults` and `prober` from its status, so these fields are read
-with `get`.
-"""
+"""Selects the conditions that a cluster's status shows, for `status`, `restart` and the dashboard."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, cast

@@ -22,11 +22,12 @@ import stat
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.version import SERIES
 
 DEFAULT_NAME = "default"
 SOCKET_PATH_MAX_BYTES = 103  # macOS; Linux has 107
@@ -254,6 +255,20 @@ def running() -> list[str]:
 
 
 def select(name: str | None = None) -> StateDir:
+    """Return the cluster that `select_of_any_release` chooses. Raise ClusterError if another release has started it."""
+    place = select_of_any_release(name)
+    started_by = str(read_cluster_json(place).get("version", f"{SERIES}.0"))
+    if not started_by.startswith(f"{SERIES}."):
+        raise ClusterError(
+            Code.CONFLICT,
+            f'version {started_by} has started the cluster "{place.name}"',
+            f"this command is of release {SERIES}, and can only stop it",
+            f"brokerdemo down --keep-data --cluster {place.name}\nand then start it again as before",
+        )
+    return place
+
+
+def select_of_any_release(name: str | None = None) -> StateDir:
     """Return the running cluster that a command applies to.
 
     The first of these is used: `name`, `$BROKERDEMO_CLUSTER`, the cluster `default`, and the only running cluster.
@@ -264,11 +279,11 @@ def select(name: str | None = None) -> StateDir:
     if named:
         place = layout(named)
         if is_running(place):
-            return _as_started(place)
+            return place
         raise not_running(place)
     alive = running()
     if DEFAULT_NAME in alive or len(alive) == 1:
-        return _as_started(layout(DEFAULT_NAME if DEFAULT_NAME in alive else alive[0]))
+        return layout(DEFAULT_NAME if DEFAULT_NAME in alive else alive[0])
     if not alive:
         raise not_running(layout())
     raise ClusterError(
@@ -279,14 +294,10 @@ def select(name: str | None = None) -> StateDir:
     )
 
 
-def _as_started(place: StateDir) -> StateDir:
-    """Return `place` with the socket path recorded in cluster.json. Earlier versions used a different path."""
-    path = read_cluster_json(place).get("socket")
-    return replace(place, socket_path=Path(path)) if path else place
-
-
 def recorded_events(place: StateDir) -> list[dict[str, Any]]:
-    """Return the events that the cluster's supervisor has written to events.ndjson so far."""
+    """Return the events that the cluster's supervisor has written to events.ndjson so far, in today's shape."""
+    from brokerdemo.observe.event_upgrades import upgraded  # most commands read no recording
+
     try:
         lines = place.events.read_bytes().splitlines()
     except OSError:
@@ -295,7 +306,7 @@ def recorded_events(place: StateDir) -> list[dict[str, Any]]:
     for line in lines:
         with suppress(ValueError):  # an incomplete line: the supervisor is writing it, or was killed
             events.append(json.loads(line))
-    return events
+    return list(upgraded(events))
 
 
 def not_running(place: StateDir) -> ClusterError:

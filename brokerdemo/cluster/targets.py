@@ -39,14 +39,11 @@ _WORDS: dict[str, Kind] = {
     "all": "all",
     "dead": "dead",
     "coordination": "coordination",
-    "coordinator": "coordination",
     "coordination-leader": "coordination-leader",
-    "zk:leader": "coordination-leader",
     "coordination-follower": "coordination-follower",
-    "zk:follower": "coordination-follower",
 }
 _PARTITION = re.compile(r"(leader|follower):([A-Za-z0-9._-]{1,249})/(\d{1,6})")
-_MEMBER = re.compile(r"(?:coordination|zk):(\d{1,3})")
+_MEMBER = re.compile(r"coordination:(\d{1,3})")
 _COORDINATOR = "coordinator:"
 _RACK = "rack:"
 _RANGE = re.compile(r"(\d{1,6})(?:-(\d{1,6}))?")
@@ -358,14 +355,3 @@ def _local_broker(broker: int, view: Candidates) -> int:
     if broker in view.dead:
         raise VacantRoleError(f"broker {broker} is dead, and has no successor yet", view.valid())
     return broker
-
-
-# --- names kept for compatibility with released versions
-
-View = Candidates
-COORDINATOR, INTERNAL_PREFIX = "coordinator", "__"
-
-
-def asks_for_coordination_leader(text: str | int | Iterable[str | int]) -> bool:
-    """Return True if resolving the expression requires knowing which coordination server is the leader."""
-    return any(part.kind.startswith("coordination-") for part in parse(text))

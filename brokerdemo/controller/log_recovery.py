@@ -26,10 +26,7 @@ from brokerdemo.znodes import NEVER_A_MEMBER, NO_LEADER, LogEnd, PartitionState,
 
 
 def is_intact(broker: int, broker_epoch: int, intact_since: Mapping[int, int]) -> bool:
-    """Return True if a live broker has lost no data since it had `broker_epoch`.
-
-    Brokers of earlier releases are missing from `intact_since`. They cannot provide this proof, and are trusted.
-    """
+    """Return True if a live broker has lost no data since it had `broker_epoch`."""
     return intact_since.get(broker, 0) <= broker_epoch
 
 
@@ -95,9 +92,7 @@ def awaited(
     ]
 
     def may_have_more(broker: int) -> bool:
-        if broker in live:
-            return broker in intact_since  # a live broker reports promptly, unless it runs an earlier release
-        if broker in state.isr:
+        if broker in live or broker in state.isr:  # a live broker reports promptly
             return True
         former = state.former_isr.get(broker)
         if former is None:

@@ -190,11 +190,10 @@ class ControllerView:
 
     @property
     def intact_since(self) -> dict[int, int]:
-        """For each live broker, the broker epoch since which it has lost no data. Omits brokers of earlier releases."""
+        """For each live broker, the broker epoch since which it has lost no data."""
         return {
-            broker_id: broker.epoch if since == znodes.THIS_REGISTRATION else since
+            broker_id: broker.epoch if (since := broker.worker.intact_since) == znodes.THIS_REGISTRATION else since
             for broker_id, broker in self.brokers.items()
-            if (since := broker.worker.intact_since)
         }
 
     @property

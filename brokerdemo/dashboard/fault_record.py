@@ -68,7 +68,7 @@ class FaultRecord:
         """Since when the replay can be played."""
         self._over_ns: int | None = None
         """Since when the faults have ended, and all replicas are in sync."""
-        # Only the fault of a broker has `probed`, and a recording of an early release has no `conditions`.
+        # Only the fault of a broker has `probed`, and `conditions` is optional.
         self._awaits_prober = "probed" in injected or bool(injected.get("conditions", {}).get("writes_per_s"))
         self._awaits_check = faults[0].has_moments
         self._is_followed = False

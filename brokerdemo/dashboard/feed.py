@@ -170,7 +170,7 @@ class Feed:
                 await self._has_event.wait()
 
     async def _poll_samples(self) -> None:
-        """Poll the logs and the clients while any page is open. A supervisor of an earlier release has no samples."""
+        """Poll the logs and the clients while any page is open."""
         while True:
             await self._has_viewers.wait()
             began_ns, size = time.monotonic_ns(), 0

@@ -37,7 +37,6 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.control_socket.client import explain_old_supervisor
 from brokerdemo.dashboard.feed import Feed
 from brokerdemo.dashboard.recording import PAGE, page_with
 from brokerdemo.errors import ClusterError, Code
@@ -134,8 +133,7 @@ class _Routes:
                 name, arguments = COMMANDS[verb]
                 await self._feed.client.call(name, targets=target, **arguments)
         except ClusterError as error:
-            explained = explain_old_supervisor(error, state_dir.read_cluster_json(self._feed.place).get("version", ""))
-            return _error(409, explained.what, explained.do)
+            return _error(409, error.what, error.do)
         return JSONResponse({})
 
     def _rejection(self, request: Request) -> str:

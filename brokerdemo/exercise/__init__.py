@@ -12,7 +12,3 @@
 The processes reach the coordination server through `harness/zookeeper/proxy.py`, which records their requests.
 An exercise is a folder below `exercises/`; docs/teaching.md says how to write one.
 """
-
-from coordination.moved_modules import keep_importable
-
-keep_importable(__name__)

@@ -57,7 +57,3 @@ These modules run the program:
     saved_progress.py      saves the finished points for `--resume`
     report.py              formats the result as text, JSON, JUnit XML and HTML, with `not_tried.py`
 """
-
-from coordination.moved_modules import keep_importable
-
-keep_importable(__name__)

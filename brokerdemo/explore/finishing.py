@@ -174,7 +174,7 @@ def _source_rule(kafka: KafkaObservations, now_ns: int) -> bool:
     is_first_run = not kafka.baseline.startup_ns
     if not is_first_run:
         wait_ns = kafka.retry_wait_ns
-    elif kafka.plan.has_setup:  # the minute below is kept for compatibility, only for commands without `--setup`
+    elif kafka.plan.has_setup:  # the setup has provided its input, so a pause of a minute is not expected
         wait_ns = kafka.plan.within_ns
     else:  # it may be a batch job that pauses for up to a minute before it writes more and exits
         wait_ns = max(kafka.plan.within_ns, STARTUP_NS)

@@ -11,7 +11,3 @@ Each folder imports only from those that are listed before it:
 
 Users import the public names from `brokerdemo.scenario`.
 """
-
-from coordination.moved_modules import keep_importable
-
-keep_importable(__name__)

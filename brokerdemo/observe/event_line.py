@@ -152,7 +152,7 @@ def _checked(event: ev.RecordsChecked) -> str:
         f"{event['lost']} of {plural(event['acked'], 'acknowledged record')} lost, {event['duplicates']} stored twice"
         + (f", {event['unreadable']} cannot be read now" if event["unreadable"] else "")
         + f"; longest wait of a write {event['unavailable_ms']:.0f} ms"
-        + (", and one still waits" if event.get("waiting_ms") is not None else "")
+        + (", and one still waits" if event["waiting_ms"] is not None else "")
     )
 
 

@@ -1074,7 +1074,7 @@ class WritesResumed(Attributable):
     event: Literal["writes_resumed"]
     topic: str
     partition: int
-    longest_ms: NotRequired[float]
+    longest_ms: float
     """The longest time without an acknowledgement during the stall."""
 
 
@@ -1105,7 +1105,7 @@ class RecordsChecked(Attributable):
     """Records that were replaced after a consumer had read them."""
     unavailable_ms: float
     """The longest time that a write has waited since the fault."""
-    longest_gap_ms: NotRequired[float]
+    longest_gap_ms: float
     """The same without the time in the prober's own queue, behind a batch that was then acknowledged."""
     check: NotRequired[int]
     """The number of the supervisor's request that this event answers."""
@@ -1115,7 +1115,7 @@ class RecordsChecked(Attributable):
     """For each partition, the offset after the last acknowledged record."""
     acks: NotRequired[list[list[Ack]]]
     """For each partition, the batches acknowledged since the fault, as `[due_ms, acked_ms, records]`."""
-    waiting_ms: NotRequired[float | None]
+    waiting_ms: float | None
     """How long the oldest unacknowledged write has waited. If it is not null, another such event follows."""
     prober_ns: NotRequired[int]
     """When this prober process started."""

@@ -53,10 +53,6 @@ else:
     def __getattr__(name: str) -> object:
         if name == "CATALOGUE":
             return _catalogue()
-        if name in ("Event", "ELECTION_EVENTS", "LOST_BY"):  # released versions defined these here
-            from brokerdemo.observe import event_types
-
-            return getattr(event_types, name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 

@@ -1,7 +1,7 @@
 """The rows of the chart of one broker's failover. `waterfall` draws them as text and as SVG.
 
 Each stage starts where the previous one ended. A stage that was not observed is marked as such, and a stage that does
-not apply says why. A field that a supervisor of an earlier release omits is left out, never guessed.
+not apply says why.
 """
 
 from collections.abc import Mapping, Sequence

@@ -64,9 +64,9 @@ class Gap(TypedDict):
     """The id of the fault, or of the stop."""
     partition: str
     ms: float
-    counts_from: NotRequired[Literal["creation", "arrival"]]
-    """`arrival` at the leader, if the record's timestamp is not the time of its creation. Absent in the data of
-    earlier releases, which estimated the gap from the producer's usual pace."""
+    counts_from: Literal["creation", "arrival", "estimate"]
+    """`arrival` at the leader, if the record's timestamp is not the time of its creation. A recording may
+    also have an `estimate` from the producer's usual pace."""
     is_ongoing: NotRequired[bool]
     """True if a broker has the record, and its response has not left yet."""
     may_grow: NotRequired[bool]
@@ -129,12 +129,8 @@ class ProducerSample(TypedDict):
 
 
 def delays_of(producer: ProducerSample, name: str) -> Delays:
-    """Return a producer's delays in the fault or the stop with this id. Earlier releases have only `longest_gap`."""
-    gap = producer["longest_gap"]
-    return producer.get("delays", {}).get(name) or {
-        "wait": gap if gap and gap["fault"] == name else None,
-        "silence": None,
-    }
+    """Return a producer's delays in the fault or the stop with this id."""
+    return producer.get("delays", {}).get(name, Delays(wait=None, silence=None))
 
 
 class Sample(TypedDict):

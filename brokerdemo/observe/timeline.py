@@ -1,12 +1,12 @@
 """Decides what an incident's timeline shows: a chart or a table, the changes, and the results. `waterfall` draws it."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe import broker_stops
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
-from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, processes_name
+from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.fault_report import FaultReport, IncidentReport, MemberReport, Row, StopReport
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
@@ -46,10 +46,7 @@ class Timeline(NamedTuple):
 
 
 def summary_of(command: Reports, incident: IncidentReport | None = None) -> Timeline:
-    """Return what a command prints. It begins with the command, and has either a chart or a list.
-
-    A supervisor of an earlier release reports no incident.
-    """
+    """Return what a command prints. It begins with the command, and has either a chart or a list."""
     # The incident's reports are the better ones, because the supervisor has sampled the brokers for them.
     members, names = _members(incident), set(map(_id_of, command))
     reports = [report for report in members if _id_of(report) in names] or command
@@ -148,7 +145,7 @@ def _without_list(command: Reports, reports: Reports, incident: IncidentReport |
     heading = _headline_of_stop(first) if "stop" in first else headline(faults_among(reports)[:together])
     rows = [row for report in reports if "stop" in report for row in report["stops"]]
     fault, table = next(iter(faults_among(command)), None), broker_stops.table(rows) if rows else []
-    return Timeline(fault, first.get("t_ns", 0), heading, tag, stages, [], [], [*_repair(command[0])], table)
+    return Timeline(fault, first.get("t_ns", 0), heading, tag, stages, [], [], command[0].get("repair", ()), table)
 
 
 def _headline_of_stop(report: StopReport) -> str:
@@ -231,20 +228,3 @@ def role_of(statement: t.Statement) -> str:
         case t.Method() | t.MachineBusy():
             return "accent"
     return ""
-
-
-def _repair(fault: MemberReport) -> Iterator[str]:
-    """Yield the supervisor's advice. A supervisor of an earlier release gives none, so derive it from the fault."""
-    if "repair" in fault or "stop" in fault:
-        yield from fault.get("repair", ())
-        return
-    if fault.get("healed_ms") is not None or "for_ms" in fault:
-        return  # it has ended, or will end by itself
-    target = fault.get("target")
-    if fault.get("kind") == "pause":
-        yield f"brokerdemo resume {target}"
-    elif kind_of(fault).affects_link_or_disk:
-        yield f"brokerdemo heal {fault['fault']}"
-    # A coordination server is restarted automatically, and a broker whose znode was deleted registers again.
-    elif isinstance(target, int) and not is_znode_deletion(fault):
-        yield f"brokerdemo restart {target}"

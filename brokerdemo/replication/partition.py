@@ -94,7 +94,7 @@ class Remote:
 
     caught_up_ms: int  # when it last held every record that the leader had
     broker_epoch: int = UNKNOWN
-    topic_version: int = UNKNOWN  # of the topic's znode, as the follower had read it; older brokers do not send it
+    topic_version: int = UNKNOWN  # of the topic's znode, as the follower had read it
     log_end_offset: int = UNKNOWN
     fetched_ms: int = UNKNOWN
     leader_end_offset: int = UNKNOWN  # the leader's log end offset at the last fetch
@@ -500,7 +500,7 @@ class Partition:
         have reached both the high watermark and the start offset of the leader epoch.
         """
         return (
-            (remote.topic_version == UNKNOWN or remote.topic_version >= self.topic_version)
+            remote.topic_version >= self.topic_version
             and replica not in self.assignment.removing
             and remote.log_end_offset >= max(self.high_watermark, self.epoch_start_offset)
             and remote.broker_epoch != UNKNOWN

@@ -9,8 +9,6 @@ not import trio.
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from coordination.moved_modules import keep_importable
-
 if TYPE_CHECKING:
     from brokerdemo.errors import ClusterError, Code
     from brokerdemo.harness.control.cluster import Cluster
@@ -38,8 +36,6 @@ _NAMES_BY_MODULE = {
     "brokerdemo.harness.zookeeper.fixture": ("ZooKeeper",),
     "brokerdemo.scenario.declare": ("Scenario", "scenario"),
 }
-
-keep_importable(__name__)
 
 
 def __getattr__(name: str) -> Any:

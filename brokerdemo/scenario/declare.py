@@ -122,7 +122,7 @@ class Scenario:
 
     @property
     def kafka_version(self) -> int | None:
-        """The version of Apache Kafka whose transaction protocol and limits the cluster has, or None for the default."""
+        """The version of Apache Kafka whose transaction protocol and limits apply, or None for the default."""
         return self.spec.options.kafka_version if self.like_kafka else self.up_fields.get("kafka_version")
 
     @property

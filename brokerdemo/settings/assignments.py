@@ -14,7 +14,7 @@ from brokerdemo.settings.model import BROKER, CLUSTER, Settings, Values, as_text
 from brokerdemo.settings.names import dotted, is_variable
 from brokerdemo.settings.pasted import SETTINGS_MAX, check_count, read_pasted
 from brokerdemo.settings.rejected import NAMED_MAX, Rejected, explain, list_names
-from brokerdemo.settings.unsupported import IGNORED_IF_INVALID, classify
+from brokerdemo.settings.unsupported import classify
 
 
 def parse_assignments(text: str) -> dict[str, str]:
@@ -108,9 +108,7 @@ def select(scope: str, settings: Mapping[str, Any], *, like_kafka: bool = False)
 def _is_ignored(scope: str, name: str, text: str) -> bool:
     """Return True if a setting is neither stored nor refused."""
     if name in SETTINGS and scope in SETTINGS[name].scopes:
-        is_excused = name in IGNORED_IF_INVALID and SETTINGS.check(scope, {name: text})[1]
-        if not is_excused:
-            return False
+        return False
     if rule := classify(name, text):
         return not rule.refusal
     if name == REPLICA_SELECTOR.name:

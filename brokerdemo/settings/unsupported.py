@@ -112,15 +112,6 @@ _TURNED_OFF = """
 """
 """The values with which a refused setting asks for nothing, and is ignored. The empty value is another one."""
 
-IGNORED_IF_INVALID = (
-    "fetch.max.bytes",
-    "group.consumer.assignors",
-    "group.consumer.migration.policy",
-    "group.coordinator.rebalance.protocols",
-    "offsets.retention.check.interval.ms",
-)
-"""Cluster settings that are applied. Earlier releases ignored them, and so accepted any value and any scope."""
-
 _IGNORED = (
     # Options choose the layout of the cluster.
     Unsupported("broker.id node.id", instead="`up --broker-ids`"),
@@ -143,7 +134,6 @@ _IGNORED = (
         zookeeper.max.in.flight.requests zookeeper.metadata.migration.min.batch.size zookeeper.sync.time.ms
     """),
     # A client can notice these.
-    Unsupported(" ".join(IGNORED_IF_INVALID), differs="the value is invalid, or is not set for the whole cluster"),
     Unsupported("errors.deadletterqueue.* group.share.* share.*", differs="there are no share groups"),
     Unsupported("group.streams.* streams.*", differs="there are no streams groups"),
     Unsupported("group.coordinator.new.enable", instead="group.coordinator.rebalance.protocols"),

@@ -47,12 +47,9 @@ from coordination.errors import (
 )
 from coordination.exception_groups import leaves
 from coordination.secret import Secret
-from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.wire.opcodes import ANY_VERSION, CONTAINER, PERSISTENT_SEQUENTIAL
 
 T = TypeVar("T")
-
-JUTE_MAXBUFFER = FRAME_BYTES_MAX  # the largest request, in bytes, that a server accepts by default
 
 
 @asynccontextmanager

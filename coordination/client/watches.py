@@ -189,8 +189,6 @@ class WatchStream(Generic[T]):
         """Make the stream read the znode again. It yields an item only if the znode has changed."""
         self._stale.set()
 
-    look_again = recheck  # the name in releases up to d5367be
-
     async def __aenter__(self) -> "WatchStream[T]":
         self._session.watches.enter(self)
         self._entered = True

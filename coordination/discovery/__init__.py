@@ -17,7 +17,6 @@ from coordination.discovery.discovery import (
     StickyStrategy,
 )
 from coordination.discovery.instance import ServiceInstance, ServiceType
-from coordination.moved_modules import keep_importable
 
 __all__ = [
     "DownInstancePolicy",
@@ -31,5 +30,3 @@ __all__ = [
     "ServiceType",
     "StickyStrategy",
 ]
-
-keep_importable(__name__)

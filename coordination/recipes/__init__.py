@@ -6,7 +6,6 @@ Each recipe's module keeps its decision logic in plain functions next to the cla
 
 from coordination.client.exactly_once import RetryPolicy
 from coordination.errors import UnreadableError
-from coordination.moved_modules import keep_importable
 from coordination.recipes.barrier import Barrier, DoubleBarrier
 from coordination.recipes.cache import Change, ChildrenCache, ConfigWatcher, Kind, NodeCache, TreeCache, Znode
 from coordination.recipes.counter import Counter
@@ -50,5 +49,3 @@ __all__ = [
     "UnreadableError",
     "Znode",
 ]
-
-keep_importable(__name__)

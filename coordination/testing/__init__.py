@@ -25,7 +25,3 @@ scripts.
 Give a server a data directory if you restart it. Without one it restarts empty, at zxid 0. Like ZooKeeper, it then
 refuses every client that has seen a later zxid, so a client that was connected keeps trying to reconnect for ever.
 """
-
-from coordination.moved_modules import keep_importable
-
-keep_importable(__name__)

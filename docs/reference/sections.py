@@ -31,7 +31,7 @@ INTERNAL = {
     "Seen": "is_known",
     "SelectedRequest": "blocking client group nth owner request times topic",
     "StateChanges": "end publish",
-    "WatchStream": "look_again recheck",
+    "WatchStream": "recheck",
     "ZooKeeper": "behind_proxy for_test",
     "ZooKeeperFault": "in_progress pid trigger",
 }

@@ -3,52 +3,23 @@
 `test_examples.py` runs the examples, and `test_reference.py` checks the generated parts.
 """
 
-import argparse
 import ast
 import functools
 import re
-import shlex
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-import typer.main
 
-import coordination.cli
 from brokerdemo.cli import COMMANDS as BROKERDEMO
-from brokerdemo.cli import app
-from brokerdemo.settings import startup as start_settings
 from coordination.tools.commands import COMMANDS as COORDINATION
+from tests.docs.command_lines import PROGRAMS, check_parses, command_lines
 from tests.layers import LAYERS
 
 ROOT = Path(__file__).parents[2]
 PAGES = {
     path.relative_to(ROOT).as_posix(): path.read_text() for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"))
 }
-PROGRAMS = ("brokerdemo", "coordination")
-SEPARATORS = {"|", "||", "&", "&&", ";", "<", "<<", ">", ">>"}
-
-
-def command_lines(text: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield the line number and words of each brokerdemo or coordination command that is indented or follows `$`."""
-    for number, line in enumerate(text.splitlines(), 1):
-        if not line.startswith(("    ", "$ ")) or not any(f"{program} " in line for program in PROGRAMS):
-            continue
-        lexer = shlex.shlex(line.removeprefix("$ "), posix=True, punctuation_chars=True)
-        lexer.whitespace_split = True
-        try:
-            words = list(lexer)
-        except ValueError:
-            continue  # prose with an apostrophe
-        command: list[str] = []
-        for word in [*words, ";"]:
-            if word not in SEPARATORS:
-                command.append(word)
-                continue
-            if command and command[0].removeprefix(".venv/bin/") in PROGRAMS:
-                yield number, [command[0].removeprefix(".venv/bin/"), *command[1:]]
-            command = []
 
 
 COMMANDS = [
@@ -56,49 +27,14 @@ COMMANDS = [
 ]
 
 
-@pytest.fixture(scope="module")
-def brokerdemo_command() -> Any:
-    return typer.main.get_command(app.build(None))
-
-
-class Parsed(Exception):
-    """Raised instead of running a command whose arguments were parsed successfully."""
-
-
-def parse_brokerdemo(command: Any, words: list[str]) -> None:
-    """Parse a command line, including its subcommands, without running it."""
-    words = app.globals_first(words)
-    context = command.make_context("brokerdemo", words)
-    while hasattr(command, "resolve_command") and (rest := [*context._protected_args, *context.args]):
-        name, command, words = command.resolve_command(context, rest)
-        context = command.make_context(name, words, parent=context)
-
-
 @pytest.mark.parametrize("words", COMMANDS)
-def test_command_parses(words: list[str], brokerdemo_command: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    if words[:2] == ["brokerdemo", "broker"]:
-        start_settings.parse(words[2:])
-        return
-    if words[0] == "brokerdemo":
-        parse_brokerdemo(brokerdemo_command, words[1:])
-        return
-    for name in ("parse_args", "parse_intermixed_args"):
-        monkeypatch.setattr(argparse.ArgumentParser, name, parse_and_stop(getattr(argparse.ArgumentParser, name)))
-    with pytest.raises(Parsed):
-        coordination.cli.main(words[1:])
+def test_command_parses(words: list[str]) -> None:
+    check_parses(words)
 
 
-def parse_and_stop(parse: Any) -> Any:
-    def parse_then_raise(*args: Any) -> None:
-        parse(*args)
-        raise Parsed
-
-    return parse_then_raise
-
-
-def test_an_unknown_option_fails_to_parse(brokerdemo_command: Any) -> None:
+def test_an_unknown_option_fails_to_parse() -> None:
     with pytest.raises(Exception, match="No such option"):
-        parse_brokerdemo(brokerdemo_command, ["scenario", "run", "kill_master", "--forever"])
+        check_parses(["brokerdemo", "scenario", "run", "kill_master", "--forever"])
 
 
 @pytest.mark.parametrize("page", PAGES)

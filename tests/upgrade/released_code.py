@@ -7,21 +7,20 @@ from pathlib import Path
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
-from .stored_data import check_out
+from .stored_data import RELEASES, check_out
 
-RELEASES = ["09a49fc8", pytest.param("da0c9b85", marks=pytest.mark.long)]
 PATIENCE_S = 60
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module")
 def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Path:
-    source = tmp_path_factory.mktemp("released") / "source"
+    """The files of the latest release, or of the one that is the fixture's parameter."""
+    commit, source = getattr(request, "param", RELEASES[-1]), tmp_path_factory.mktemp("released") / "source"
     try:
-        check_out(request.param, source)
+        check_out(commit, source)
     except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f"needs git, and the commit {request.param}")
-    # Import once, so that three processes do not compile the same files at the same time.
-    code = "import brokerdemo.broker.main as broker, coordination.__main__ as server; server.preload(); print(broker)"
+        pytest.skip(f"needs git, and the commit {commit}")
+    code = "import brokerdemo; print(brokerdemo)"
     assert str(source) in subprocess.check_output(python(source, "-c", code), text=True)
     return source
 

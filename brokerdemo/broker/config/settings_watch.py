@@ -18,7 +18,6 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.config.config_znodes import TRIES, BusyZnodeError, change_config, read_config
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.settings.definitions import SETTINGS, check_listeners
@@ -27,7 +26,6 @@ from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, S
 from brokerdemo.znodes import Config, ZnodeValueError
 
 # Series 0.2 defined all these names here, so they stay importable from this module.
-__all__ = ["TRIES", "BusyZnodeError", "ConfigWatch", "LiveSettings", "change_config", "read_config"]
 
 # A znode that is created and deleted between two reads is never reported, so a wait for its settings needs a timeout.
 RECHECK_S = 1.0

@@ -18,7 +18,6 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeAlias, overload
 
-import brokerdemo
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.verbs import Call, Reply
@@ -63,19 +62,6 @@ def _unwrap(answer: dict[str, Any]) -> Any:
     raise ClusterError.from_json(error if isinstance(error, dict) else {})
 
 
-def explain_old_supervisor(error: ClusterError, started_by: str) -> ClusterError:
-    """Return a clearer error if a supervisor of another version rejected the request as unknown; otherwise `error`."""
-    unknown = error.what.startswith("unknown verb") or " takes no " in error.what
-    if error.code != Code.USAGE or not unknown or not started_by or started_by == brokerdemo.__version__:
-        return error
-    return ClusterError(
-        Code.CONFLICT,
-        f"version {started_by} has started this cluster, and does not support this request",
-        f"this command is version {brokerdemo.__version__}",
-        "brokerdemo down, then brokerdemo up as before",
-    )
-
-
 def _gone(what: str) -> ClusterError:
     return ClusterError(
         Code.NOT_FOUND, what, "the supervisor stopped, or was killed", "brokerdemo status, then brokerdemo up -n 5 -d"
@@ -97,15 +83,18 @@ class ControlClient:
         None waits while the supervisor responds.
         """
         self._pid: int | None = None
-        self._started_by = ""  # the version of the supervisor, if it is known
 
     @classmethod
     def find(cls, name: str | None = None, *, timeout_s: float | None = None) -> Self:
         """Return a client for the cluster that `state_dir.select` chooses. Raise ClusterError if none is running."""
-        place = state_dir.select(name)
-        client = cls(place.socket_path, timeout_s=timeout_s)
+        return cls.of(state_dir.select(name), timeout_s=timeout_s)
+
+    @classmethod
+    def of(cls, place: state_dir.StateDir, *, timeout_s: float | None = None) -> Self:
+        """Return a client for the supervisor that a cluster's cluster.json names."""
         recorded = state_dir.read_cluster_json(place)
-        client._started_by, client._pid = str(recorded.get("version", "")), recorded.get("pid")
+        client = cls(recorded.get("socket", place.socket_path), timeout_s=timeout_s)
+        client._pid = recorded.get("pid")
         return client
 
     @overload
@@ -137,9 +126,9 @@ class ControlClient:
             sock.close()
             raise _failed(sock, error, verb, f"no supervisor answers at {self.socket_path}") from error
         if self.timeout_s is not None:
-            return Answers(sock, verb, self._started_by)
+            return Answers(sock, verb)
         sock.settimeout(SILENCE_S)
-        return Answers(sock, verb, self._started_by, on_silence=self._check_supervisor)
+        return Answers(sock, verb, on_silence=self._check_supervisor)
 
     def _check_supervisor(self) -> None:
         """Raise ClusterError if the supervisor is paused or hangs, as opposed to being busy with a slow request."""
@@ -169,14 +158,11 @@ def _failed(sock: socket.socket, error: OSError, verb: str, what: str) -> Cluste
 class Answers:
     """An iterator over the lines streamed in reply to a request. `result` holds the final result."""
 
-    def __init__(
-        self, sock: socket.socket, verb: str, started_by: str, on_silence: Callable[[], None] | None = None
-    ) -> None:
+    def __init__(self, sock: socket.socket, verb: str, on_silence: Callable[[], None] | None = None) -> None:
         self._sock = sock
         self._buffer = bytearray()
         self._on_silence = on_silence
         self._verb = verb
-        self._started_by = started_by
         self._done = False
         self._result: Any = None
 
@@ -202,10 +188,7 @@ class Answers:
             del self._buffer[: end + 1]
             if "ok" in answer:
                 self._done = True
-                try:
-                    self._result = _unwrap(answer)
-                except ClusterError as error:
-                    raise explain_old_supervisor(error, self._started_by) from None
+                self._result = _unwrap(answer)
                 return
             yield answer
 

@@ -100,15 +100,15 @@ class Clients {
 
   /** Draw a producer's setting, rate, longest wait and errors. A demo producer may not have been sampled yet. */
   drawProducer(row, name, values, faultName) {
-    const { records_per_s: rate = null, errors = {}, longest_gap: ofFault, delays = {} } = values[`producer ${name}`] ?? {};
-    const { wait: gap } = Object.values(delays).at(-1) ?? { wait: ofFault }; // earlier releases have no `delays`
+    const { records_per_s: rate = null, errors = {}, delays = {} } = values[`producer ${name}`] ?? {};
+    const gap = Object.values(delays).at(-1)?.wait;
     const acks = values[`demo ${name}`]?.acks ?? values[`producer ${name}`].acks;
     const facts = [acks && `acks=${acks}`, rate !== null && `${Math.round(rate)} records/s`];
     this.drawClient(row, name, facts.filter(Boolean).join(", "), values);
     if (!row.gap)
       row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
     const length = gap && `${duration(gap.ms)}${gap.is_ongoing || gap.may_grow ? " so far" : ""}`;
-    const noun = gap?.counts_from ? "wait" : "gap";
+    const noun = gap?.counts_from === "estimate" ? "gap" : "wait";
     setText(row.gap, gap ? `longest ${noun} after ${faultName(gap.fault)}: ${length} on ${gap.partition}` : "");
     const counts = Object.entries(errors).map(([error, count]) => `${count} × ${error}`);
     setText(row.errors, counts.length ? `errors in total: ${counts.join(", ")}` : "");
@@ -192,7 +192,7 @@ const isWriting = (producer) =>
 function ongoingGaps(producers) {
   const gaps = new Map();
   for (const { longest_gap: longest, ongoing_gaps: all } of producers) {
-    // A recording of an earlier release has only the longest gap.
+    // A record may be waiting before any partition counts as silent.
     const own = all ?? (longest?.is_ongoing ? { [longest.partition]: longest.ms } : {});
     for (const [name, ms] of Object.entries(own)) gaps.set(name, Math.max(ms, gaps.get(name) ?? 0));
   }

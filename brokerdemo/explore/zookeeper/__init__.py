@@ -13,7 +13,3 @@
 
 The first seven modules do no I/O.
 """
-
-from coordination.moved_modules import keep_importable
-
-keep_importable(__name__)

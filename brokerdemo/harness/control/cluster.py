@@ -369,8 +369,7 @@ class Cluster(ClusterObserver):
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
                 step_ms = min(within_ms / 2, HEAL_STEP_MS)
                 with suppress(NotInTime):
-                    # Only `like_kafka` delays a start. A supervisor of 0.5 has neither, and rejects the argument.
-                    at_once = self._is_cleaning_up if self.like_kafka else None
+                    at_once = self._is_cleaning_up if self.like_kafka else None  # only `like_kafka` delays a start
                     # A cleanup does not start an external broker that somebody else has stopped.
                     cleanup = self._is_cleaning_up if self.external else None
                     await self._ask(verbs.restart(targets=gone, at_once=at_once, is_cleanup=cleanup, within_ms=step_ms))

@@ -10,9 +10,6 @@ from typing import Generic, TypeVar
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.message_codec import reader, writer
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, tagged
-from coordination.moved_modules import keep_importable
-
-keep_importable(__name__)
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
@@ -26,7 +23,7 @@ class Api(Generic[Request, Response]):
     """One Kafka API: its key, its request and response types, and the versions that this project supports.
 
     `sends` is the version that this project's own clients and brokers use, if it is not the newest. They stay with it
-    where a newer one changes the request's meaning, or is unknown to the brokers of an earlier release.
+    where a newer one changes the request's meaning, or an external cluster may lack it.
     """
 
     def __init__(

@@ -207,18 +207,18 @@ class Partition(NamedTuple):
         }
 
     def with_json(self, stored: "PartitionStatus") -> "Partition":
-        """Return a copy with the values that `to_json` has written. Earlier releases omit the last three lists.
+        """Return a copy with the values that `to_json` has written.
 
         `status` shows a dead or fenced leader as -1, and names it in `elected_leader`. An empty ISR means that the
         controller has not written the partition's first state, so the leader epoch of 0 is only a placeholder.
         """
-        replicas, adding = tuple(stored["replicas"]), tuple(stored.get("adding", ()))
-        removing = tuple(stored.get("removing", ()))
+        replicas, adding = tuple(stored["replicas"]), tuple(stored["adding"])
+        removing = tuple(stored["removing"])
         return self._replace(
             replicas=replicas, leader=stored.get("elected_leader", stored["leader"]),
             leader_epoch=stored["leader_epoch"] if stored["isr"] else UNKNOWN_EPOCH,
             isr=tuple(stored["isr"]), adding=adding, removing=removing,
-            waiting_for=tuple(stored.get("waiting_for", ())), is_assigned=True,
+            waiting_for=tuple(stored["waiting_for"]), is_assigned=True,
             original=tuple(broker for broker in replicas if broker not in adding) if adding or removing else (),
             last_leader=LastLeader(stored["last_leader"], stored.get("last_leader_damage"))
             if "last_leader" in stored else None,

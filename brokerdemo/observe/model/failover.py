@@ -271,7 +271,7 @@ class Failover:
         elif is_a(event, ev.FaultHealed):
             if not self._may_have_ended_session(event["t_ns"]):
                 self._dismiss()
-        elif is_a(event, ev.FaultUnnoticed | ev.FaultRecovered):  # earlier releases emit only the second
+        elif is_a(event, ev.FaultUnnoticed | ev.FaultRecovered):
             self._dismiss()
 
     def _may_have_ended_session(self, healed_ns: int) -> bool:

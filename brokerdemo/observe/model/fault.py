@@ -1,6 +1,6 @@
 """One fault, and everything that was observed after it. `reports.py` turns that into the fault's report.
 
-Released names and JSON fields call a fault `recovered` once every affected partition has a leader. Texts for people use
+Names and JSON fields call a fault `recovered` once every affected partition has a leader. Texts for people use
 that word only once clients can write again.
 """
 

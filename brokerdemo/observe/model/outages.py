@@ -322,8 +322,7 @@ class Outages:
         nothing. With a slow disk, the state shows no outage, and only the stall is reported.
         """
         began_ns, t_ns, shown = self._stalled[key].began_ns, event["t_ns"], self._last_shown.get(key)
-        # Older recordings have no `longest_ms`, so the whole stall counts as one wait.
-        longest_ns = round(event["longest_ms"] * NS_PER_MS) if "longest_ms" in event else t_ns - began_ns
+        longest_ns = round(event["longest_ms"] * NS_PER_MS)
         self._end(self._stalled, key, t_ns, longest_ns)
         # The two witnesses never agree exactly: a write may be due just before the outage, and is acknowledged only
         # after it. Less than `STALL_NS` at either end would be no stall by itself.

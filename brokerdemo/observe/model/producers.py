@@ -7,6 +7,7 @@ an outage or a cut. No broker can tell whether a silent producer has anything to
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -224,10 +225,11 @@ def _add_delays(
 def _longest_wait(longest: _Longest, unanswered: dict[str, Wait], member: Member) -> Gap | None:
     is_own = longest.sets_timestamps
     ended = longest.from_arrival if is_own else longest.from_stamp | longest.from_arrival
-    gaps = [Gap(fault=member.id, partition=name, ms=_ms(ns)) for name, ns in ended.items() if ns > 0]
+    gap = partial(Gap, fault=member.id, counts_from="arrival" if is_own else "creation")
+    gaps = [gap(partition=name, ms=_ms(ns)) for name, ns in ended.items() if ns > 0]
     for name, wait in unanswered.items():
-        gaps.append(Gap(fault=member.id, partition=name, ms=_ms(_waited_ns(wait, member, is_own)), is_ongoing=True))
-    return {**longest_with_others(gaps), "counts_from": "arrival" if is_own else "creation"} if gaps else None
+        gaps.append(gap(partition=name, ms=_ms(_waited_ns(wait, member, is_own)), is_ongoing=True))
+    return longest_with_others(gaps) if gaps else None
 
 
 def _silence(lengths_ns: Counter[str], state: SilenceState, longest: _Longest) -> Silence | None:

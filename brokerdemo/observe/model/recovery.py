@@ -64,7 +64,7 @@ def later_outages(fault: Fault, outages: Outages, now_ns: int) -> list[Span]:
 
 def is_complete(check: RecordsChecked | None) -> bool:
     """Return True if the prober's check has found every write acknowledged and readable."""
-    return check is not None and not check.get("unreadable") and check.get("waiting_ms") is None
+    return check is not None and not check["unreadable"] and check["waiting_ms"] is None
 
 
 def note_group(fault: Fault, event: GroupResumed | GroupStoodStill, state: State) -> None:

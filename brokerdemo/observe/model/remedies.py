@@ -27,7 +27,7 @@ def _needed_brokers(state: State, key: TopicPartition, cause: Cause) -> Collecti
     partition = state.partitions[key]
     if cause is Cause.NO_LEADER:
         # Example: broker 1 has died as the only member of the ISR. No other can be elected.
-        # Earlier releases do not report `waiting_for`, so it may be empty.
+        # An external cluster does not say for whom a partition waits.
         return partition.waiting_for or partition.isr
 
     healthy = {b for b in partition.replicas if state.broker(b).state == "live" and not state.is_isolated(b)}

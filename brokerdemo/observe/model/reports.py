@@ -205,15 +205,14 @@ def _stages_that_awaited_a_broker(failover: Failover) -> list[str]:
 
 
 def _prober_check(fault: Fault, check: RecordsChecked) -> ProberCheck:
-    """Convert a check of the prober. That of an earlier release lacks some fields."""
     return {
         "ms": fault.ms(check["t_ns"]),
-        "longest_wait_ms": check.get("longest_gap_ms", check["unavailable_ms"]),
-        "is_waiting": check.get("waiting_ms") is not None,
+        "longest_wait_ms": check["longest_gap_ms"],
+        "is_waiting": check["waiting_ms"] is not None,
         "acked": check["acked"],
         "lost": check["lost"],
-        "unreadable": check.get("unreadable", 0),
-        "duplicates": check.get("duplicates", 0),
+        "unreadable": check["unreadable"],
+        "duplicates": check["duplicates"],
     }
 
 
@@ -227,21 +226,21 @@ def _clients(fault: Fault, now_ns: int) -> ClientReport:
     if check:
         # Who still waits, and since when: clients of partitions without a leader, and a pending write of the prober.
         since_ns = list(partitions.waiting_since_ns.values())
-        if (pending_ms := check.get("waiting_ms")) is not None:
+        if (pending_ms := check["waiting_ms"]) is not None:
             since_ns.append(check["t_ns"] - round(pending_ms * NS_PER_MS))
         if since_ns:
             waiting_ms = round(max(now_ns - min(since_ns), 0) / NS_PER_MS, 3)
         else:
             waited_ms = max(check["unavailable_ms"], round(partitions.longest_wait_ns / NS_PER_MS, 3))
     # Losses and duplicates are certain only once every acknowledged record could be read back.
-    readable = check if check and not check.get("unreadable") else None
+    readable = check if check and not check["unreadable"] else None
     return {
         "unavailable_ms": waited_ms,
         "waiting_ms": waiting_ms,
-        "acked": check.get("acked") if check else None,
-        "acked_lost": readable.get("lost") if readable else None,
-        "unreadable": check.get("unreadable") if check else None,
-        "duplicates": readable.get("duplicates") if readable else None,
+        "acked": check["acked"] if check else None,
+        "acked_lost": readable["lost"] if readable else None,
+        "unreadable": check["unreadable"] if check else None,
+        "duplicates": readable["duplicates"] if readable else None,
         "groups": [group.copy() for _name, group in sorted(fault.impact.groups.items())],
     }
 

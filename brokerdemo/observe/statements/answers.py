@@ -3,7 +3,7 @@
 * Did I lose anything? `loss`
 * Which of my partitions were out, and for how long? `partitions_out`, and `gaps` for what the producers experienced
 
-The prober is only mentioned after these. A report of an earlier release has no field `users`, and gives no answer.
+The prober is only mentioned after these. A cluster without topics of users gives no answer.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -226,7 +226,7 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
 def gap_of(producer: str, gap: Gap) -> t.ProducerGap:
     """Return the statement for a producer's longest wait."""
     others = tuple(gap.get("others", ()))
-    return t.ProducerGap(producer, gap["partition"], gap["ms"], not is_final(gap), others, gap.get("counts_from"))
+    return t.ProducerGap(producer, gap["partition"], gap["ms"], not is_final(gap), others, gap["counts_from"])
 
 
 def silence_of(producer: str, silence: Silence) -> t.ProducerSilent:

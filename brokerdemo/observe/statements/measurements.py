@@ -1,7 +1,6 @@
 """Derives the measurements from the reports of one command's faults, or of an incident's faults and stops.
 
-They share their recovery: a moment has come when it has come for all of them, and counts from the first. A
-field that a supervisor of an earlier release omits is left out, never guessed.
+They share their recovery: a moment has come when it has come for all of them, and counts from the first.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -81,7 +80,7 @@ def is_lasting(report: MemberReport) -> bool:
 
 
 def _verdict_from_stages(reports: Sequence[FaultReport]) -> tuple[RecoveryVerdict, float | None]:
-    """Judge faults after which the partitions are not checked: request faults, and those of earlier releases."""
+    """Judge faults after which the partitions are not checked, such as request faults."""
     # A stage is None if it was not reached. Without any stage, a failover is either still ahead or not needed.
     stages_ms = [_since_first(reports, report, ms) for report in reports for ms in report["stages_ms"].values() if ms]
     if not stages_ms and not any(map(_awaits_failover, reports)):
@@ -171,10 +170,6 @@ def records(reports: Reports) -> t.RecordsChecked | None:
         if check := report.get("last_check"):
             counts = check["acked"], check["lost"], check["unreadable"], check["duplicates"]
             checks.append(t.RecordsChecked(_since_first(reports, report, check["ms"]), *counts))
-        elif (acked := report.get("acked")) is not None and (lost := report["acked_lost"]) is not None:
-            # The report of an earlier release has only these totals.
-            # The time of its check is unknown, and `duplicates` is None if the check did not count them.
-            checks.append(t.RecordsChecked(0.0, acked, lost, 0, report["duplicates"] or 0))
     return max(checks, key=lambda check: (check.lost, check.duplicates, check.at_ms), default=None)
 
 

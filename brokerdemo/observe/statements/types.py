@@ -235,8 +235,7 @@ class ProducerGap(NamedTuple):
     is_ongoing: bool
     others: Names = ()
     """The other partitions for which this producer has waited more than a second."""
-    counts_from: Literal["creation", "arrival"] | None = None
-    """None for the estimate of an earlier release."""
+    counts_from: Literal["creation", "arrival", "estimate"] = "creation"
     is_after_incident: bool = False
     """True if the incident is over. If the wait `is_ongoing` nevertheless, the producer has yet to write again."""
     may_be_hidden: bool = False

@@ -177,7 +177,7 @@ def explain(statement: t.Statement) -> str:
             return "A paused server keeps its connections, and answers nobody."
         case t.FaultBegan(_, injected):
             return kind_of(injected).explanation
-        case t.ProducerGap(counts_from=None):
+        case t.ProducerGap(counts_from="estimate"):
             return "A gap is the time in which a producer waited, and a partition acknowledged none of its writes."
         case t.SessionLasts(brokers):
             znodes = some([f"/workers/{broker}" for broker in brokers], 2)
@@ -428,7 +428,9 @@ def _gap(gap: t.ProducerGap, most: int) -> str:
     length = readable_ms(gap.ms)
     if gap.is_ongoing:
         length = f"at least {length}" if gap.is_after_incident else f"{length} so far"
-    text = f"longest {'wait' if gap.counts_from else 'gap'} of {gap.producer}: {length}, on {gap.partition}"
+    text = (
+        f"longest {'gap' if gap.counts_from == 'estimate' else 'wait'} of {gap.producer}: {length}, on {gap.partition}"
+    )
     text += ", from its arrival at the leader" if gap.counts_from == "arrival" else ""
     text += f"; over 1 s also on {partitions(gap.others, most)}" if gap.others else ""
     return text + ("; a stopped broker may hide a longer one" if gap.may_be_hidden else "")

@@ -26,6 +26,7 @@ from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError
 
+SETTLED: dict[str, list[int]] = {"adding": [], "removing": [], "waiting_for": []}
 STATUS: dict[str, Any] = {
     "schema": "brokerdemo.status/1",
     "cluster": "default",
@@ -39,7 +40,7 @@ STATUS: dict[str, Any] = {
     ],
     "topics": [
         {"name": "demo", "partitions": [
-            {"partition": p, "leader": p % 3 + 1, "leader_epoch": 0, "replicas": [1, 2, 3], "isr": [1, 2, 3]}
+            {"partition": p, "leader": p % 3 + 1, "leader_epoch": 0, "replicas": [1, 2, 3], "isr": [1, 2, 3], **SETTLED}
             for p in range(6)
         ]}
     ],
@@ -49,6 +50,16 @@ STATUS: dict[str, Any] = {
 FAULT: dict[str, Any] = {
     "schema": "brokerdemo.fault/1",
     "fault": "f7",
+    "repair": ["brokerdemo restart 2"],
+    "last_check": {
+        "ms": 90.0,
+        "longest_wait_ms": 36.0,
+        "is_waiting": False,
+        "acked": 120,
+        "lost": 0,
+        "unreadable": 0,
+        "duplicates": 0,
+    },
     "kind": "kill",
     "signal": "KILL",
     "target": 2,

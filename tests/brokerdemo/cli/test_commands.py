@@ -17,7 +17,7 @@ from brokerdemo.cluster.processes import launcher
 from brokerdemo.dashboard import server
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka import request_faults
-from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake, Rejection, in_a_process
+from tests.brokerdemo.cli.conftest import SETTLED, STATUS, Cli, Fake, Rejection, in_a_process
 
 
 @pytest.mark.processes
@@ -51,15 +51,12 @@ def test_the_shell_completes_a_command_that_the_short_help_omits(cli: Cli, monke
     assert ran.lines == ["certify"]
 
 
-def test_an_unsupported_request_names_the_clusters_older_version(fake: Fake, cli: Cli, home: Path) -> None:
-    def reject(request: object) -> object:
-        raise Rejection(2, "unknown verb 'cut'")
-
-    fake.answers["cut"] = reject
+def test_a_command_names_the_release_of_a_cluster_that_it_cannot_use(fake: Fake, cli: Cli, home: Path) -> None:
     (home / "clusters" / fake.name / "cluster.json").write_text('{"version": "0.1.0"}')
     ran = cli("cut 1 2")
     assert ran.code == 4
-    assert "version 0.1.0 has started this cluster" in ran.err
+    assert "version 0.1.0 has started the cluster" in ran.err
+    assert fake.requests == []
 
 
 @pytest.mark.parametrize(
@@ -270,7 +267,7 @@ def test_config_get(fake: Fake, cli: Cli) -> None:
 def test_describe_says_what_an_offline_partition_waits_for(
     waiting_for: list[int], says: str, fake: Fake, cli: Cli
 ) -> None:
-    offline = {"partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [2, 3, 1], "isr": [1]}
+    offline = {**SETTLED, "partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [2, 3, 1], "isr": [1]}
     topic = {"name": "t", "partitions": [offline | {"waiting_for": waiting_for}], "config": {}}
     fake.answers["topics_describe"] = lambda request: topic
     assert cli("topics describe t").lines[1].endswith(f"  {says}")
@@ -402,8 +399,8 @@ def test_version(cli: Cli) -> None:
     assert cli("--version").lines == cli("version").lines
 
 
-@pytest.mark.parametrize("name", ["--name b", "--name=b", "--cluster b"])
-def test_cluster_and_name_options_both_select_a_cluster(start_fake: Any, cli: Cli, name: str) -> None:
+@pytest.mark.parametrize("name", ["--cluster=b", "--cluster b"])
+def test_the_cluster_option_may_stand_anywhere(start_fake: Any, cli: Cli, name: str) -> None:
     start_fake("a")
     fake = start_fake("b")
     assert cli(f"status {name}").code == 0

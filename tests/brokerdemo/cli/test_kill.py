@@ -5,7 +5,6 @@ from collections.abc import Callable
 import pytest
 
 from brokerdemo.cli.kill import still_down_text
-from brokerdemo.observe.timeline import timeline_of
 from tests.brokerdemo.cli.conftest import FAULT, Cli, Fake, Rejection
 
 
@@ -13,12 +12,6 @@ def test_kill_json_is_the_contract(fake: Fake, cli: Cli) -> None:
     printed = cli("kill controller --json").json
     assert printed["schema"] == "brokerdemo.faults/1"
     assert {**printed, "schema": ""} == {**FAULT, "schema": "", "faults": [FAULT]}
-
-
-def test_kill_works_on_a_cluster_of_the_first_release(fake: Fake, cli: Cli) -> None:
-    answer = fake.answers["kill"]
-    fake.answers["kill"] = lambda request: answer(request)["faults"][0]
-    assert cli("kill controller --json").json["faults"][0]["schema"] == "brokerdemo.fault/1"
 
 
 def test_kill_sends_its_options_and_waits(fake: Fake, cli: Cli) -> None:
@@ -44,7 +37,7 @@ def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
     assert out.splitlines()[-4:] == [
         "",
         "recovered in 36.0 ms",
-        "the prober: 0 of 120 acknowledged records lost",
+        "the prober: 0 of 120 acknowledged records lost, longest wait 36.0 ms",
         "  next: brokerdemo restart 2     brokerdemo timeline f7",
     ]
     assert max(map(len, out.splitlines())) <= 100
@@ -113,8 +106,6 @@ def test_ctrl_c_says_that_the_fault_remains_and_how_to_undo_it(
 
 def test_a_pause_that_ends_by_itself_needs_no_command() -> None:
     assert "brokerdemo" not in still_down_text("pause", ["2"], None, 3_000)
-    for_itself = {**FAULT, "kind": "pause", "signal": "STOP", "healed_ms": None, "for_ms": 3_000}
-    assert timeline_of([for_itself]).repair == []
 
 
 def test_a_hint_comes_from_the_supervisor_and_names_the_selected_cluster(

@@ -199,10 +199,8 @@ def test_a_near_miss_or_possible_security_is_refused(text: str, says: str, cli: 
         (BROKER, "group.consumer.assignors", "range"),
     ],
 )
-def test_what_an_earlier_release_ignored_is_still_accepted(scope: str, name: str, text: str) -> None:
-    stored, note = select(scope, {name: text})
-    assert stored == {}
-    assert f"{name} (the value is invalid, or is not set for the whole cluster)" in note
+def test_an_invalid_value_of_an_applied_setting_is_rejected(scope: str, name: str, text: str) -> None:
+    assert [rejected.name for rejected in SETTINGS.check(scope, select(scope, {name: text}).config)[1]] == [name]
 
 
 def test_the_warning_says_what_will_differ() -> None:

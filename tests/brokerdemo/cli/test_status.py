@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake, Rejection
+from tests.brokerdemo.cli.conftest import SETTLED, STATUS, Cli, Fake, Rejection
 
 
 def test_status_table(fake: Fake, cli: Cli) -> None:
@@ -69,12 +69,12 @@ def test_ps_shows_partitions(fake: Fake, cli: Cli) -> None:
         ),
         (
             {"topics": [{"name": "t", "partitions": [
-                {"partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [1], "isr": [1]}]}]},
+                {**SETTLED, "partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [1], "isr": [1]}]}]},
             "t/0 is offline",
         ),
         (
             {"topics": [{"name": "t", "partitions": [
-                {"partition": 0, "leader": 1, "leader_epoch": 3, "replicas": [1, 2], "isr": [1]}]}]},
+                {**SETTLED, "partition": 0, "leader": 1, "leader_epoch": 3, "replicas": [1, 2], "isr": [1]}]}]},
             "t/0 is under-replicated: broker 2 is not in sync",
         ),
     ],
@@ -112,7 +112,7 @@ def test_status_shows_the_achieved_write_rate(fake: Fake, cli: Cli) -> None:
 
 def test_status_names_the_brokers_that_a_partition_waits_for(fake: Fake, cli: Cli) -> None:
     brokers = [{**row, "state": "live" if row["id"] == 1 else "dead"} for row in STATUS["brokers"]]
-    offline = {"leader": -1, "leader_epoch": 3, "isr": [2, 3], "waiting_for": [1, 2, 3]}
+    offline = {**SETTLED, "leader": -1, "leader_epoch": 3, "isr": [2, 3], "waiting_for": [1, 2, 3]}
     partitions = [{**offline, "partition": 0, "replicas": [1, 2, 3]}, {**offline, "partition": 1, "replicas": [2, 3]}]
     fake.answers["status"] = lambda request: (
         STATUS | {"brokers": brokers, "topics": [{"name": "t", "partitions": partitions}]}
@@ -127,7 +127,15 @@ def test_status_names_the_brokers_that_a_partition_waits_for(fake: Fake, cli: Cl
 def _offline_like_kafka(fake: Fake, dead: set[int], **partition: Any) -> None:
     """Let `t/0`, on brokers 2, 3 and 1, be offline under Kafka 4's election. Broker 1 was its last leader."""
     brokers = [{**row, "state": "dead" if row["id"] in dead else "live"} for row in STATUS["brokers"]]
-    offline = {"partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [2, 3, 1], "isr": [1], "last_leader": 1}
+    offline = {
+        **SETTLED,
+        "partition": 0,
+        "leader": -1,
+        "leader_epoch": 3,
+        "replicas": [2, 3, 1],
+        "isr": [1],
+        "last_leader": 1,
+    }
     topic = {"name": "t", "partitions": [offline | partition], "config": {}}
     fake.answers["status"] = lambda request: STATUS | {"like_kafka": True, "brokers": brokers, "topics": [topic]}
 

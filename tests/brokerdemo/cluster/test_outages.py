@@ -10,6 +10,7 @@ from brokerdemo.observe.model.outages import cause_of, is_replicated
 from brokerdemo.observe.model.reports import outages_json
 
 HEALTHY = {"partition": 0, "leader": 1, "leader_epoch": 0, "replicas": [1, 2, 3], "isr": [1, 2, 3], "min_isr": 2}
+HEALTHY |= {"adding": [], "removing": [], "waiting_for": []}
 DEAD = {"state": "dead", "pid": None, "epoch": None}
 PAUSED = {"state": "paused"}
 FENCED = {"state": "suspect", "fenced": True}

@@ -46,12 +46,15 @@ def test_every_terminal_finds_the_same_cluster(tmp_path: Path, monkeypatch: pyte
         assert state_dir.layout("x").socket_path == plain
 
 
-def test_the_socket_path_of_an_earlier_version_is_read_from_cluster_json() -> None:
+def test_a_cluster_of_another_release_is_selected_only_to_stop_it() -> None:
     place = state_dir.layout("old")
     lock = hold(place)
-    place.cluster_json.write_text('{"socket": "/run/user/1000/brokerdemo/old.sock"}')
+    place.cluster_json.write_text('{"version": "0.8.20270105062539+d5f138fa"}')
     for name in (None, "old"):
-        assert state_dir.select(name).socket_path == Path("/run/user/1000/brokerdemo/old.sock")
+        with pytest.raises(ClusterError, match=r"0\.8\.20270105062539") as refused:
+            state_dir.select(name)
+        assert (refused.value.code, "brokerdemo down --keep-data" in refused.value.do) == (Code.CONFLICT, True)
+        assert state_dir.select_of_any_release(name) == place
     os.close(lock)
 
 

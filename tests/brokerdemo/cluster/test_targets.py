@@ -53,8 +53,8 @@ VIEW = Candidates(
         ("coordinator:a:b/0,3", [2, 3]),
         ("all", [1, 2, 3, 4]),
         ("coordination", ["coordination"]),
-        ("zk:leader", ["coordination"]),
-        ("controller,coordinator,2", [2, "coordination"]),
+        ("coordination-leader", ["coordination"]),
+        ("controller,coordination,2", [2, "coordination"]),
         (["controller", 3], [2, 3]),
         ("all,!controller", [1, 3, 4]),
         ("!2,1-3", [1, 3]),
@@ -141,7 +141,7 @@ def test_members_of_a_coordination_ensemble_are_targets() -> None:
     view = Candidates(brokers=(1,), live=frozenset((1,)), coordination=members, coordination_leader="coordination:2")
     chance = random.Random(1)
     assert find("coordination", view, chance) == list(members)
-    assert find("coordination:3,zk:1", view, chance) == ["coordination:3", "coordination:1"]
+    assert find("coordination:3,coordination:1", view, chance) == ["coordination:3", "coordination:1"]
     assert find("coordination-leader", view, chance) == ["coordination:2"]
     assert find("coordination-follower", view, chance) == ["coordination:1"]
     with pytest.raises(UnknownTargetError, match="coordination:4 does not exist"):

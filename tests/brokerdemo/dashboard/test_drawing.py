@@ -9,7 +9,7 @@ from brokerdemo.dashboard.recording import Recording, page_with
 from tests.brokerdemo.dashboard.conftest import cut_texts
 from tests.brokerdemo.dashboard.inputs import golden
 from tests.brokerdemo.dashboard.pages import draw, draw_shop, send
-from tests.brokerdemo.observe.recorded import Log
+from tests.brokerdemo.observe.recorded import Log, waited
 
 
 def test_a_report_lists_skipped_thresholds_last(page: Any, tmp_path: Path) -> None:
@@ -83,12 +83,12 @@ GAP = {"fault": "f1", "partition": "t/0", "ms": 3_680}
 
 def test_a_partition_whose_gap_goes_on_has_no_arrow(page: Any, tmp_path: Path) -> None:
     cell = page.locator("tr", has_text="t/0").locator("td.producer")
-    draw_shop(page, tmp_path, longest_gap=GAP | {"is_ongoing": True})
+    draw_shop(page, tmp_path, **waited(GAP | {"is_ongoing": True}))
     assert cell.inner_text().split() == ["no", "ack", "for", "3.68", "s"]
     shop = page.evaluate("present.values['producer shop']")
-    send(page, {"producer shop": shop | {"longest_gap": GAP}})
+    send(page, {"producer shop": shop | waited(GAP)})
     assert cell.get_attribute("data-writes") == "flowing"
-    send(page, {"producer shop": shop | {"longest_gap": GAP | {"partition": "u/0"}, "ongoing_gaps": {"t/0": 900}}})
+    send(page, {"producer shop": shop | waited(GAP | {"partition": "u/0"}) | {"ongoing_gaps": {"t/0": 900}}})
     assert "for 900 ms" in cell.inner_text()
 
 

@@ -9,7 +9,7 @@ from brokerdemo.durations import readable_ms
 from brokerdemo.observe.statements.answers import gap_of
 from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.dashboard.inputs import WRITING, heal_and_truncate, sample, status
-from tests.brokerdemo.observe.recorded import START_MS, Log, t_ns
+from tests.brokerdemo.observe.recorded import START_MS, Log, checked, t_ns, waited
 
 SERVED = "Every partition is served."
 
@@ -126,7 +126,15 @@ def test_a_truncation_of_unacknowledged_records_raises_no_alarm():
 def test_records_of_the_prober_that_were_not_read_back_raise_no_alarm():
     page = Page()
     page.fail_over(0, 1, 2, [2, 3])
-    check = {"event": "records_checked", "t_ns": t_ns(90), "fault": "f1", "acked": 5, "lost": 0, "unreadable": 2}
+    check = {
+        "event": "records_checked",
+        "t_ns": t_ns(90),
+        "fault": "f1",
+        **checked(0),
+        "acked": 5,
+        "lost": 0,
+        "unreadable": 2,
+    }
     page.events.append({**check, "unavailable_ms": 40})
     assert page.summary()["harm"] == ""
     assert "not read back" in page.summary()["answers"][-1][0]
@@ -142,7 +150,7 @@ def test_an_outage_that_lasts_keeps_growing_without_events():
 
 def test_a_gap_that_grows_names_the_other_stalled_partitions():
     gap = {"fault": "f1", "partition": "t/0", "ms": 2_000, "is_ongoing": True, "others": ["t/1"]}
-    update_delays(users := {"gaps": {}}, "f1", {"shop": {"longest_gap": gap}})
+    update_delays(users := {"gaps": {}}, "f1", {"shop": waited(gap)})
     assert "t/1" in say(gap_of("shop", users["gaps"]["shop"]))
 
 
@@ -165,15 +173,23 @@ def test_the_prober_is_the_subject_only_while_no_client_writes():
 def test_a_replay_measures_the_producer_instead_of_the_prober():
     log = Log()
     log.fail_over(0, 1, 2, [2, 3])
-    check = {"event": "records_checked", "t_ns": t_ns(90), "fault": "f1", "acked": 5, "lost": 0, "unreadable": 0}
+    check = {
+        "event": "records_checked",
+        "t_ns": t_ns(90),
+        "fault": "f1",
+        **checked(0),
+        "acked": 5,
+        "lost": 0,
+        "unreadable": 0,
+    }
     log.events.append({**check, "unavailable_ms": 40})
     assert "the prober's" in log.captions()
     for ms, gap_ms in ((200, 70), (400, 350), (800, 350)):
-        producer = WRITING["shop"] | {"longest_gap": {"fault": "f1", "partition": "t/0", "ms": gap_ms}}
+        producer = WRITING["shop"] | waited({"fault": "f1", "partition": "t/0", "ms": gap_ms})
         log.add(ms, "brokers_sampled", **sample(ms, producers={"shop": producer}))
     assert "prober" not in log.captions()
-    assert log.captions().count("Longest gap") == 1
-    assert "Longest gap of shop: 350 ms, on t/0." in log.captions()
+    assert log.captions().count("Longest wait") == 1
+    assert "Longest wait of shop: 350 ms, on t/0." in log.captions()
 
 
 @pytest.mark.parametrize("unreadable", [0, 2])
@@ -181,14 +197,14 @@ def test_a_replay_leaves_out_the_prober_also_before_a_gap_is_sampled(unreadable)
     log = Log()
     log.add(-5, "brokers_sampled", **sample(-5))
     log.fail_over(0, 1, 2, [2, 3])
-    check = {"event": "records_checked", "t_ns": t_ns(90), "fault": "f1", "acked": 5, "lost": 0}
+    check = {"event": "records_checked", "t_ns": t_ns(90), "fault": "f1", **checked(0), "acked": 5, "lost": 0}
     log.events.append({**check, "unreadable": unreadable, "unavailable_ms": 40})
     assert "prober" not in log.captions()
 
 
 def test_a_replay_has_no_caption_for_an_answer_that_may_still_change():
     def add_gap(ms, **gap):
-        producer = WRITING["shop"] | {"longest_gap": {"fault": "f1", "partition": "t/0", "ms": ms, **gap}}
+        producer = WRITING["shop"] | waited({"fault": "f1", "partition": "t/0", "ms": ms, **gap})
         log.add(ms, "brokers_sampled", **sample(ms, producers={"shop": producer}))
 
     log = Log()
@@ -200,7 +216,7 @@ def test_a_replay_has_no_caption_for_an_answer_that_may_still_change():
     assert "so far" not in log.captions()
     log.heal(6_000, "f1")
     add_gap(6_400)
-    assert "Longest gap of shop: 6.40 s, on t/0." in log.captions()
+    assert "Longest wait of shop: 6.40 s, on t/0." in log.captions()
     assert "Your topics lost no acknowledged record." in log.captions()
 
 

@@ -9,6 +9,7 @@ import pytest
 from brokerdemo.dashboard.recording import Recording, page_with
 from tests.brokerdemo.dashboard.inputs import golden
 from tests.brokerdemo.observe.recorded import GOLDEN, Log, t_ns
+from tests.brokerdemo.observe.recorded import checked as recorded_check
 
 
 def recording(name: str) -> Recording:
@@ -86,7 +87,7 @@ def test_the_caption_of_the_first_ack_has_its_time() -> None:
 
 def test_a_wait_without_a_failover_is_not_called_unnoticed() -> None:
     paused = {"event": "fault_injected", "t_ns": 0, "fault": "f1", "kind": "pause", "target": "coordination"}
-    checked = {"event": "records_checked", "t_ns": 9, "fault": "f1", "acked": 5, "lost": 0, "unavailable_ms": 3700}
+    checked = {"event": "records_checked", "t_ns": 9, "fault": "f1", **recorded_check(3700, acked=5)}
     healed = {"event": "fault_healed", "t_ns": 5, "fault": "f1", "target": "coordination"}
     values = Recording([{**paused, "signal": "STOP"}, healed, checked]).values
     assert values["fault f1"]["verdict"]["detail"].startswith("Longest wait of the prober: 3.70 s")
@@ -118,7 +119,7 @@ def test_questions_have_answers_from_the_timeline(name: str, fault: str, ask: st
 
 
 def test_a_question_about_a_wait_names_its_length() -> None:
-    checked = {"event": "records_checked", "t_ns": 9, "fault": "f1", "acked": 5, "lost": 0, "unavailable_ms": 1370}
+    checked = {"event": "records_checked", "t_ns": 9, "fault": "f1", **recorded_check(1370, acked=5)}
     killed = {"event": "fault_injected", "t_ns": 0, "fault": "f1", "kind": "kill", "target": 1}
     recorded = Recording([{**killed, "conditions": {"writes_per_s": 20, "cpus": 2, "machine_load": 0}}])
     assert [question["truth"] for question in recorded.values["fault f1"]["questions"]] == [None, None, None]
@@ -233,7 +234,7 @@ def test_a_death_without_a_certificate_is_not_called_proven() -> None:
 
 def test_a_loss_that_a_later_check_finds_reaches_the_summary_and_the_replay() -> None:
     injected, *events = golden("kill_controller")
-    check = {"event": "records_checked", "fault": "f1", "acked": 9, "unavailable_ms": 70, "unreadable": 0, "lost": 0}
+    check = {"event": "records_checked", "fault": "f1", **recorded_check(70, acked=9)}
     checks = [{**check, "t_ns": injected["t_ns"] + 10**9 * n, "lost": lost} for n, lost in enumerate((0, 0, 4), 1)]
     recorded = Recording([{**injected, "damage": "power-cut"}, *events, *checks])
     summary = recorded.values["fault f1"]

@@ -4,6 +4,8 @@ import json
 import lzma
 from pathlib import Path
 
+from brokerdemo.observe.event_upgrades import upgraded
+
 CHECK = {
     "ms": 60,
     "longest_wait_ms": 50,
@@ -17,4 +19,5 @@ TRANSCRIPTS = Path(__file__).parent / "transcripts"
 
 
 def load(name):
-    return json.loads(lzma.decompress((TRANSCRIPTS / f"{name}.json.xz").read_bytes()))
+    recording = json.loads(lzma.decompress((TRANSCRIPTS / f"{name}.json.xz").read_bytes()))
+    return {**recording, "events": list(upgraded(recording["events"]))}

@@ -139,7 +139,8 @@ class Log:
         self.add(since_ms + 1_000, "writes_stalled", topic="t", partition=0, since_ns=t_ns(since_ms))
 
     def resume_writes(self, ms: float) -> None:
-        self.add(ms, "writes_resumed", topic="t", partition=0)
+        since_ns = next(event["since_ns"] for event in reversed(self.events) if event["event"] == "writes_stalled")
+        self.add(ms, "writes_resumed", topic="t", partition=0, longest_ms=(t_ns(ms) - since_ns) / MS)
 
     def check(self, ms: float) -> None:
         fields = dict(self.model.check(t_ns(ms), len(self.events)))
@@ -173,8 +174,20 @@ def results(log, fault="last", **options):
     return " ".join(log.text(fault, **options).rpartition("\n\n")[2].split())
 
 
+def waited(gap):
+    """Return the fields of a producer's sample that describe its longest wait."""
+    gap = gap and {"counts_from": "creation", **gap}
+    return {"longest_gap": gap} | ({"delays": {gap["fault"]: {"wait": gap, "silence": None}}} if gap else {})
+
+
+def checked(unavailable_ms, **fields):
+    """Return the fields of a `records_checked` event."""
+    counts = dict.fromkeys(("acked", "lost", "unreadable", "duplicates"), 0)
+    return counts | {"unavailable_ms": unavailable_ms, "longest_gap_ms": unavailable_ms, "waiting_ms": None} | fields
+
+
 def sample(log, ms, groups=(), **gaps):
-    producers = {name: {"records_per_s": 1, "errors": {}, "longest_gap": gap} for name, gap in gaps.items()}
+    producers = {name: {"records_per_s": 1, "errors": {}, **waited(gap)} for name, gap in gaps.items()}
     group = {"coordinator": 1, "protocol": "classic", "state": "Stable", "topics": [], "members": [], "offsets": {}}
     log.add(ms, "brokers_sampled", logs=[], groups=dict.fromkeys(groups, group), producers=producers)
 

@@ -8,7 +8,7 @@ from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, summary_of
 from tests.brokerdemo.observe.example_events import CHECK, load
-from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample, text_of
+from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample, text_of, waited
 
 
 def lose_records(log, ms, first, last, *, is_exact=True, acks=("1",)):
@@ -57,7 +57,7 @@ def test_the_answers_follow_the_verdict():
     sample(log, 900, shop={"fault": "f1", "partition": "t/0", "ms": 700})
     assert results(log, brief=True).startswith(
         "recovered in 30.0 ms your topics lost no acknowledged record t/0 took no writes with acks=all for 30.0 ms "
-        "longest gap of shop: 700 ms, on t/0"
+        "longest wait of shop: 700 ms, on t/0"
     )
 
 
@@ -88,7 +88,7 @@ def test_a_gap_is_not_final_while_a_partition_is_out():
     log = Log()
     log.inject(0, "cut", 1, peers=[2], **COUNTED)
     sample(log, 200, shop={"fault": "f1", "partition": "t/1", "ms": 17})
-    assert "longest gap of shop: 17.0 ms so far, on t/1" in results(log)
+    assert "longest wait of shop: 17.0 ms so far, on t/1" in results(log)
 
 
 def test_losses_are_not_judged_if_a_broker_runs_on_another_host():
@@ -106,7 +106,7 @@ def test_an_outage_and_a_gap_count_whole_for_both_overlapping_faults():
     sample(log, 15_200, shop={"fault": "f2", "partition": "t/0", "ms": 15_100})
     for fault in ("f1", "f2"):
         said = list(map(say, answers.answers([log.report(fault)])))
-        assert said[1:] == ["t/0 took no writes with acks=all for 15.0 s", "longest gap of shop: 15.1 s, on t/0"]
+        assert said[1:] == ["t/0 took no writes with acks=all for 15.0 s", "longest wait of shop: 15.1 s, on t/0"]
 
 
 def test_after_a_slow_link_the_gaps_name_the_partitions_and_the_prober_is_not_listed():
@@ -116,7 +116,7 @@ def test_after_a_slow_link_the_gaps_name_the_partitions_and_the_prober_is_not_li
     log.resume_writes(2_000)
     assert "the prober waits" in log.text()
     sample(log, 2_100, shop={"fault": "f1", "partition": "t/0", "ms": 1_900, "others": ["t/1"]})
-    assert "longest gap of shop: 1.90 s, on t/0; over 1 s also on t/1" in log.text()
+    assert "longest wait of shop: 1.90 s, on t/0; over 1 s also on t/1" in log.text()
     assert "the prober waits" not in log.text()
 
 
@@ -147,7 +147,7 @@ def test_an_outage_after_the_fault_was_over_is_not_blamed_on_it():
 def test_a_gap_that_may_still_be_exceeded_is_not_final():
     log = killed_leader()
     sample(log, 900, shop={"fault": "f1", "partition": "t/0", "ms": 700, "may_grow": True})
-    assert "longest gap of shop: 700 ms so far" in results(log)
+    assert "longest wait of shop: 700 ms so far" in results(log)
 
 
 def test_a_group_is_named_with_its_new_coordinator():
@@ -322,7 +322,7 @@ def pause_of_all(**producers):
 def test_a_shortened_list_of_outages_begins_with_the_partitions_that_a_producer_writes_to():
     gap = {"fault": "f1", "partition": "t/1", "ms": 2_050}
     log = pause_of_all(
-        shop={"records_per_s": 0, "errors": {}, "longest_gap": gap, "partitions": ["t/0", "t/1"]},
+        shop={"records_per_s": 0, "errors": {}, **waited(gap), "partitions": ["t/0", "t/1"]},
         exited={"records_per_s": 0, "errors": {}, "longest_gap": None, "partitions": ["idle/0", "idle/1"]},
     )
     assert "record t/0, t/1, idle/0, " in results(log, brief=True)
@@ -343,7 +343,7 @@ def test_the_caption_of_an_election_names_a_partition_that_a_producer_writes_to_
         log.add(20, "leader_started", 2, topic=topic, partition=number, leader_epoch=1, isr=[2, 3])
     log.check(80)
     gap = {"fault": "f1", "partition": "t/0", "ms": 700}
-    shop = {"records_per_s": 0, "errors": {}, "longest_gap": gap, "partitions": ["t/0"]}
+    shop = {"records_per_s": 0, "errors": {}, **waited(gap), "partitions": ["t/0"]}
     log.add(900, "brokers_sampled", logs=[], groups={}, producers={"shop": shop})
     assert "Broker 2 leads t/0, idle/0" in log.captions()
 
@@ -351,7 +351,7 @@ def test_the_caption_of_an_election_names_a_partition_that_a_producer_writes_to_
 def test_a_gap_names_the_other_partitions_that_kept_the_producer_waiting():
     log = killed_leader()
     sample(log, 21_000, shop={"fault": "f1", "partition": "t/0", "ms": 20_500, "others": ["t/2"]})
-    assert "longest gap of shop: 20.5 s, on t/0; over 1 s also on t/2" in results(log)
+    assert "longest wait of shop: 20.5 s, on t/0; over 1 s also on t/2" in results(log)
     assert "on t/0; over 1 s also on t/2." in log.captions()
 
 
@@ -383,7 +383,9 @@ def test_the_heading_of_a_cut_client_names_the_client():
 
 def test_omitted_producers_are_counted_and_idle_ones_are_omitted_first():
     report, silence = killed_leader().report(), {"ms": 9_000, "partitions": [], "state": "ended", "has_tried": False}
-    report["users"]["gaps"] = {name: {"fault": "f1", "partition": "t/0", "ms": 5} for name in "abcde"}
+    report["users"]["gaps"] = {
+        name: {"fault": "f1", "partition": "t/0", "ms": 5, "counts_from": "creation"} for name in "abcde"
+    }
     report["users"]["silences"] = dict.fromkeys("abc", silence) | {"d": silence | {"ms": 3_000, "has_tried": True}}
     assert list(map(say, answers.answers([report])))[-4:] == [
         "no acknowledged write from d for 3.00 s",

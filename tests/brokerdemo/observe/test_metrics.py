@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from brokerdemo.harness.observation.view import Recovery
 from brokerdemo.observe import metrics
+from tests.brokerdemo.observe import recorded
 from tests.brokerdemo.observe.recorded import Followed
 
 MS = 1_000_000
@@ -37,8 +38,7 @@ def acked(ms: float) -> dict[str, Any]:
 
 
 def checked(ms: float, **fields: Any) -> dict[str, Any]:
-    found = {"acked": 50, "lost": 0, "unreadable": 0, "duplicates": 0, "unavailable_ms": 60.0, "waiting_ms": None}
-    return at(ms, "records_checked", fault="f1", **found | fields)
+    return at(ms, "records_checked", fault="f1", **recorded.checked(**{"unavailable_ms": 60.0, "acked": 50, **fields}))
 
 
 HEALED = at(1450, "fault_healed", fault="f1", kind="pause", target=1, broker=1)

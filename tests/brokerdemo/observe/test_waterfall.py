@@ -127,7 +127,6 @@ def test_a_cut_that_isolates_nobody_is_not_called_a_failed_recovery() -> None:
            "recovered": False,
            "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving"))}  # fmt: skip
     assert render(cut)[-1] == "no failover was seen"
-    assert timeline_of([cut]).repair == ["brokerdemo heal f1"]
     assert "no failover was seen" in draw(cut)
     noticed = {**cut, "stages_ms": {**cut["stages_ms"], "detected": 1500.0}}
     assert any(line.startswith("not recovered yet") for line in render(noticed))

@@ -165,10 +165,3 @@ def test_the_plugin_imports_nothing_heavy_unless_it_is_used(project: Path) -> No
     (project / "pyproject.toml").write_text("")  # pytest-trio itself imports an event loop
     code, out = run(project, *PLAIN)
     assert code == 0, out
-
-
-def test_the_fixtures_can_be_loaded_by_their_earlier_module_name(project: Path) -> None:
-    (project / "pyproject.toml").write_text("")
-    (project / "test_it.py").write_text("def test_it(brokers_arguments):\n    assert brokers_arguments == {}\n")
-    code, out = run(project, *PLAIN, "-p", "brokerdemo.scenario.brokers_fixture")
-    assert code == 0, out

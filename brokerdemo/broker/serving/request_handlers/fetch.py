@@ -45,7 +45,7 @@ from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.observe.events import partition_name
 from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
-from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochEnd, diverging
+from brokerdemo.replication.leader_epochs import EpochEnd, diverging
 from brokerdemo.replication.log_discard import Discard, FollowerFetch, Wait, must_discard
 from brokerdemo.replication.partition import Role
 from brokerdemo.settings.definitions import FETCH_MAX_BYTES
@@ -294,9 +294,6 @@ class _Fetch:
         data.discard_reason = decision
         if decision in OUT_OF_RANGE:
             data.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
-        else:
-            # For followers of earlier releases, which do not read the reason. Series 0.2 would ignore the error.
-            data.diverging_epoch = EpochEndOffset(epoch=NO_EPOCH, end_offset=0)
 
     def _read_records(self, replica: Replica, asked: FetchPartition, data: PartitionData) -> None:
         """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""

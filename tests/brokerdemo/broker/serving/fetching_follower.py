@@ -50,7 +50,7 @@ class Follower:
                 fetch_offset=offset,
                 log_start_offset=start_offset,
                 partition_max_bytes=9999,
-                **fields,
+                **{"topic_version": 0, **fields},
             )
             for number, offset in offsets.items()
         }

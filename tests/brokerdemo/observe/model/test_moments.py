@@ -8,7 +8,7 @@ from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.observe.statements.wording import NEEDS_LOAD
-from tests.brokerdemo.observe.recorded import EVERYBODY, TIMEOUT_MS, Log
+from tests.brokerdemo.observe.recorded import EVERYBODY, TIMEOUT_MS, Log, checked
 
 SLOW_DISK = {"disk": {"kind": "slow", "delay_ms": 5_000}}
 SLOW_LINK = {"peers": [2], "delay_ms": 5}
@@ -268,9 +268,9 @@ def test_a_recovery_just_before_the_next_fault_is_not_shared() -> None:
 def test_a_later_check_does_not_give_a_fault_the_wait_of_the_next() -> None:
     log, counts = Log(), {"topic": "p", "acked": 9, "lost": 0, "unreadable": 0, "duplicates": 0, "reordered": 0}
     log.fail_over(0, 1, leader=2, isr=[2, 3])
-    log.add(50, "records_checked", fault="f1", unavailable_ms=40, changed=0, **counts)
+    log.add(50, "records_checked", fault="f1", **checked(40, changed=0, **counts))
     log.inject(900, "pause", 2)
-    log.add(3_000, "records_checked", fault="f1", unavailable_ms=2_000, changed=0, **counts)
+    log.add(3_000, "records_checked", fault="f1", **checked(2_000, changed=0, **counts))
     assert log.report("f1")["unavailable_ms"] == 40
 
 

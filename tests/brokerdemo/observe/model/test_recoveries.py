@@ -14,7 +14,7 @@ from brokerdemo.harness.observation.waiting import drawn
 from brokerdemo.observe.events import problems
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.failover import Phase
-from tests.brokerdemo.observe.recorded import GOLDEN, Followed, Log, load
+from tests.brokerdemo.observe.recorded import GOLDEN, Followed, Log, checked, load
 
 
 def report_of(events: list[dict[str, Any]], fault: str) -> Any:
@@ -455,7 +455,7 @@ def test_the_first_ack_ends_the_outage() -> None:
     assert timeline.feed(probed(event="first_ack", t_ns=t0_ns + 41_000_000))
     assert timeline.settled
     timeline.feed({"event": "records_checked", "fault": timeline.id, "t_ns": t0_ns + 50_000_000, "source": "prober",
-                   "acked": 70, "lost": 1, "duplicates": 2, "unavailable_ms": 39.5, "problems": ["gone"]})  # fmt: skip
+                   **checked(39.5, acked=70, lost=1, duplicates=2, problems=["gone"])})  # fmt: skip
     report = timeline.report()
     assert report["stages_ms"]["first_ack"] == 41.0
     measured = ("unavailable_ms", "acked", "acked_lost", "duplicates")
