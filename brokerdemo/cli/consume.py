@@ -118,6 +118,7 @@ class _Consumption:
         self._expects_text = form is kcat_json
         self._left = count
         self._scope = trio.CancelScope()
+        self._member: GroupMember | None = None
 
     async def main(self, cluster: kafka_client.Access, begin: Begin, chosen: list[int] | None, *, to_end: bool) -> None:
         async with kafka_client.connected(cluster) as (connections, nursery):
@@ -128,7 +129,7 @@ class _Consumption:
                     what = f"{self._topic} has {plural(number, 'partition')}"
                     raise opt.usage(what, f"brokerdemo consume {self._topic}")
                 if self._group:
-                    member = GroupMember(self._group, self._topic, begin, connections, nursery)
+                    member = self._member = GroupMember(self._group, self._topic, begin, connections, nursery)
                     nursery.start_soon(waits.report, partial(self._waits_of_member, member, connections))
                     try:
                         await member.run(self._print, self._warn_of_reset, to_end=to_end)
@@ -184,6 +185,8 @@ class _Consumption:
             check_reader(sys.stdout)
         except OSError as error:
             screen.output_failed(sys.stdout, error)
+            if self._member is not None:
+                self._member.forget_uncommitted()  # some of those records were not printed
             self._stop(ReaderGone())
         if self._left == 0:
             self._scope.cancel()

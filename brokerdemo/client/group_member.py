@@ -100,6 +100,10 @@ class GroupMember:
         """The positions that the coordinator has not stored."""
         return {key: position for key, position in self._positions.items() if self._committed.get(key) != position}
 
+    def forget_uncommitted(self) -> None:
+        """Commit nothing more, so that the group reads the latest records again. Call this before a cancellation."""
+        self.consumer, self._last_positions = None, {}
+
     async def run(
         self, deliver: Deliver, on_reset: Callable[[Reset], None] = lambda _reset: None, *, to_end: bool
     ) -> None:

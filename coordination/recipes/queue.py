@@ -265,6 +265,27 @@ class Queue:
         await self._add(item.name[: -paths.SEQUENCE_DIGITS], item.value)  # a later offer would collide with its name
 
 
+class DeliveringQueue(Queue):
+    """A `Queue` that passes each item that it takes to `deliver`, and puts the item back in its place if that fails.
+
+    The item is absent meanwhile, because ZooKeeper's queue has no other way to keep rivals from delivering it too.
+    """
+
+    def __init__(self, zk: Client, path: str, deliver: Callable[[bytes], None]) -> None:
+        super().__init__(zk, path)
+        self._deliver = deliver
+
+    async def _attempt(self) -> _Taken | None:
+        if (taken := await super()._attempt()) is not None:
+            try:
+                self._deliver(taken.value)
+            except BaseException:
+                with trio.CancelScope(shield=True):
+                    await self._put_back(taken)
+                raise
+        return taken
+
+
 class PriorityQueue(Queue):
     """A `Queue` that delivers items by priority, and items of equal priority in order of arrival.
 

@@ -21,6 +21,7 @@ from coordination.closed_pipes import check_reader
 from coordination.durations import parse_ms
 from coordination.recipes import Barrier, Counter, Election, Lock, Party, Queue
 from coordination.recipes.base import background_task, move_on_in_outage
+from coordination.recipes.queue import DeliveringQueue
 from coordination.text_files import TextFileError
 from coordination.tools.commands import (
     AUTH_HELP,
@@ -321,15 +322,12 @@ def queue(argv: list[str]) -> int:
         parser.error("put needs items" if options.action == "put" else f"{options.action} takes no items")
 
     async def work(zk: coordination.Client) -> int:
-        queue = Queue(zk, options.path)
+        queue = DeliveringQueue(zk, options.path, lambda item: show_bytes(options, item))
         for item in options.items:
             await queue.offer(os.fsencode(item))
         if options.action == "take":
             taken = await take_within(zk, queue, options.timeout)
-            if taken is None:
-                return Exit.NO_NODE
-            show_bytes(options, taken)
-            return 0
+            return Exit.NO_NODE if taken is None else 0
         if options.action != "put":
             items = await queue.items()
             for item in items[:1] if options.action == "peek" else items:

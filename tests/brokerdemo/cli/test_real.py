@@ -336,6 +336,19 @@ def test_a_detached_cluster_survives_closed_output_until_down(home: Path, cli: C
 
 
 @pytest.mark.usefixtures("whole")
+def test_a_group_reads_again_what_consume_could_not_print(home: Path, cli: Cli, up: Ran) -> None:
+    assert cli("topics create unprinted -p 1").code == 0
+    subprocess.run([*BROKERDEMO, "produce", "unprinted"], input=b"a\nb\n", env=environ_of(home), check=True)
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as closed_pipe:
+        subprocess.run(
+            [*BROKERDEMO, "consume", "unprinted", "-g", "printer", "-e"], stdout=closed_pipe, env=environ_of(home)
+        )
+    assert cli("consume unprinted -g printer -e").out == "a\nb\n"
+
+
+@pytest.mark.usefixtures("whole")
 def test_produce_and_consume_in_pipes(home: Path, cli: Cli, up: Ran) -> None:
     """Each record is produced and consumed exactly once, although a leader is killed in between."""
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "env": environ_of(home), "text": True}

@@ -32,6 +32,17 @@ def test_a_queue(run: Run, zk: ForkedServer, top: str) -> None:
     assert run(*queue, "take", top, "a").code == Exit.USAGE
 
 
+@pytest.mark.processes
+def test_an_item_that_cannot_be_printed_keeps_its_place(run: Run, zk: ForkedServer, top: str) -> None:
+    queue = ("queue", "-c", zk.connect)
+    run(*queue, "put", top, "a", "b")
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as closed_pipe:
+        done = subprocess.run([sys.executable, "-m", "coordination", *queue, "take", top], stdout=closed_pipe)
+    assert (done.returncode, run(*queue, "ls", top).out) == (Exit.ENVIRONMENT, "a\nb\n")
+
+
 @pytest.mark.tour
 def test_a_barrier_and_a_counter(run: Run, zk: ForkedServer, top: str) -> None:
     barrier, counter = ("barrier", "-c", zk.connect), ("counter", "-c", zk.connect, f"{top}/counter")
