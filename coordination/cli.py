@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from coordination.text_files import WINDOWS, TextFileError, read_settings, read_text
+from coordination.text_files import TextFileError, read_settings, read_text
 from coordination.tools.commands import COMMANDS, Exit, duration_ms, port_number
 from coordination.tools.commands import run as run_tool
 
@@ -102,7 +102,7 @@ def _serve(options: argparse.Namespace) -> int:
         properties = read(options.props) if options.props else {}
         login = "java.security.auth.login.config"
         jaas_file = zoo_cfg.get(login) or properties.get(login) or properties.get("-D" + login)
-        jaas_text = read_settings(jaas_file, legacy=WINDOWS) if jaas_file else None
+        jaas_text = read_settings(jaas_file) if jaas_file else None
         config = build(zoo_cfg, properties, given, jaas_text=jaas_text, dynamic=dynamic, my_id=my_id, places=places)
         config = replace(config, file=config_file)
         if options.check:

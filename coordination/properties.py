@@ -8,102 +8,44 @@ backslash is dropped. If a key occurs twice, the later value wins.
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from bisect import bisect
+from collections.abc import Callable, Mapping
 from typing import NoReturn
 
-_LINE_END = re.compile(r"\r\n|[\r\n]")  # str.splitlines would also split at eight other characters
+_ENTRY = re.compile(r"^[ \t\f]*+(?:\\\n[ \t\f]*+)*+(?![#!])((?:[^\\\n]|\\.?)++)\n?", re.MULTILINE | re.DOTALL)
+"""Matches a line that is neither blank nor a comment, with the lines that continue it."""
+_KEY_AND_VALUE = re.compile(r"((?:[^\\=: \t\f]|\\.)*+)[ \t\f]*[=:]?(.*)")
+_ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.?)")
 _BLANKS = "".join(map(chr, range(33)))  # what Java's String.trim removes
 _ESCAPES = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 
 
-def decode(data: bytes) -> str:
-    """Decode a file as UTF-8, or as ISO 8859-1, which is Java's encoding, if it is not valid UTF-8."""
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data.decode("latin-1")
-
-
 def parse_properties(text: str) -> dict[str, str]:
-    """Parse a properties file into a dict, with whitespace stripped. Invalid escapes are taken literally."""
-    values: dict[str, str] = {}
-    for _, _, line in _logical_lines(text):
-        key, value = _split(line)
-        values[_unescape(key).strip(_BLANKS)] = _unescape(value).strip(_BLANKS)
-    return values
+    """Parse a text whose lines end with LF, with whitespace stripped. Invalid escapes are taken literally."""
+    return dict(map(_key_and_value, _ENTRY.finditer(text)))
 
 
 def lines_of(text: str) -> dict[str, int]:
     """Map each key to the 1-based number of the line that sets its value."""
-    return {_key_of(line): first for first, _, line in _logical_lines(text)}
+    starts = [newline.end() for newline in re.finditer("\n", text)]
+    return {_key_and_value(entry)[0]: bisect(starts, entry.start(1)) + 1 for entry in _ENTRY.finditer(text)}
 
 
 def without_keys(text: str, unwanted: Callable[[str], bool]) -> str:
     """Return `text` without the entries whose keys satisfy `unwanted`. Comments and other lines are kept."""
-    dropped = {
-        number
-        for first, last, line in _logical_lines(text)
-        if unwanted(_key_of(line))
-        for number in range(first, last + 1)
-    }
-    return "\n".join(line for number, line in enumerate(_LINE_END.split(text), 1) if number not in dropped)
+    return _ENTRY.sub(lambda entry: "" if unwanted(_key_and_value(entry)[0]) else entry[0], text)
 
 
-def _key_of(line: str) -> str:
-    return _unescape(_split(line)[0]).strip(_BLANKS)
+def _key_and_value(entry: re.Match[str]) -> tuple[str, str]:
+    parts = _KEY_AND_VALUE.match(re.sub(r"\\\n[ \t\f]*", "", entry[1]))
+    assert parts is not None
+    key, value = (_ESCAPE.sub(_unescaped, part).strip(_BLANKS) for part in parts.groups())
+    return key, value
 
 
-def _logical_lines(text: str) -> Iterator[tuple[int, int, str]]:
-    """Yield (first line number, last line number, text) for each entry, with continuation lines joined."""
-    pending, begin, number = "", 0, 0
-    for number, raw in enumerate(_LINE_END.split(text), 1):
-        line = raw.lstrip(" \t\f")
-        if not pending:
-            begin = number
-            if not line or line[0] in "#!":
-                continue
-        line = pending + line
-        if (len(line) - len(line.rstrip("\\"))) % 2:
-            pending = line[:-1]
-        else:
-            pending = ""
-            yield begin, number, line
-    if pending:
-        yield begin, number, pending
-
-
-def _split(line: str) -> tuple[str, str]:
-    """Split an entry into key and value at the first unescaped separator, dropping the whitespace around it."""
-    end, size = 0, len(line)
-    while end < size and line[end] not in "=: \t\f":
-        end += 2 if line[end] == "\\" else 1
-    rest = line[end:].lstrip(" \t\f")
-    if rest[:1] in ("=", ":"):
-        rest = rest[1:].lstrip(" \t\f")
-    return line[:end], rest
-
-
-def _unescape(text: str) -> str:
-    if "\\" not in text:
-        return text
-    parts: list[str] = []
-    at, size = 0, len(text)
-    while at < size:
-        letter = text[at]
-        at += 1
-        if letter != "\\" or at == size:
-            parts.append(letter)
-            continue
-        letter = text[at]
-        at += 1
-        if letter == "u":
-            digits = text[at : at + 4]
-            if len(digits) == 4 and all(each in "0123456789abcdefABCDEF" for each in digits):
-                parts.append(chr(int(digits, 16)))
-                at += 4
-                continue
-        parts.append(_ESCAPES.get(letter, letter))
-    return "".join(parts)
+def _unescaped(escape: re.Match[str]) -> str:
+    code = escape[1]
+    return chr(int(code[1:], 16)) if len(code) > 1 else _ESCAPES.get(code, code)
 
 
 JAVA_INT_MAX = (1 << 31) - 1

@@ -2,7 +2,6 @@
 
 import os
 import random
-import re
 import sys
 import time
 from collections import defaultdict
@@ -35,7 +34,6 @@ WAITING_BYTES_MAX = 64 << 20  # or at this many unacknowledged bytes
 LINE_BYTES_MAX = FRAME_BYTES_MAX - (1 << 20)  # leave room for the request's headers
 STICKY_LINES = 100  # keyless lines go to one partition in runs of this length, so a short input keeps its order
 STDIN = 0
-_UTF16_WITHOUT_BOM = re.compile(rb"(?:[\n\r -~]\0){4}|(?:\0[\n\r -~]){4}")
 
 
 def add(app: typer.Typer) -> None:
@@ -74,7 +72,8 @@ def produce(
     ] = "",
     null: Annotated[bool, typer.Option("-Z", "--null", help="Write empty keys and values as null.")] = False,
     binary: Annotated[
-        bool, typer.Option("--binary", help="Keep all bytes except the LF between records: no UTF-16 or CRLF handling.")
+        bool,
+        typer.Option("--binary", help="Keep all bytes except the LF between records, also NUL and CR."),
     ] = False,
     within: Annotated[str, opt.timeout("no limit")] = "",
     bootstrap: opt.Bootstrap = "",
@@ -197,25 +196,20 @@ class _Production:
 
     async def _read(self, sending: ProducerLoop) -> None:
         """Feed the lines of stdin to the producer, until EOF or the first invalid line."""
-        splitter, is_first = LineSplitter("stdin", line_bytes_max=LINE_BYTES_MAX, binary=self._binary), True
+        splitter = LineSplitter(LINE_BYTES_MAX, binary=self._binary)
         while True:
             chunk = await trio.to_thread.run_sync(_read_stdin, abandon_on_cancel=True)
-            if is_first and not self._binary and _UTF16_WITHOUT_BOM.match(chunk):
-                screen.warn("the input looks like UTF-16 without a byte order mark, and is written as it is")
-            elif is_first and not self._binary and b"\n" not in chunk and b"\r" in chunk.rstrip(b"\r\0"):
-                screen.warn("line 1 contains CR, but only LF ends a record; convert CR line ends with: tr '\\r' '\\n'")
-            is_first = False
             self._is_input_read = not chunk
             lines: list[bytes] = []
-            was_converting = splitter.is_converting
             try:
                 lines.extend(splitter.feed(chunk))  # keeps the lines before an error
             except TextFileError as error:
                 self._input_error = error
-            if splitter.is_converting and not was_converting:
-                screen.warn(
-                    "the input begins with a byte order mark and is converted to UTF-8; --binary keeps its bytes"
-                )
+            is_start_of_text = bool(lines) and not self._lines_read and not self._binary
+            if is_start_of_text and splitter.is_utf16:
+                screen.warn("the input is UTF-16 and is converted to UTF-8; --binary keeps its bytes")
+            if is_start_of_text and b"\r" in lines[0]:
+                screen.warn("line 1 contains CR, but only LF ends a record; convert CR line ends with: tr '\\r' '\\n'")
             if lines and not self._rejections:
                 self._add(lines)
                 sending.recheck()
@@ -300,7 +294,8 @@ class _Production:
             raise ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status", result=result)
         if self._input_error:
             why = f"the lines before it are written: {plural(acked, 'record')}"
-            raise ClusterError(Code.USAGE, str(self._input_error), why, result=result)
+            do = "" if self._binary else "to write bytes that are not text, add --binary"
+            raise ClusterError(Code.USAGE, str(self._input_error), why, do, result=result)
         if not self._is_input_read and not self._interrupted:
             what = "--within has expired before the end of the input"
             raise ClusterError(Code.TIMED_OUT, what, written, "a longer --within, or none", result=result)

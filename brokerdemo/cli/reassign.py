@@ -29,7 +29,7 @@ from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.fault_kinds import processes_are
 from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import PartitionKey
-from coordination.text_files import FILE_BYTES_MAX, TextFileError, decode, parse_json, read_bytes, read_stream
+from coordination.text_files import FILE_BYTES_MAX, TextFileError, parse_json, read_bytes, read_stream
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status
@@ -148,8 +148,8 @@ def read_plan(content: bytes, name: str = "stdin") -> dict[PartitionKey, list[in
     if not content.strip():
         raise ClusterError(Code.USAGE, "the plan is empty", "the command that generates it may have failed", PLAN)
     try:
-        return _partitions_in(parse_json(decode(content, name), name))
-    except ValueError as error:
+        return _partitions_in(parse_json(content, name))
+    except (ValueError, RecursionError) as error:
         why = str(error) if isinstance(error, TextFileError) else f"{name}: {error}"
         raise ClusterError(Code.USAGE, "this is not a plan", why, PLAN) from None
 
@@ -197,7 +197,7 @@ def apply(
     bytes_max = FILE_BYTES_MAX if bootstrap or client_config else PLAN_BYTES_MAX
     try:
         if file == "-":
-            wanted = read_plan(read_stream(sys.stdin.buffer, bytes_max=bytes_max).encode())
+            wanted = read_plan(read_stream(sys.stdin.buffer, "stdin", bytes_max=bytes_max))
         else:
             wanted = read_plan(read_bytes(file, bytes_max=bytes_max), file)
     except TextFileError as error:

@@ -21,6 +21,11 @@ OPTIONS = {option.name: option for option in up_options().values()}
 """The cluster options by name. Each can be set on the command line, in the environment or in a file."""
 _REPEATABLE = ("topic", "set")
 _NEGATABLE = ("certificates", "like-kafka")
+_CORRECT_FILE = "correct the file, or move it away"
+_PREFIX_CHARACTERS_MAX = 200
+_KEY_PARTS_MAX = 16
+_LONG_KEY = rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{_KEY_PARTS_MAX}}}"""
+"""Finds a dotted key with too many parts, for which tomllib needs the square of their number in time and memory."""
 
 Given = Mapping[str, str | bool | list[str] | None]
 """The option values as typer passes them to a command, keyed by parameter name."""
@@ -218,22 +223,30 @@ def _read_files() -> dict[Path, dict[str, str]]:
 
 
 def _read_file(path: Path) -> dict[str, str]:
-    """Read the options from a TOML file. Values in its `[up]` table override top-level ones.
+    """Return the options in a TOML file."""
+    import tomllib
+
+    from coordination.text_files import TextFileError, read_settings
+
+    try:
+        text = read_settings(path)
+        if long_key := re.search(_LONG_KEY, text):
+            line = text.count("\n", 0, long_key.start()) + 1
+            raise TextFileError(path, f"a key has more than {_KEY_PARTS_MAX} parts", line)
+        return _options_in(tomllib.loads(text), path)
+    except TextFileError as error:
+        raise opt.usage(str(error), _CORRECT_FILE) from None
+    except tomllib.TOMLDecodeError as error:
+        raise ClusterError(Code.USAGE, f"{path} is not valid TOML", str(error), _CORRECT_FILE) from None
+    except (ValueError, RecursionError):
+        raise opt.usage(f"{path}: a key or a value is too large or nested too deeply", _CORRECT_FILE) from None
+
+
+def _options_in(document: dict[str, Any], path: Path) -> dict[str, str]:
+    """Return the options of a TOML document. Values in its `[up]` table override top-level ones.
 
     An unknown key is an error, except at the top level of a file with an `[up]` table, where it causes a warning.
     """
-    import tomllib
-
-    from coordination.text_files import WINDOWS, TextFileError, read_settings
-
-    do = "correct the file, or move it away"
-    try:
-        document = tomllib.loads(read_settings(path, legacy=WINDOWS))
-    except TextFileError as error:
-        raise opt.usage(str(error), do) from None
-    except (ValueError, RecursionError) as error:
-        why = str(error) if isinstance(error, tomllib.TOMLDecodeError) else "a value is too large or nested too deeply"
-        raise ClusterError(Code.USAGE, f"{path} is not valid TOML", why, do) from None
     table = document.pop("up") if isinstance(document.get("up"), dict) else None
     if table is not None:
         for key in [key for key in document if key.replace("_", "-") not in OPTIONS]:
@@ -244,15 +257,17 @@ def _read_file(path: Path) -> dict[str, str]:
         name = key.replace("_", "-")
         if name not in OPTIONS:
             what, why = f"{path}: {key!r} is not a setting of `up`", f"there are {', '.join(OPTIONS)}"
-            raise ClusterError(Code.USAGE, what, why, do)
+            raise ClusterError(Code.USAGE, what, why, _CORRECT_FILE)
         if isinstance(value, dict) and name != "set":
-            raise opt.usage(f"{path}: {key!r} is a table, and must be a value", do)
+            raise opt.usage(f"{path}: {key!r} is a table, and must be a value", _CORRECT_FILE)
         values[name] = _text(name, list(_assignments(value)) if isinstance(value, dict) else value)
     return values
 
 
 def _assignments(table: Mapping[str, object], prefix: str = "") -> Iterator[str]:
     """Yield `KEY=VALUE` for each entry of a `[set]` table. TOML reads `num.partitions = 3` as a nested table."""
+    if len(prefix) > _PREFIX_CHARACTERS_MAX:
+        raise ValueError(prefix)  # it would be repeated for each entry
     for key, value in table.items():
         if isinstance(value, dict):
             yield from _assignments(value, f"{prefix}{key}.")

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from brokerdemo.kafka.sasl import MECHANISMS
 from coordination.auth import sasl
-from coordination.text_files import JAVA, decode, read_bytes, read_text
+from coordination.text_files import decode, read_bytes, read_text
 
 Settings = Mapping[str, str]
 
@@ -145,7 +145,7 @@ def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
             if _is_pkcs12(content, key, place):
                 trusted = _trusted_in_pkcs12(content, settings.get("ssl.truststore.password", ""))
             else:
-                trusted = _pem(decode(content, place, legacy=JAVA))
+                trusted = _pem(decode(content, place, errors="ignore"))
         elif (place := settings.get("ssl.ca.location", "probe")) == "probe":
             context.load_default_certs()
             return
@@ -153,7 +153,7 @@ def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
             context.load_verify_locations(capath=place)
             return
         else:
-            key, trusted = "ssl.ca.location", _pem(read_text(place, legacy=JAVA))
+            key, trusted = "ssl.ca.location", _pem(read_text(place, errors="ignore"))
     if key.startswith("ssl.truststore."):
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
@@ -166,9 +166,9 @@ def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
     """Load the client's certificate and private key, if they are configured."""
     password = settings.get("ssl.key.password") or settings.get("ssl.keystore.password", "")
     if place := settings.get("ssl.certificate.location"):
-        key, pem = "ssl.certificate.location", read_text(place, legacy=JAVA)
+        key, pem = "ssl.certificate.location", read_text(place, errors="ignore")
         if own := settings.get("ssl.key.location"):
-            pem += "\n" + read_text(own, legacy=JAVA)
+            pem += "\n" + read_text(own, errors="ignore")
     elif pem := settings.get("ssl.keystore.certificate.chain", "") + settings.get("ssl.keystore.key", ""):
         key = "ssl.keystore.key"
     elif pem := settings.get("ssl.certificate.pem", "") + settings.get("ssl.key.pem", ""):
@@ -178,7 +178,7 @@ def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
         if _is_pkcs12(content, key, place):
             pem, password = _key_in_pkcs12(content, settings.get("ssl.keystore.password", ""))
         else:
-            pem = decode(content, place, legacy=JAVA)
+            pem = decode(content, place, errors="ignore")
     else:
         return
     # OpenSSL reads keys only from files. This one is readable only by its owner and is deleted right away.

@@ -15,7 +15,7 @@ from typing import Any
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.plurals import plural
-from coordination.text_files import TextFileError, append_line, parse_json, read_text
+from coordination.text_files import TextFileError, parse_json, read_text, rewrite
 
 FILE = Path("progress.ndjson")
 PASSED = "passed"
@@ -88,7 +88,8 @@ class ProgressFile:
     def add(self, exercise: str, did: str, **more: object) -> None:
         line = {"at": datetime.now().isoformat(timespec="seconds"), "exercise": exercise, "did": did, **more}
         try:
-            append_line(self._file, json.dumps(line, ensure_ascii=False))
+            self._file.touch()
+            rewrite(self._file, read_text(self._file) + json.dumps(line, ensure_ascii=False) + "\n")
         except OSError as error:
             do = "work in a folder of your own"
             raise ClusterError(Code.ENVIRONMENT, f"{self._file} cannot be written", str(error.strerror), do) from None

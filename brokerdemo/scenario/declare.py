@@ -379,6 +379,6 @@ def _identifier(text: str) -> str:
 def _source(path: Path) -> str:
     """Return the text of a file, or "" if it is unreadable: one broken file must not hide the scenarios in others."""
     try:
-        return read_text(path)
+        return read_text(path, errors="replace")
     except TextFileError:
         return ""

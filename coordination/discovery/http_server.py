@@ -29,7 +29,7 @@ from starlette.routing import Route
 
 from coordination.client.client import Client
 from coordination.discovery.discovery import BASE_PATH, ServiceDiscovery
-from coordination.discovery.instance import ServiceInstance, check_ports, encode, fields_of, from_fields
+from coordination.discovery.instance import ServiceInstance, check_json, check_ports, encode, fields_of, from_fields
 from coordination.errors import BadArgumentsError, ConnectionLossError, NoAuthError, SessionExpiredError
 from coordination.recipes.base import move_on_in_outage
 from coordination.text_files import parse_json
@@ -48,8 +48,7 @@ def shown(instance: ServiceInstance) -> dict[str, Any]:
     fields = {name: value for name, value in fields_of(instance).items() if value or name not in NO_CONTENT_FIELDS}
     try:
         text = json.dumps(fields, ensure_ascii=False).encode(errors="replace")  # replaces lone surrogates
-        finite = json.dumps(json.loads(text, parse_constant=lambda _constant: None))
-        return dict(parse_json(finite, "instance"))
+        return dict(check_json(json.loads(text, parse_constant=lambda _constant: None)))
     except (ValueError, RecursionError):  # nested too deeply
         return shown(replace(instance, payload=None))
 
@@ -142,7 +141,7 @@ class _Routes:
             if len(body) > BODY_BYTES_MAX:
                 return _error(f"an instance has at most {BODY_BYTES_MAX} bytes", 413)
         try:
-            record = parse_json(body, "the request body")
+            record = check_json(parse_json(body, "the request body"))
             if not isinstance(record, dict):
                 raise ValueError("a service instance must be a JSON object")
             instance = check_ports(from_fields(record))

@@ -13,6 +13,8 @@ from uuid import uuid4
 
 from coordination.properties import JAVA_INT_MAX, PORT_MAX
 
+JSON_DEPTH_MAX = 400  # leaves room for the recursion of whatever prints or copies a payload
+
 
 class ServiceType(Enum):
     """Determines how long a registration lasts.
@@ -157,6 +159,17 @@ def from_fields(record: dict[str, Any]) -> ServiceInstance:
         uri_spec=record.get("uriSpec"),
         enabled=record.get("enabled", True),
     )
+
+
+def check_json(value: Any) -> Any:
+    """Return a parsed JSON value. Raise ValueError if it could not be served as JSON again."""
+    level = [value]
+    for _ in range(JSON_DEPTH_MAX + 1):
+        if not (containers := [each for each in level if isinstance(each, dict | list)]):
+            json.dumps(value, allow_nan=False)
+            return value
+        level = [item for each in containers for item in (each.values() if isinstance(each, dict) else each)]
+    raise ValueError(f"JSON is nested deeper than the limit of {JSON_DEPTH_MAX} levels")
 
 
 def check_ports(instance: ServiceInstance) -> ServiceInstance:

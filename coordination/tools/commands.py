@@ -15,17 +15,12 @@ import sys
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
+from itertools import chain
 from typing import TYPE_CHECKING, Any, NoReturn, TextIO
 
 from coordination.durations import parse_ms
 from coordination.properties import JAVA_INT_MAX, PORT_MAX, parse_properties
-from coordination.text_files import (
-    TextFileError,
-    read_bytes,
-    read_lines,
-    read_settings,
-    without_bom,
-)
+from coordination.text_files import LineSplitter, TextFileError, read_bytes, read_settings, without_bom
 
 if TYPE_CHECKING:
     import ssl
@@ -196,7 +191,8 @@ def stdin_lines() -> Iterator[str]:
     """
     if not isinstance(sys.stdin, io.TextIOWrapper):  # replaced by a program that calls `run`
         return (line.rstrip("\r\n") for line in sys.stdin or ())
-    return map(os.fsdecode, read_lines(sys.stdin.buffer))
+    splitter, chunks = LineSplitter(), chain(iter(sys.stdin.buffer.read1, b""), [b""])
+    return (os.fsdecode(line) for chunk in chunks for line in splitter.feed(chunk))
 
 
 def context_of_file(path: str) -> "ssl.SSLContext | None":

@@ -65,10 +65,12 @@ def run(argv: list[str]) -> int:
 
 
 def _payload(text: str) -> object:
+    from coordination.discovery.instance import check_json
+
     try:
-        return parse_json(os.fsencode(text), "--payload")
-    except TextFileError as error:
-        raise argparse.ArgumentTypeError(error.reason) from None
+        return check_json(parse_json(os.fsencode(text), "--payload"))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(error.reason if isinstance(error, TextFileError) else str(error)) from None
 
 
 def _ttl(text: str) -> int:

@@ -202,7 +202,7 @@ def test_commands_accept_a_client_config(command: str, tmp_path: Path, cli: Cli)
     assert "ssl.cipher.suites is not supported" in ran.err
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "latin-1"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
 @pytest.mark.parametrize(
     "line", ["bootstrap.servers=one:9092,two:9093", "metadata.broker.list = one, ssl://two:9093\r\n# für später\r\n"]
 )

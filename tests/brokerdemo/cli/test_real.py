@@ -395,6 +395,8 @@ def test_produce_handles_line_endings_encodings_and_keys(cli: Cli, up: Ran, monk
     assert produce(b"d\n", "-K:", "-k", "4").err == "", "-k is the key of lines without one"
     converted = produce("5:é\r\n".encode("utf-16"), "-K:")
     assert (converted.json["records"], "--binary keeps its bytes" in converted.err) == (1, True)
+    unmarked = produce("7:x\r\n".encode("utf-16-le"), "-K:")
+    assert (unmarked.code, "without a byte order mark" in unmarked.err, "--binary" in unmarked.err) == (2, True, True)
     endless = produce(b"6:f\n" + b"x" * 1002, "-K:")
     assert (endless.code, "stdin:2: the line is longer than the limit" in endless.err) == (2, True), endless.err
     assert cli("consume typed -e -f %k=%s;").out == "1=a;2=b;3=c;=x y;=;4=d;5=é;6=f;"

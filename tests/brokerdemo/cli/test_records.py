@@ -93,7 +93,7 @@ def test_a_plan_is_read_as_editors_save_it(encoding: str) -> None:
     ("text", "says"),
     [
         ("\norders 1,2", "stdin:2: not JSON"),
-        pytest.param("[" * 100_000, "nested deeper than the limit", id="deep"),
+        pytest.param("[" * 100_000, "nested too deeply", id="deep"),
         (plan_of({**FIRST, "replicas": [1 << 31]}), "where something like"),
         ("[]", 'no list "partitions"'),
         ('{"topics": [{"topic": "orders"}], "version": 1}', 'no list "partitions"'),

@@ -27,12 +27,17 @@ def read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Read:
     return read
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_file_means_the_same_in_every_encoding(encoding: str, read: Read) -> None:
     lines = ["brokers = 3", "seed = 1", "[up]", "seed = 2", 'data = "~/Übung"', 'racks = "a, b"', 'topic = "x:1, y:2"']
     options = read("\r\n".join(lines), encoding)
     assert (options.brokers, options.seed, options.data, options.racks) == (3, 2, "/home/anna/Übung", ("a", "b"))
     assert options.topics == (TopicSpec(name="x", partitions=1), TopicSpec(name="y", partitions=2))
+
+
+def test_a_value_in_windows_1252_is_refused(read: Read) -> None:
+    with pytest.raises(ClusterError, match=r"brokerdemo\.toml:2: not valid UTF-8"):
+        read('# für Anna\ndata = "Übung"', "cp1252")
 
 
 def test_an_unknown_key_outside_the_up_table_is_a_warning(read: Read, capsys: pytest.CaptureFixture[str]) -> None:
@@ -50,6 +55,10 @@ def test_an_unknown_key_outside_the_up_table_is_a_warning(read: Read, capsys: py
         ("[name]", "'name' is a table"),
         ("racks = " + "[" * 5000, "nested too deeply"),
         ("seed = " + "9" * 5000, "too large"),
+        ("seed = 0o" + "7" * 6000, "too large"),
+        ("seed = 1\n[set" + " . 'a'.\"b\".c" * 500 + "]", ":2: a key has more than 16 parts"),
+        ("set = " + "{a.b.c.d.e.f.g.h = " * 200 + "1" + "}" * 200, "nested too deeply"),
+        (f"[set.{'a' * 1000}]\nb = 1", "too large"),
     ],
     ids=lambda value: value[:20],
 )

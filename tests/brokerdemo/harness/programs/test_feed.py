@@ -38,15 +38,17 @@ def values_of(path, key_delimiter=""):
     return [feed.record(index)[1] for index in range(len(feed.templates))], " ".join(feed.warnings)
 
 
-def test_only_lines_that_are_not_utf_8_are_converted_and_with_a_warning(tmp_path):
+def test_a_carriage_return_within_a_line_is_kept(tmp_path):
     (path := tmp_path / "orders.txt").write_bytes("Zoë\r\na\rb\n".encode())
     assert values_of(path)[0] == ["Zoë".encode(), b"a\rb"]
     assert "a carriage return within a line" in values_of(path)[1]
-    path.write_bytes("Zoë\n".encode() + "José\n".encode("latin-1"))
-    values, warning = values_of(path)
-    assert (values, "1 line (the first is line 2)" in warning) == (["Zoë".encode(), "José".encode()], True)
-    path.write_text("Zoë", encoding="utf-16")
-    assert "UTF-16" in values_of(path)[1]
+
+
+@pytest.mark.parametrize(("encoding", "error"), [("cp1252", "2: .*Windows-1252"), ("utf-16-le", "2: .*UTF-16")])
+def test_an_encoding_is_not_guessed(tmp_path, encoding, error):
+    (path := tmp_path / "orders.txt").write_text("Anna\nZoë", encoding)
+    with pytest.raises(ClusterError, match=f"orders.txt:{error}"):
+        Feed.read(path)
 
 
 @pytest.mark.parametrize(
@@ -60,10 +62,8 @@ def test_only_lines_that_are_not_utf_8_are_converted_and_with_a_warning(tmp_path
         ('{"orders": [\n  1\n]}', ['{"orders": [\n  1\n]}']),
         ('\n[{"id": "]"},\n{"id": 2}]', ['{"id": "]"}', '{"id": 2}']),
         ('{"id": 1}\n{"id":\n2}\n', ['{"id": 1}', '{"id":\n2}']),
-        ('{"id":\n{"id": 2}\n{\n', ['{"id":', '{"id": 2}', "{"]),
         ("[1, 2]\n[3]\n", ["[1, 2]", "[3]"]),
-        ("[1, 2]\n", ["[1, 2]"]),
-        ("[warning] a\n[error] b\n", ["[warning] a", "[error] b"]),
+        ("[1, 2]\n", ["1", "2"]),
     ],
 )
 def test_indented_json_is_one_record_for_each_value(tmp_path, text, expected):
@@ -80,7 +80,7 @@ def test_indented_json_is_one_record_for_each_value(tmp_path, text, expected):
         ("{id: 1,\nname: 2}\n", "", "json:1: not JSON"),
         ('const orders = [\n  {"id": 1}\n];\n', "", "json:1: not JSON"),
         ("[\n]\n", "", "has no records"),
-        ('anna:{"id": 1,\n"price": 2}\n', ":", "spans several lines"),
+        ('anna:{"id": 1,\n"price": 2}\n', ":", "json:1: .* with -K each line is a record"),
     ],
 )
 def test_json_is_never_split_into_fragments(tmp_path, text, key_delimiter, error):
@@ -92,15 +92,19 @@ def test_json_is_never_split_into_fragments(tmp_path, text, key_delimiter, error
 def test_a_line_that_is_not_json_among_json_lines_causes_a_warning(tmp_path):
     (path := tmp_path / "orders.jsonl").write_text('{"id": 1}\n// old\n{"id": {n}}\n')
     values, warning = values_of(path)
-    assert (values[1], "jsonl:2: this line is not JSON" in warning) == (b"// old", True)
+    assert (values[1], "jsonl:2: not JSON" in warning) == (b"// old", True)
 
 
-def test_an_array_on_one_line_causes_a_warning(tmp_path):
-    (path := tmp_path / "orders.json").write_text('[{"id": {n}}, 2]')
-    assert "is a JSON array on one line" in values_of(path)[1]
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("[1, 2]\n", ["[1, 2]"]), ("1,2\n[warning] a\n", ["1,2", "[warning] a"]), ("[\n  1,\n  2\n]\n", ["1", "2"])],
+)
+def test_a_file_with_another_name_has_lines_unless_it_is_valid_indented_json(tmp_path, text, expected):
+    (path := tmp_path / "orders.txt").write_text(text)
+    assert values_of(path) == ([value.encode() for value in expected], "")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("endings", ["\n \n ", "\r\n \r\n \r", "\r \r \n", "\r \n \r\n", "\r\r\n \r\r\n \n"])
 def test_every_form_of_a_text_file_gives_the_same_records(tmp_path, encoding, endings):
     lines = ['{"name": "Zoë"}', '{"id": 2}', '{"id": 3}']
