@@ -194,67 +194,9 @@ def open_server_log(
 
 
 def _file_sink(level: str, path: Path, bytes_max: int, count: int, keys: str) -> Sink:
+    from coordination.server.log_file import LogFile
+
     try:
-        return Sink(LEVELS.index(level), as_json, RotatingFile(path, bytes_max, count).write)
+        return Sink(LEVELS.index(level), as_json, LogFile(path, bytes_max, count).write)
     except OSError as error:
         raise ConfigError(f"the log file {path} cannot be opened: {error.strerror}. Check {keys}.") from None
-
-
-class RotatingFile:
-    """A log file that is rotated to `name.1`, `name.2`, ... when it reaches its size limit.
-
-    At most `count` rotated files are kept, and `name.1` is the newest. Lines that cannot be written, for example on a
-    full disk, are counted. The next successful write reports that count first.
-    """
-
-    def __init__(self, path: Path, bytes_max: int, count: int) -> None:
-        """Open the file for appending, creating it if necessary. Raises `OSError`."""
-        self._path = path
-        self._bytes_max = bytes_max
-        self._count = count
-        self._lost = 0
-        path.parent.mkdir(parents=True, exist_ok=True)
-        self._open()
-
-    def write(self, text: str) -> None:
-        """Write one line, either completely or not at all. Raises `OSError`."""
-        data = text.encode()
-        try:
-            if self._fd < 0:
-                self._open()
-            if self._size and self._size + len(data) > self._bytes_max:
-                self._rotate()
-            if self._lost:
-                notice = as_json({"level": "warning", "event": "log_lines_lost", "count": self._lost}).encode() + b"\n"
-                self._append(notice)
-                self._lost = 0
-            self._append(data)
-        except OSError:
-            self._lost += 1
-            raise
-
-    def _append(self, data: bytes) -> None:
-        written = os.write(self._fd, data)
-        if written < len(data):
-            os.ftruncate(self._fd, self._size)
-            raise OSError("the disk is full")
-        self._size += written
-
-    def _open(self) -> None:
-        self._fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
-        self._size = os.fstat(self._fd).st_size
-
-    def _rotate(self) -> None:
-        os.close(self._fd)
-        self._fd = -1
-        if self._count == 0:
-            os.unlink(self._path)
-        else:
-            for number in range(self._count - 1, 0, -1):
-                if os.path.exists(self._older(number)):
-                    os.replace(self._older(number), self._older(number + 1))
-            os.replace(self._path, self._older(1))
-        self._open()
-
-    def _older(self, number: int) -> str:
-        return f"{self._path}.{number}"

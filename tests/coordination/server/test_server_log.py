@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 
 from coordination.secret import Secret
+from coordination.server.log_file import LogFile
 from coordination.server.server_config import ConfigError, LogSettings
-from coordination.server.server_log import RotatingFile, ServerLog, open_server_log
+from coordination.server.server_log import ServerLog, open_server_log
 
 HOSTILE = 'a\tb\nc\x1b[2Jd\r\x9b"e\u2028{"event":"forged"}'
 
@@ -72,18 +73,19 @@ def test_fields_with_secret_names_are_masked() -> None:
 
 
 def test_files_rotate_by_size_and_count(tmp_path: Path) -> None:
-    file = RotatingFile(tmp_path / "log", 100, 2)
+    file = LogFile(tmp_path / "log", 100, 2)
     for number in range(10):
         file.write(f"{number:029}\n")
     assert sorted(os.listdir(tmp_path)) == ["log", "log.1", "log.2"]
     numbers = [int(line) for name in ("log.2", "log.1", "log") for line in (tmp_path / name).read_text().split()]
     assert numbers == [3, 4, 5, 6, 7, 8, 9]
     assert all((tmp_path / name).stat().st_size <= 100 for name in os.listdir(tmp_path))
+    assert not any(path.stat().st_mode & 0o007 for path in tmp_path.iterdir())
 
 
 def test_a_restart_appends_and_no_older_file_is_kept_with_count_0(tmp_path: Path) -> None:
-    RotatingFile(tmp_path / "log", 100, 0).write("a\n")
-    file = RotatingFile(tmp_path / "log", 100, 0)
+    LogFile(tmp_path / "log", 100, 0).write("a\n")
+    file = LogFile(tmp_path / "log", 100, 0)
     file.write("b\n")
     assert (tmp_path / "log").read_text() == "a\nb\n"
     file.write("c" * 98 + "\n")
@@ -102,8 +104,13 @@ def test_lines_lost_on_a_full_disk_are_counted(tmp_path: Path) -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     server_log.write("session_expired", session_id=2)
     found = lines(tmp_path / "log")
-    assert [line["event"] for line in found] == ["session_expired", "log_lines_lost", "session_expired"]
-    assert found[1]["count"] == 4
+    assert [line["event"] for line in found] == [
+        "session_expired",
+        "session_expired",
+        "log_lines_lost",
+        "session_expired",
+    ]
+    assert found[2]["count"] == 3
 
 
 def test_a_file_that_cannot_be_opened_is_named(tmp_path: Path) -> None:
