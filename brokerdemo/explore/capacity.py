@@ -2,7 +2,7 @@
 
 import os
 import resource
-from collections.abc import Iterable
+import sys
 from contextlib import suppress
 from pathlib import Path
 from statistics import mean
@@ -25,17 +25,6 @@ def cpu_seconds() -> float:
     """Return the CPU time of this process, which runs the proxy and the judge, and of the programs that have ended."""
     times = os.times()
     return times.user + times.system + times.children_user + times.children_system
-
-
-def cpu_seconds_of(pids: Iterable[int | None]) -> float:
-    """Return the CPU time of these processes. Those that have exited are left out, and so are all without /proc."""
-    ticks = 0
-    for pid in filter(None, pids):
-        with suppress(OSError):
-            after_name = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2]  # the name may contain spaces
-            user, system = after_name.split()[11:13]  # utime and stime
-            ticks += int(user) + int(system)
-    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 class Load:
@@ -86,16 +75,15 @@ def waiting_jobs(cores_per_run: float, cores: int, load_per_core: float, program
 
 
 def program_bytes() -> int:
-    """Return the peak memory of the largest process that a run has started and that has ended (Linux only)."""
-    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss << 10  # it is in KiB
+    """Return the peak memory of the largest process that a run has started and that has ended."""
+    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def free_bytes(root: Path = Path("/")) -> int:
-    """Return the available memory, within the limit of this container if there is one. Return 0 without /proc."""
-    try:
-        amounts = [int((root / "proc/meminfo").read_text().split("MemAvailable:")[1].split()[0]) << 10]
-    except (OSError, IndexError):
-        return 0
+    """Return the available memory, within the limit of this container if there is one."""
+    import psutil
+
+    amounts = [psutil.virtual_memory().available]
     for names in _CGROUP_FILES:
         with suppress(OSError, ValueError):  # the limit is `max` if there is none
             limit, usage = (int((root / "sys/fs/cgroup" / name).read_text()) for name in names)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.explore.capacity import cpu_seconds_of
+from brokerdemo.cluster.processes.host import cpu_s
 from brokerdemo.explore.execution import Execution, Subject
 from brokerdemo.explore.kafka_driver import kafka_driver, prepare_cluster, reset_cluster
 from brokerdemo.explore.run import Run
@@ -236,9 +236,8 @@ class RunnerPool:
 def _cpu_seconds(cluster: Cluster) -> float:
     """Return the CPU time of the processes that a cluster had at its last refresh."""
     status = cluster.view.status
-    return cpu_seconds_of(
-        process["pid"] for process in (status["supervisor"], status["coordination"], *status["brokers"])
-    )
+    pids = (process["pid"] for process in (status["supervisor"], status["coordination"], *status["brokers"]))
+    return sum(cpu_s(pid) or 0 for pid in pids if pid)
 
 
 def _close_all(stacks: Iterable[ExitStack]) -> None:

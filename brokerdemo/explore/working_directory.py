@@ -2,11 +2,12 @@
 
 import os
 import re
-import stat
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
+
+from brokerdemo.cluster.processes.host import files_written, group_members
 
 IDLE_PER_SCAN = 10
 """After a scan of the working directory, we wait this many times as long, so that scans take a tenth of a core."""
@@ -51,18 +52,8 @@ class FileWatcher:
 
 
 def files_open_outside(process_group: int, directory: Path) -> list[str]:
-    """Return the files outside `directory` that a process group has open for writing. This needs Linux's /proc."""
-    files = set()
-    for process in Path("/proc").glob("[0-9]*"):
-        # The process may exit, or close a descriptor, while we look at it.
-        with suppress(OSError):
-            if os.getpgid(int(process.name)) != process_group:
-                continue
-            for descriptor in (process / "fd").iterdir():
-                is_open_for_writing = descriptor.lstat().st_mode & stat.S_IWUSR  # the link has the mode of the open
-                # Sockets and pipes are writable too, but are no regular files.
-                if is_open_for_writing and descriptor.is_file():
-                    files.add(os.readlink(descriptor))
+    """Return the files outside `directory` that a process group has open for writing (Linux only)."""
+    files = {file for pid in group_members(process_group) for file in files_written(pid)}
     return sorted(
         file for file in files if not Path(file).is_relative_to(directory.resolve()) and not _NOT_STATE.search(file)
     )

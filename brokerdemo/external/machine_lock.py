@@ -8,7 +8,6 @@ however the process ends.
 import fcntl
 import hashlib
 import os
-import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -84,11 +83,8 @@ def as_owner() -> Iterator[None]:
 
 def _lineage(pid: int) -> Iterator[int]:
     """Yield a pid, those of its ancestors, and that of its group's leader, which an orphan still knows."""
-    with suppress(OSError, ValueError):  # a process has exited
-        yield os.getpgid(pid)
-        while pid > 0:
-            yield pid
-            if os.path.exists("/proc/self/stat"):
-                pid = int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1])
-            else:
-                pid = int(subprocess.run(["ps", "-o", "ppid=", "-p", str(pid)], capture_output=True).stdout)
+    import psutil
+
+    with suppress(OSError, psutil.Error):  # a process has exited
+        yield from (os.getpgid(pid), pid)
+        yield from (parent.pid for parent in psutil.Process(pid).parents())

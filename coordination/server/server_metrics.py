@@ -210,12 +210,10 @@ def _histograms(stats: ServerStats) -> Iterator[tuple[str, str, Histogram]]:
 
 
 def _open_files() -> int:
-    for directory in ("/proc/self/fd", "/dev/fd"):
-        try:
-            return len(os.listdir(directory)) - 1  # exclude the descriptor that listdir itself opens
-        except OSError:
-            continue
-    return -1
+    try:
+        return len(os.listdir("/dev/fd")) - 1  # exclude the descriptor that listdir itself opens
+    except OSError:
+        return -1
 
 
 def _tls_connections(stats: ServerStats) -> tuple[int, int]:

@@ -21,8 +21,10 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
+import psutil  # imported first, so that it still chooses Linux
 import trio  # imported first, so that it still chooses epoll
 
+psutil.PROCFS_PATH = "/./proc"  # psutil works on macOS too, so it alone gets to see /proc
 trio._core._io_epoll.select = SimpleNamespace(**vars(select))
 
 LINUX_ONLY: dict[Any, str] = {

@@ -6,17 +6,20 @@ import os
 import resource
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.errors import ClusterError, Code
 from coordination.ports import check_free
 
-_LISTEN = "0A"
+if TYPE_CHECKING:
+    import psutil
+
 _TAIL_LINES = 3
+_Answer = TypeVar("_Answer")
 
 
 def start_time(pid: int) -> int | None:
@@ -28,23 +31,65 @@ def start_time(pid: int) -> int | None:
     return None if not fields or fields[0] in "ZX" else int(fields[19])
 
 
-def is_stopped(pid: int) -> bool:
-    """Return True if a signal or a debugger has stopped the process. Always False on systems without /proc."""
-    return _stat(pid)[:1] in (["T"], ["t"])
-
-
-def cpu_s(pid: int) -> float | None:
-    """Return the CPU time that all threads of a process have used; None if it has exited or there is no /proc."""
+def rss_bytes(pid: int) -> int | None:
+    """Return the resident memory of a process, or None on systems without /proc."""
     fields = _stat(pid)
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") if fields else None
+    return int(fields[21]) * os.sysconf("SC_PAGESIZE") if fields else None
 
 
 def _stat(pid: int) -> list[str]:
-    """Return the fields of /proc/PID/stat that follow the process name, which may contain spaces and brackets."""
+    """Return the fields of /proc/PID/stat that follow the process name, which may contain spaces and brackets.
+
+    The supervisor asks this at each fork and for `status`, and importing psutil would delay it. Also, psutil's start
+    times change when the system's clock is set, so that one from a file could not identify a process.
+    """
     try:
         return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
     except OSError:
         return []
+
+
+def _ask(pid: int, question: "Callable[[psutil.Process], _Answer]") -> _Answer | None:
+    """Return what psutil knows about a process, or None if the process has exited or belongs to another user."""
+    import psutil
+
+    try:
+        return question(psutil.Process(pid))
+    except (psutil.Error, OSError):
+        return None
+
+
+def is_stopped(pid: int) -> bool:
+    """Return True if a signal or a debugger has stopped the process."""
+    return _ask(pid, lambda process: process.status()) in ("stopped", "tracing-stop")
+
+
+def is_zombie(pid: int) -> bool:
+    return _ask(pid, lambda process: process.status()) == "zombie"
+
+
+def cpu_s(pid: int) -> float | None:
+    """Return the CPU time that all threads of a process have used, or None if it has exited."""
+    times = _ask(pid, lambda process: process.cpu_times())
+    return times.user + times.system if times else None
+
+
+def files_written(pid: int) -> list[str]:
+    """Return the regular files that a process has open for writing. Only Linux tells the mode of an open file."""
+    files = _ask(pid, lambda process: process.open_files()) or ()
+    return [file.path for file in files if getattr(file, "mode", "r") != "r"]
+
+
+def group_members(group: int) -> list[int]:
+    """Return the pids in a process group."""
+    import psutil
+
+    members = []
+    for pid in psutil.pids():
+        with suppress(OSError):  # it has exited
+            if os.getpgid(pid) == group:
+                members.append(pid)
+    return members
 
 
 def open_pidfd(pid: int) -> int | None:
@@ -65,14 +110,6 @@ def left_over(cluster_json: Mapping[str, Any]) -> list[int]:
     """Return the pids of the processes listed in a cluster.json that are still running."""
     listed = [(process.get("pid"), process.get("start_time")) for process in cluster_json.get("processes", ())]
     return [pid for pid, started in listed if isinstance(pid, int) and started and start_time(pid) == started]
-
-
-def rss_bytes(pid: int) -> int | None:
-    """Return the resident memory of a process, or None on systems without /proc."""
-    try:
-        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
-    except (OSError, IndexError, ValueError):
-        return None
 
 
 def log_tail(path: Path) -> str:
@@ -150,18 +187,11 @@ def _busy(port: int, user: str) -> ClusterError:
 
 
 def owner(port: int) -> tuple[int, str] | None:
-    """Return the pid and name of the process listening on `port`; None without /proc or if another user owns it."""
-    inodes = set()
-    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
-        with suppress(OSError):
-            for row in Path(table).read_text().splitlines()[1:]:
-                fields = row.split()
-                if fields[3] == _LISTEN and int(fields[1].rpartition(":")[2], 16) == port:
-                    inodes.add(f"socket:[{fields[9]}]")
-    if not inodes:
-        return None
-    for pid in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError):
-            if any(os.readlink(f"/proc/{pid}/fd/{fd}") in inodes for fd in os.listdir(f"/proc/{pid}/fd")):
-                return int(pid), Path(f"/proc/{pid}/comm").read_text().strip()
+    """Return the pid and name of the process listening on `port`, or None if it belongs to another user."""
+    import psutil
+
+    with suppress(psutil.Error, OSError):  # macOS shows the sockets only to root
+        for socket in psutil.net_connections("tcp"):
+            if socket.pid and socket.status == psutil.CONN_LISTEN and socket.laddr and socket.laddr.port == port:
+                return socket.pid, psutil.Process(socket.pid).name()
     return None

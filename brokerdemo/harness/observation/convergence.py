@@ -24,7 +24,7 @@ class Activity(NamedTuple):
 
 
 async def observe(cluster: ClusterObserver) -> Activity:
-    """Observe the cluster for a second. On a system without /proc, the CPU use is reported as 0."""
+    """Observe the cluster for a second."""
     status = (await cluster.refresh()).status
     pids = [pid for process in (status["supervisor"], *status["brokers"]) if (pid := process["pid"])]
     before_s, began_s = {pid: cpu_s(pid) or 0 for pid in pids}, trio.current_time()

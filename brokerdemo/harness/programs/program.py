@@ -18,6 +18,7 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import security_files
+from brokerdemo.cluster.processes.host import group_members, is_zombie
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observation.observer import ClusterObserver
 from brokerdemo.harness.programs.program_output import error_lines, excerpt
@@ -214,13 +215,8 @@ def _is_alive(group: int) -> bool:
         os.killpg(group, 0)
     except (ProcessLookupError, PermissionError):  # macOS raises the second for a group of zombies
         return False
-    processes = list(Path("/proc").glob("[0-9]*"))
-    for process in processes:
-        with suppress(OSError):
-            state, _parent, its_group = (process / "stat").read_bytes().rpartition(b")")[2].split()[:3]
-            if int(its_group) == group and state != b"Z":
-                return True
-    return not processes
+    members = group_members(group)
+    return not members or not all(map(is_zombie, members))  # a member that we cannot see may be alive
 
 
 def parse_command(line: str) -> list[str]:
