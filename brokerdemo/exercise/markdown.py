@@ -1,70 +1,55 @@
-"""Renders the subset of Markdown that exercises use (paragraphs, lists, code, emphasis) as text or as HTML.
+"""Renders the subset of Markdown that exercises use (paragraphs, lists, code, emphasis) as text or as HTML."""
 
-It is deliberately stricter than CommonMark about emphasis, because questions contain arithmetic such as `2*3*4`.
-"""
-
-import html
+import functools
 import re
 import textwrap
 from collections.abc import Iterator
-from dataclasses import dataclass
-from typing import Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
-_FENCE = re.compile(r" {0,3}(```|~~~)")
-_MARKER = re.compile(r" {0,3}([-*+]|\d+[.)]|[a-z]\.)\s+")
-_INTERRUPTS = re.compile(r"[-*+]|1[.)]")
-"""The list markers that can interrupt a paragraph. Other markers, such as `8.`, are read as the end of a sentence."""
-_INLINE = re.compile(r"`([^`]+)`|(?<![\w*)])(\*\*?)(?=[^\s*])([^*]*[^\s*])\2(?![\w*(])")
+if TYPE_CHECKING:
+    from markdown_it import MarkdownIt
+    from markdown_it.rules_inline import StateInline
+
+_NOT_EMPHASIS = re.compile(r"_+|(?<=[\w)])\*+(?=[\w(])")
+"""Matches what CommonMark would take for emphasis in `__consumer_offsets__` or `2*3*4`."""
 
 
-@dataclass
-class Block:
-    """A paragraph, a list item with its `marker`, or a code block."""
+class Block(NamedTuple):
+    """A paragraph, a list item with its `marker`, or a code block. `lines` are its lines in the source, from 0."""
 
     kind: Literal["paragraph", "item", "code"]
     text: str
+    lines: range
     marker: str = ""
-    indent: int = 0
 
 
-def lines_of(markdown: str) -> Iterator[tuple[str, bool]]:
-    """Yield each line, and whether it is inside a code fence. The fences themselves become empty lines."""
-    fence = ""
-    for line in markdown.expandtabs(4).split("\n"):
-        if (match := _FENCE.match(line)) and fence in ("", match[1]):
-            fence = "" if fence else match[1]
-            yield "", False
-        else:
-            yield line.rstrip(), bool(fence)
+@functools.cache
+def _parser() -> "MarkdownIt":
+    from markdown_it import MarkdownIt  # this takes 40 ms
+
+    parser = MarkdownIt("zero").enable(["list", "code", "fence", "backticks", "emphasis"])
+    parser.inline.ruler.before("emphasis", "not_emphasis", _keep_as_text)
+    return parser
 
 
-def blocks(markdown: str) -> list[Block]:
-    result: list[Block] = []
-    blank_lines = 1
-    for line, is_fenced in lines_of(markdown):
-        last = result[-1] if result else Block("paragraph", "")
-        marker = _MARKER.match(line)
-        if not line:
-            blank_lines += 1
-            continue
-        if is_fenced or (line.startswith("    ") and (blank_lines or last.kind == "code")):
-            code = line if is_fenced else line[4:]
-            if last.kind == "code":
-                last.text += "\n" * (blank_lines + 1) + code
-            else:
-                result.append(Block("code", code))
-        elif marker and (blank_lines or last.kind != "paragraph" or _INTERRUPTS.fullmatch(marker[1])):
-            indent = len(line) - len(line.lstrip())
-            if last.kind == "item" and not blank_lines and indent > last.indent and marker[1].endswith("."):
-                last.text += " " + line.strip()  # a continuation line that only looks like a marker, such as "8."
-            else:
-                result.append(Block("item", line[marker.end() :], marker[1], indent))
-        elif blank_lines or last.kind == "code":
-            result.append(Block("paragraph", line.strip()))
-        else:
-            last.text += " " + line.strip()
-        blank_lines = 0
-    return result
+def _keep_as_text(state: "StateInline", _silent: bool) -> bool:
+    if match := _NOT_EMPHASIS.match(state.src, state.pos):
+        state.pending += match[0]
+        state.pos = match.end()
+    return match is not None
+
+
+def blocks(markdown: str) -> Iterator[Block]:
+    marker = ""
+    for token in _parser().parse(markdown):
+        lines = range(*token.map or (0, 0))
+        if token.type == "list_item_open":
+            marker = token.info + token.markup
+        elif token.type in ("fence", "code_block"):
+            yield Block("code", token.content.strip("\n"), lines)
+        elif token.type == "inline":
+            yield Block("item" if marker else "paragraph", " ".join(token.content.split()), lines, marker)
+            marker = ""
 
 
 def wrapped(markdown: str, width: int) -> Iterator[str]:
@@ -78,31 +63,20 @@ def wrapped(markdown: str, width: int) -> Iterator[str]:
             yield from textwrap.indent(block.text, "    ").split("\n")
         else:
             marker = block.marker and f"{block.marker} "
-            text = marker + _without_emphasis(" ".join(block.text.split()))
+            text = marker + _without_emphasis(block.text)
             yield from textwrap.wrap(text, width, subsequent_indent=" " * len(marker), break_on_hyphens=False)
 
 
 def _without_emphasis(text: str) -> str:
     """Remove the stars around emphasised words. Code spans keep their backticks."""
-    return _INLINE.sub(lambda match: match[0] if match[1] else match[3], text)
+    tokens = _parser().parseInline(text)[0].children or ()
+    return "".join(f"`{token.content}`" if token.type == "code_inline" else token.content for token in tokens)
 
 
-def to_html(text: list[Block]) -> str:
-    return "\n".join(
-        f"<pre>{html.escape(block.text)}</pre>"
-        if block.kind == "code"
-        else f"<p>{inline_html(f'{block.marker} {block.text}'.lstrip())}</p>"
-        for block in text
-    )
+def to_html(markdown: str) -> str:
+    return str(_parser().render(markdown))
 
 
 def inline_html(text: str) -> str:
     """Convert one line of Markdown, with code spans and emphasis, to HTML."""
-
-    def element(match: re.Match[str]) -> str:
-        if match[1]:
-            return f"<code>{match[1]}</code>"
-        tag = "em" if match[2] == "*" else "strong"
-        return f"<{tag}>{_INLINE.sub(element, match[3])}</{tag}>"
-
-    return _INLINE.sub(element, html.escape(text, quote=False))
+    return str(_parser().renderInline(text))

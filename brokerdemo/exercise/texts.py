@@ -6,6 +6,7 @@ of answers, with `- [x]` before the right one. A verdict is `- name: sentence`; 
 
 import re
 import string
+from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import cached_property
@@ -13,12 +14,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.exercise.markdown import Block, blocks, inline_html, lines_of, to_html
+from brokerdemo.exercise.markdown import Block, blocks, inline_html, to_html
 from brokerdemo.exercise.markdown import wrapped as wrapped
 from coordination.text_files import TextFileError, read_text
 
 LETTERS = string.ascii_lowercase
 _CHOICE = re.compile(r"\[\s*([xX]?)\s*\]\s*(.*)")
+_SECTION_HEADING = re.compile(r"##(?!#)\s*(.*?)[\s:#]*")
 _TEXT_BYTES_MAX = 1 << 20
 
 
@@ -83,15 +85,19 @@ class Exercise:
         return ClusterError(Code.USAGE, f"{self.directory / file}: {reason}", why, "")
 
     @cached_property
+    def _source(self) -> str:
+        return read(self.directory / "exercise.md")
+
+    @cached_property
     def _sections(self) -> dict[str, str]:
-        """The text of each section, keyed by its heading in lower case. The title is under the key ''."""
-        sections, heading = {"": ""}, ""
-        for line, is_fenced in lines_of(read(self.directory / "exercise.md")):
-            if not is_fenced and (match := re.fullmatch(r"##(?!#)\s*(.*?)[\s:#]*", line)):
+        """The text of each section, keyed by its heading in lower case."""
+        code = {number for block in blocks(self._source) if block.kind == "code" for number in block.lines}
+        sections, heading = defaultdict[str, str](str), ""
+        for number, line in enumerate(self._source.split("\n")):
+            if number not in code and (match := _SECTION_HEADING.fullmatch(line)):
                 heading = match[1].lower()
-                sections.setdefault(heading, "")
             else:
-                sections[heading] += f"    {line}\n" if is_fenced else f"{line}\n"
+                sections[heading] += f"{line}\n"
         return sections
 
     def text(self, section: str) -> str:
@@ -100,19 +106,20 @@ class Exercise:
 
     @property
     def title(self) -> str:
-        return self.text("").partition("\n")[0].strip("# ") or self.name
+        first_line = self._source.lstrip("\n").partition("\n")[0]
+        return self.name if _SECTION_HEADING.fullmatch(first_line) else first_line.strip("# ") or self.name
 
     @property
     def question(self) -> str:
         """The text of the question, without the list of possible answers."""
-        first_choice = r"^ {0,3}(?:[-*+]|\w+[.)])\s+\[\s*[xX]?\s*\]"
-        return re.split(first_choice, self.text("Question"), maxsplit=1, flags=re.MULTILINE)[0].strip("\n")
+        first_choice = next((item.lines.start for item in self._items("Question") if _CHOICE.match(item.text)), None)
+        return "\n".join(self.text("Question").split("\n")[:first_choice]).strip("\n")
 
     @property
     def choices(self) -> list[Choice]:
         """The possible answers to the question. Raises `ClusterError` unless one is marked as right."""
         matches = (_CHOICE.fullmatch(item.text) for item in self._items("Question"))
-        choices = [Choice(" ".join(match[2].split()), bool(match[1])) for match in matches if match]
+        choices = [Choice(match[2], bool(match[1])) for match in matches if match]
         if not any(choice.is_right for choice in choices):
             raise self.error("the section '## Question' needs a list of answers, with '- [x]' before the right one")
         if len(choices) > len(LETTERS):
@@ -133,7 +140,7 @@ class Exercise:
     def verdict(self, name: str, /, **values: object) -> str:
         """Return the sentence of a verdict with `values` filled in. Raise `ClusterError` if the exercise lacks it."""
         items = (item.text.partition(":") for item in self._items("Verdicts"))
-        sentences = COMMON | {key.strip("`* "): " ".join(text.split()) for key, _, text in items}
+        sentences = COMMON | {key.strip("`* "): text.strip() for key, _, text in items}
         if name not in sentences:
             raise self.error(f"the section '## Verdicts' has no line '- {name}: ...'")
         try:
@@ -196,7 +203,8 @@ _PAGE = """<!doctype html>
 <title>Predict first</title>
 <style>
 body {{ font: 12pt/1.4 system-ui, sans-serif; margin: 0 auto; max-width: 45em; }}
-li {{ list-style: lower-alpha; margin: .3em 0; padding-left: .3em; }}
+li {{ margin: .3em 0; padding-left: .3em; }}
+.choices {{ list-style: lower-alpha; }}
 li::marker {{ font-weight: bold; }}
 code {{ font-size: .95em; }}
 @media screen {{
@@ -219,7 +227,7 @@ code {{ font-size: .95em; }}
 _SECTION = """<section>
 <h2>{number}. {title}</h2>
 {question}
-<ol>{choices}</ol>
+<ol class="choices">{choices}</ol>
 <p class="why">Because</p>
 <details><summary>Answer</summary><p>{answer}</p></details>
 </section>"""
@@ -235,7 +243,7 @@ def _section(exercise: Exercise) -> str:
     return _SECTION.format(
         number=exercise.number,
         title=inline_html(exercise.title),
-        question=to_html(blocks(exercise.question)),
+        question=to_html(exercise.question),
         choices="".join(f"<li>{inline_html(choice.text)}</li>" for choice in choices),
         answer=inline_html("; ".join(right)),
     )

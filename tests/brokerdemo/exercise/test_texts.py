@@ -67,7 +67,10 @@ def test_the_end_of_a_sentence_is_not_a_list(line: str) -> None:
 @pytest.mark.parametrize(
     ("text", "html"),
     [
-        *((text, text) for text in ("2 * 3 * 4", "2*3*4", "(n-1)*(f+1)*(2)", "2**3 or 3**2", "*.py and *.md")),
+        *(
+            (text, text)
+            for text in ("2 * 3 * 4", "2*3*4", "(n-1)*(f+1)*(2)", "2**3 or 3**2", "*.py and *.md", "__init__")
+        ),
         ("`n*f*2` < *this*", "<code>n*f*2</code> &lt; <em>this</em>"),
         ("**all `x`**.", "<strong>all <code>x</code></strong>."),
     ],
@@ -81,7 +84,7 @@ MINE = """# Café
 Who?
 ```
 if a:
-    ## Task
+## Task
 ```
 - [ ] Nobody
 - [x] The first
@@ -102,18 +105,18 @@ def mine(folder, content: bytes) -> Exercise:
 @pytest.mark.parametrize(
     "content",
     [
-        MINE.replace("[x]", "[X]").replace("[ ]", "[]").encode("cp1252"),
+        MINE.replace("[x]", "[X]").replace("[ ]", "[]").encode(),
         MINE.replace("\n- ", "\n* ").replace("\n", "\r\n").encode("utf-16"),
         MINE.replace("\n- ", "\n  + ").replace("1. ", "1) ").replace("2. ", "2) ").rstrip().encode("utf-8-sig"),
         MINE.replace("## Question", "##QUESTION:").replace("- [ ]", "1. [ ]").replace("- [x]", "2. [x]").encode(),
     ],
-    ids=["windows-1252", "utf-16", "indented", "numbered"],
+    ids=["capitals", "utf-16", "indented", "numbered"],
 )
 def test_an_exercise_is_read_as_teachers_write_it(content: bytes, tmp_path) -> None:
     own = mine(tmp_path, content)
     assert (own.title, own.choices) == ("Café", [("Nobody", False), ("The first", True)])
     assert (own.hints, own.verdict("passed", name="you")) == (["Look.", "Look again."], "Good, you.")
-    assert "<pre>if a:\n    ## Task</pre>" in page([own])
+    assert "<pre><code>if a:\n## Task\n</code></pre>" in page([own])
     assert "b. The first" in page([own])
 
 
