@@ -114,12 +114,17 @@ def _is_ignored(scope: str, name: str, text: str) -> bool:
     if name == REPLICA_SELECTOR.name:
         return not text  # it applies only to the whole cluster, but a broker's empty value asks for nothing
     # Each image has variables of its own, and Kafka ignores the settings that it does not know.
-    return is_variable(name) and not _is_misspelled(name)
+    if not is_variable(name):
+        return False
+    meant = _misspelled(name)
+    # An image's own variable may be named after a setting that is ignored too, as Debezium's NODE_ID is.
+    rule = None if name.startswith("KAFKA_") else classify(meant, text)
+    return not meant or (rule is not None and not rule.refusal)
 
 
 @functools.lru_cache(maxsize=SETTINGS_MAX)  # this takes a millisecond, and a start selects its settings several times
-def _is_misspelled(name: str) -> bool:
-    return bool(SETTINGS.misspelled(name))
+def _misspelled(name: str) -> str:
+    return SETTINGS.misspelled(name)
 
 
 def _remark(name: str, text: str) -> str:

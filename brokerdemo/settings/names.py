@@ -17,8 +17,8 @@ def dotted(name: str) -> str:
 
 
 def is_variable(name: str) -> bool:
-    """Return True for the name of a container's variable, such as `KAFKA_HEAP_OPTS` or `POD_IP`."""
-    return re.fullmatch(rf"KAFKA_{NAME}|[A-Z][A-Z\d]*_[A-Z\d_]+", name) is not None
+    """Return True for the name of a container's variable, such as `KAFKA_HEAP_OPTS` or `TZ`."""
+    return re.fullmatch(rf"KAFKA_{NAME}|_?[A-Z][A-Z\d_]+", name) is not None
 
 
 def reference_to(variable: str) -> str:

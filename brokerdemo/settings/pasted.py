@@ -28,15 +28,17 @@ CHARACTERS_MAX = 200_000
 _SHELL_PREFIX = r"(?:(?:export|-e)\s+)?"
 _LEADING_NAME = re.compile(rf"""(?:-\s+)?{_SHELL_PREFIX}["']?({NAME})["']?(?=\s*[=:]|\s*$)""")
 """Finds the name at the start of a line in any format."""
-_YAML_ENTRY = re.compile(rf"""-\s|<<:|["'\[{{]|{NAME}\s*:(\s|$)""")
-"""Matches the start of a list item, a merge, a quoted text, a collection in brackets, or `name: value`."""
-_KEY_WITHOUT_VALUE = re.compile(rf"""["']?({NAME})["']?:(\s+&\S+)?(\s+[|>][-+]?)?""")
-"""Matches `name:`, also with an anchor or with the indicator of a block."""
+_YAML_ENTRY = re.compile(rf"""[-?]\s|<<:|["'\[{{]|{NAME}\s*:(\s|$)""")
+"""Matches the start of a list item, a key, a merge, a quoted text, a collection in brackets, or `name: value`."""
+_DECORATION = re.compile(r"(?:(?:---|\.\.\.|%YAML.*|```.*|&\S+|!!\w+)(?:\s+|$))*")
+"""Matches the delimiters of YAML and Markdown, and YAML's anchors and tags. They do not change the settings."""
+_KEY_OF_COLLECTION = re.compile(rf"""["']?({NAME}|<<)["']?\s*:(?:\s+(?:&|!!)\S+)*(?:\s+[|>][-+]?$|\s*(?=[\[{{]|$))""")
+"""Matches `name:` and its anchor, if the value follows in brackets or on the next lines."""
 _HEADING = re.compile(r"env|config|properties|^data$|^x-", re.IGNORECASE)
 """Finds the keys under which files keep their settings, such as `environment` and `configurationOverrides`."""
 _YAML_BLOCK = re.compile(r"\[|\{(?![{%])|-\s+(name|value):\s|\S+\s+[|>][-+\d]*$")
 """Matches the start of a collection in brackets, of a variable in Kubernetes, or of a block of text."""
-_QUOTED_OR_COMMENT = re.compile(r"""(?:^|(?<=[=\s]))("[^"]*"|'[^']*')|\s#.*""")
+_QUOTED_OR_COMMENT = re.compile(r"""(?:^|(?<=[=\s:,\[{]))("[^"]*"|'[^']*')|\s#.*""")
 """Finds a comment, or a quoted value, in which `#` begins no comment."""
 
 
@@ -68,7 +70,7 @@ def without_comments(text: str) -> str:
     """Remove the comments, and end the lines with LF. Raise a usage error if the text is too long."""
     _check_limit(len(text), CHARACTERS_MAX, "characters")
     lines = re.split(r"\r\n|[\r\n]", text.removeprefix("\ufeff"))
-    kept = (line for line in lines if not line.lstrip().startswith(("#", "!")))
+    kept = (line for line in lines if not re.match(r"\s*(#|!(?!!(map|seq|str)\b))", line))
     return "\n".join(_QUOTED_OR_COMMENT.sub(lambda match: match[1] or "", line) for line in kept)
 
 
@@ -97,6 +99,10 @@ def _is_known(name: str) -> bool:
     return name.startswith("KAFKA_") or name in SETTINGS or f"{name}.ms" in SETTINGS or is_unsupported(name)
 
 
+def _is_heading(name: str) -> bool:
+    return bool(_HEADING.search(name)) and not _is_known(name) and not is_variable(name)
+
+
 # --- from lines to entries
 
 
@@ -110,18 +116,20 @@ class _Entry:
     """The indentation and the text of each further line."""
 
     def __post_init__(self) -> None:
-        key = _KEY_WITHOUT_VALUE.fullmatch(self.first)
+        key = _KEY_OF_COLLECTION.match(self.first)
+        value = self.first[key.end() :] if key else self.first
+        self.awaits_value = not value
+        self.open_brackets = _open_brackets(value) if value.startswith(("[", "{")) else 0
         self.is_yaml = bool(_YAML_ENTRY.match(self.first))
         # A section, such as `services:` or `environment:`, has further keys in place of a value.
-        self.is_section = key is not None and not _is_known(key[1]) and not is_variable(key[1])
-        self.is_heading = self.is_section and key is not None and bool(_HEADING.search(key[1]))
+        self.is_section = key is not None and not value and not _is_known(key[1]) and not is_variable(key[1])
         self.is_block = self.is_yaml and (self.is_section or bool(_YAML_BLOCK.match(self.first)))
         name = _LEADING_NAME.match(self.first)
         self.is_secret = name is not None and is_secret(name[1], self.first)
 
     def is_continued_by(self, line: str, indent: int) -> bool:
         """Return True if the next line belongs to this entry. Only a block can contain a line with a known name."""
-        if self.first[0] in "[{" and line[0] in "]}":
+        if self.open_brackets > 0 or (self.first.startswith("? ") and line.startswith(": ")):
             return True
         if self.is_block and indent > self.indent:
             # If the first line has lost its indentation, only the second shows where the block ends.
@@ -129,6 +137,9 @@ class _Entry:
             if not is_next_item and (not self.rest or indent >= self.rest[0][0]):
                 return True
         name = _LEADING_NAME.match(line)
+        is_setting = name is not None and (_is_known(name[1]) or (is_variable(name[1]) and name.end() < len(line)))
+        if self.awaits_value and not is_setting and (indent > self.indent or line.startswith("- ")):
+            return True
         if _YAML_ENTRY.match(line) or (name and _is_known(name[1])):
             return False
         if self.is_secret:
@@ -138,10 +149,21 @@ class _Entry:
             return indent > self.indent
         return (self.rest[-1][1] if self.rest else self.first).endswith("\\")
 
+    def add(self, line: str, indent: int) -> None:
+        self.rest.append((indent, line))
+        if self.open_brackets:
+            self.open_brackets += _open_brackets(line)
+
     def text(self) -> str:
         """Return the entry as a document of its own."""
         margin = min((indent for indent, _ in self.rest), default=0)
-        return "\n".join([self.first, *(" " * (2 + indent - margin) + line for indent, line in self.rest)])
+        inset = 0 if self.first.startswith("? ") else 2
+        return "\n".join([self.first, *(" " * (inset + indent - margin) + line for indent, line in self.rest)])
+
+
+def _open_brackets(line: str) -> int:
+    bare = _QUOTED_OR_COMMENT.sub("", line)
+    return bare.count("[") + bare.count("{") - bare.count("]") - bare.count("}")
 
 
 def _split_entries(text: str) -> list[_Entry]:
@@ -149,12 +171,19 @@ def _split_entries(text: str) -> list[_Entry]:
     entries: list[_Entry] = []
     for written in text.split("\n"):
         line, indent = written.strip(), len(written) - len(written.lstrip())
-        if line in ("", "---") or line.startswith("```"):
+        bare = _DECORATION.sub("", line, count=1)
+        if not bare:
             continue
-        if entries and entries[-1].is_continued_by(line, indent):
-            entries[-1].rest.append((indent, line))
-        elif not (entry := _Entry(line, indent)).is_heading:
-            entries.append(entry)
+        if entries and entries[-1].is_continued_by(bare, indent):
+            entries[-1].add(line, indent)
+            continue
+        key = _KEY_OF_COLLECTION.match(bare)
+        # The keys beside a merge override those in it. So only one that precedes them can be read line by line.
+        is_leading_merge = key is not None and key[1] == "<<" and (not entries or entries[-1].indent < indent)
+        if key and (_is_heading(key[1]) or is_leading_merge):
+            bare = bare[key.end() :]
+        if bare:
+            entries.append(_Entry(bare, indent))
             check_count(len(entries))
     return entries
 
@@ -175,7 +204,7 @@ def _read_entry(entry: _Entry) -> Iterator[tuple[str, str]]:
 def _read_yaml(entry: _Entry) -> Iterator[tuple[str, str]]:
     from brokerdemo.settings.yaml_entry import parse_yaml_entry  # importing the parser takes 20 ms
 
-    items = parse_yaml_entry(entry.text())
+    items = parse_yaml_entry(entry.text(), _is_heading)
     if items is None and entry.rest:
         raise _UnreadableError(entry.first, ", nor valid YAML")
     if items is None:

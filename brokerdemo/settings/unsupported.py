@@ -47,7 +47,7 @@ _SECURITY = (
     Unsupported("delegation.token.*", "delegation tokens are not supported"),
     Unsupported("connections.max.reauth.ms", "re-authentication is not supported"),
     Unsupported("sasl.enabled.mechanisms sasl.jaas.config client.users client.passwords", _OWN_SECURITY, _SASL),
-    Unsupported("opts extra_args", _OWN_SECURITY, _SASL, when=r"java\.security\.auth"),
+    Unsupported("opts extra_args *java_*opt*", _OWN_SECURITY, _SASL, when=r"java\.security\.auth"),
     Unsupported("ssl.key.* ssl.keystore.* tls.type certificate.password", _OWN_SECURITY, _TLS),
     *(
         Unsupported("listeners advertised.listeners", _OWN_SECURITY, option, when=rf"[=,\s'\"]{protocol}://")
@@ -181,15 +181,18 @@ _IGNORED = (
         socket.listen.backlog.size telemetry.max.bytes transaction.state.log.load.buffer.size
     """),
 )
-# The scripts of an image read these, or Confluent's server does. A name with `_` has no prefix `KAFKA_`. Do not add
-# more: an unknown variable is ignored anyway. These remain because they are also accepted in lower case.
+# The scripts of an image read these, or Confluent's server does. A name with `_` has no prefix `KAFKA_`. An unknown
+# variable is ignored anyway, so add one only if it is mistaken for a near miss or for security.
 _OF_IMAGES = Unsupported("""
-    *.opts opts client.listener.name cluster.id create.topics.separator enable.kraft jmx.* kraft.* log4j.*
-    tools.log4j.* confluent.*.replicas confluent.*.replication.factor confluent.balancer.* confluent.metrics.*
-    confluent.reporters.* confluent.schema.registry.url confluent.support.* confluent.telemetry.*
-    *_command allow_plaintext_listener bitnami_debug cluster_id confluent_metrics_* confluent_support_* extra_args
-    jmx_port tz
+    *.opts opts client.listener.name cluster.id create.topics.separator enable.kraft kraft.* log4j.* tools.log4j.*
+    confluent.*.replicas confluent.*.replication.factor confluent.balancer.* confluent.schema.registry.url
+    *_command *java_*opt* allow_plaintext_listener bitnami_debug cluster_id extra_args log_level tz
 """)
+_OF_MONITORING = Unsupported("""
+    jmx* otel_* dd_* new_relic_* elastic_apm_* confluent.license confluent.reporters.* confluent.telemetry.*
+    confluent[._]metrics[._]* confluent[._]support[._]*
+""")
+"""Settings of monitoring agents and vendors. Their credentials and their TLS do not concern Kafka's clients."""
 
 
 def classify(name: str, text: str) -> Unsupported | None:
@@ -202,6 +205,8 @@ def classify(name: str, text: str) -> Unsupported | None:
         is_named = _compiled(rule.names).match(general) is not None
         return is_named and re.search(rule.when, f"{full_name}={text}", re.IGNORECASE) is not None
 
+    if applies(_OF_MONITORING):
+        return _OF_MONITORING
     if refused := next(filter(applies, (*_SECURITY, *_MISSING_FEATURES)), None):
         is_off = not text or f"{general}={text.lower()}" in _TURNED_OFF.split()
         return Unsupported(general) if is_off else refused

@@ -5,7 +5,7 @@ Only the syntax tree is built. Every value therefore stays the text that was wri
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import yaml
@@ -23,11 +23,11 @@ class _NotSettingsError(Exception):
     """The YAML has a structure that is not used for settings."""
 
 
-def parse_yaml_entry(text: str) -> list[Item] | None:
+def parse_yaml_entry(text: str, is_heading: Callable[[str], bool]) -> list[Item] | None:
     """Return the settings in a mapping, a list of `KEY=VALUE` or a Kubernetes `env` list. Otherwise return None."""
     try:
         _check_size(text)
-        return list(_items(yaml.compose(text, yaml.BaseLoader)))
+        return list(_items(yaml.compose(text, yaml.BaseLoader), is_heading))
     except (yaml.YAMLError, _NotSettingsError, ValueError, OverflowError):  # the last two for escapes beyond Unicode
         return None
 
@@ -44,7 +44,7 @@ def _check_size(text: str) -> None:
             raise _NotSettingsError
 
 
-def _items(node: Any) -> Iterator[Item]:
+def _items(node: Any, is_heading: Callable[[str], bool]) -> Iterator[Item]:
     if isinstance(node, yaml.ScalarNode):
         yield _text(node)
     elif isinstance(node, yaml.SequenceNode):
@@ -52,9 +52,10 @@ def _items(node: Any) -> Iterator[Item]:
             if isinstance(child, yaml.MappingNode) and "name" in _fields(child):
                 yield _kubernetes_variable(_fields(child))
             else:
-                yield from _items(child)
+                yield from _items(child, is_heading)
     else:
-        yield from (_setting(name, value) for name, value in _fields(node).items())
+        for name, value in _fields(node).items():
+            yield from _items(value, is_heading) if is_heading(name) else [_setting(name, value)]
 
 
 def _fields(mapping: yaml.MappingNode) -> dict[str, yaml.Node]:

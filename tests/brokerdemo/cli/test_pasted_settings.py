@@ -5,6 +5,7 @@ import sys
 from contextlib import suppress
 
 import pytest
+import yaml
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -57,6 +58,12 @@ FURTHER_FORMS = {
     "other separators of Java": "node.id:1\nnum.partitions 3",
     "shell": "export KAFKA_NODE_ID=1\n-e KAFKA_NUM_PARTITIONS=3 \\",
     "lone CR": "# Kafka\rKAFKA_NODE_ID: 1\rKAFKA_NUM_PARTITIONS: 3\r",
+    "anchor and tag on their own lines": "env:\n  &kafka\n  !!map\n  &key KAFKA_NUM_PARTITIONS: &three 3\n...",
+    "brackets after a heading": 'env: &a [KAFKA_NODE_ID=1,\n"KAFKA_OPTS=]",\nKAFKA_NUM_PARTITIONS=3]\nTZ: UTC',
+    "hash in compact JSON": '{"KAFKA_OPTS":"a #b","num.partitions":3}',
+    "merge that defines its anchor": "environment:\n  <<: &a\n    KAFKA_NUM_PARTITIONS: 1\n  KAFKA_NUM_PARTITIONS: 3",
+    "explicit key": "? KAFKA_NUM_PARTITIONS\n: 3",
+    "values on the next line": 'KAFKA_NUM_PARTITIONS:\n  "3"\nKAFKA_OPTS:\n  TEXT',
     "Markdown": "```yaml\nnum.partitions: 3\n```",
     "byte order mark": "\ufeff# Kafka\nnum.partitions=3",
 }
@@ -75,6 +82,20 @@ def test_a_yaml_value_stays_text(value: str) -> None:
 
 def test_a_yaml_list_is_a_list_with_commas() -> None:
     assert parse_assignments("log.cleanup.policy: [compact, delete]") == {"log.cleanup.policy": "compact,delete"}
+
+
+@pytest.mark.parametrize("flow", [True, False, None])
+@pytest.mark.parametrize("style", [{}, {"canonical": True}, {"width": 20}, *({"default_style": s} for s in "\"'>")])
+def test_a_mapping_is_read_in_every_style_of_yaml(flow: bool | None, style: dict) -> None:
+    mapping = {"KAFKA_OPTS": "-Da=[b] -Dc=it's -Dd", "log.cleanup.policy": ["compact", "delete"], "node.id": 1}
+    expected = mapping | {"log.cleanup.policy": "compact,delete", "node.id": "1"}
+    for document in (mapping, {"environment": mapping}):
+        assert parse_assignments(yaml.dump(document, default_flow_style=flow, **style)) == expected
+
+
+def test_a_merge_does_not_override_the_keys_before_it() -> None:
+    with pytest.raises(ClusterError, match="<<"):
+        parse_assignments("num.partitions: 3\n<<: {num.partitions: 1}")
 
 
 def test_an_alias_is_not_expanded() -> None:
@@ -168,8 +189,25 @@ def test_an_unknown_variable_is_ignored_with_a_warning(name: str, cli: Cli) -> N
 
 
 @pytest.mark.parametrize(
+    "text",
+    ["HOST_NAME=a", "LOG_DIR=/a", "LOG_LEVEL=INFO", "LANG=C", "JMXSSL=false", "_JAVA_OPTIONS=-Djava.security.egd=a"],
+)
+def test_a_variable_of_an_image_is_ignored(text: str) -> None:
+    assert select(CLUSTER, parse_assignments(text)).config == {}
+
+
+@pytest.mark.parametrize("text", ["DD_API_KEY=hunter2", "OTEL_EXPORTER_OTLP_HEADERS=Authorization=Basic hunter2"])
+def test_the_credentials_of_a_monitoring_agent_are_ignored_and_hidden(text: str, cli: Cli) -> None:
+    ran = cli(["up", "--print-config", "--set", text])
+    assert (ran.code, "hunter2" in ran.out + ran.err) == (Code.OK, False)
+
+
+@pytest.mark.parametrize(
     ("text", "says"),
     [
+        ("MIN_INSYNC_REPLICAS=2", "did you mean min.insync.replicas?"),
+        ("KAKFA_GROUP_MAX_SIZE=2", "did you mean group.max.size"),
+        ("JAVA_TOOL_OPTIONS=-Djava.security.auth.login.config=a", "up --sasl"),
         ("KAFKA_AUTO_CREATE_TOPICS=false", "did you mean auto.create.topics.enable?"),
         ("KAFKA_MIN_IN_SYNC_REPLICAS=1", "did you mean min.insync.replicas?"),
         ("KAKFA_NUM_PARTITIONS=3", "did you mean num.partitions?"),
