@@ -166,5 +166,9 @@ def main(argv: list[str] | None = None) -> int:
     if words and words[0] in COMMANDS:
         return run_tool(words[0], _with_directories(words[1:]) if words[0] == "doctor" else words[1:])
     options = build_parser().parse_args(words)
-    code: int = options.run(options)
+    try:
+        code: int = options.run(options)
+    except UnicodeEncodeError as error:
+        print(f"Cannot use the settings: a path or a name is not {error.encoding}. Set PYTHONUTF8=1.", file=sys.stderr)
+        return Exit.USAGE
     return code

@@ -124,6 +124,7 @@ class LineSplitter:
         import webencodings
 
         self._line_bytes_max = line_bytes_max
+        self._too_long = f"the line is longer than the limit of {line_bytes_max:,} bytes"
         self._binary = binary
         self._decoder = webencodings.IncrementalDecoder("utf-8", _KEEP_BYTES)
         self._unfinished = bytearray()
@@ -143,10 +144,16 @@ class LineSplitter:
             self._unfinished.clear()
         self._unfinished += rest
         for line in lines:
-            yield self._checked(line)
+            if not self._binary:
+                line = line.removesuffix(b"\r").removeprefix(codecs.BOM_UTF8)
+                if 0 in line:
+                    raise self._error(_HAS_NUL)
+            if len(line) > self._line_bytes_max:
+                raise self._error(self._too_long)
             self._number += 1
-        if len(self._unfinished) > self._line_bytes_max:
-            self._checked(bytes(self._unfinished))
+            yield line
+        if len(self._unfinished) > self._line_bytes_max + len(b"\r"):
+            raise self._error(self._too_long)
 
     def _as_utf8(self, chunk: bytes) -> bytes:
         # The decoder waits for three bytes to look for a BOM, which would hold back a first line such as `a`.
@@ -155,15 +162,6 @@ class LineSplitter:
             return self._decoder.decode(chunk, final=is_short_line or not chunk).encode(errors=_KEEP_BYTES)
         except UnicodeDecodeError:
             raise self._error("begins as UTF-16, but this line or a later one is not. Save it as UTF-8.") from None
-
-    def _checked(self, line: bytes) -> bytes:
-        if not self._binary:
-            line = line.removesuffix(b"\r").removeprefix(codecs.BOM_UTF8)
-        if len(line) > self._line_bytes_max:
-            raise self._error(f"the line is longer than the limit of {self._line_bytes_max:,} bytes")
-        if not self._binary and 0 in line:
-            raise self._error(_HAS_NUL)
-        return line
 
     def _error(self, reason: str) -> TextFileError:
         return TextFileError("stdin", reason, self._number)

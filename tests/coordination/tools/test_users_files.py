@@ -1,5 +1,8 @@
 """Tests that the tools read scripts, passwords and member lists in the encodings that editors produce."""
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -43,3 +46,12 @@ def test_an_unusable_certificate_is_named(run: Run, tmp_path: Path, command, opt
     ran = run(command[0], option, tmp_path / "mine.pem", *command[1:])
     assert ran.code
     assert "mine.pem: " in ran.err
+
+
+@pytest.mark.processes
+def test_a_path_that_the_locale_cannot_represent_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "zoo.cfg").write_text(f"dataDir={tmp_path}/zürich\n", "utf-8")
+    command = [sys.executable, "-m", "coordination", "serve", "--check", tmp_path / "zoo.cfg"]
+    ascii_locale = os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0"}
+    ran = subprocess.run(command, env=ascii_locale, capture_output=True, text=True)
+    assert (ran.returncode, "PYTHONUTF8=1" in ran.stderr) == (2, True)
