@@ -157,6 +157,8 @@ def _with_directories(words: list[str]) -> list[str]:
 
 def preload() -> None:
     """Import the server's modules in advance, so that servers forked from this process start within milliseconds."""
+    import webencodings  # noqa: F401
+
     import coordination.server.main  # noqa: F401
 
 
