@@ -184,10 +184,10 @@ def explore(
         --topic: If you declare topics besides the input, the program must write to at least one of them, unless all of
             them are named like dead-letter or internal topics, such as `orders-dlq`.
         --feed-from: A file with fewer than 12 records is repeated until there are 12, or as many as `--feed` says.
-            Without `{n}`, the repeated records are identical. In a file named `.json`, each object is a record, and so
-            is each element of an array that spans several lines. Malformed JSON is fed as it is, unless the file is
-            named `.json`. Encodings other than UTF-8 are converted, with a warning. The files of a folder are fed byte
-            for byte, which suits Avro.
+            Without `{n}`, the repeated records are identical. In a file named `.json`, each value is a record, and
+            malformed JSON is refused. An array gives its elements, unless it is one line among others. In any other
+            file, each line is a record, unless the whole file is valid indented JSON. The file must be UTF-8, or UTF-16
+            with a byte order mark. The files of a folder are fed byte for byte, which suits Avro.
         --key-delimiter: With `-K :`, a line is `KEY:VALUE`. For a folder, `-K =` makes each file's name up to `=` its
             key.
         --feed-command: It gets the record's line, with key and newline, or the bytes of the record's file. A record

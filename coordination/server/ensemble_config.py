@@ -20,7 +20,7 @@ from coordination import tls
 from coordination.durable_file import replace_file
 from coordination.errors import RemoteProtocolError
 from coordination.properties import ALL_ADDRESSES, JAVA_INT_MAX, PORT_MAX, ConfigError, ConfigReader, without_keys
-from coordination.text_files import JAVA, read_bytes, read_text, rewrite
+from coordination.text_files import read_bytes, read_settings, rewrite
 from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.zab.learner_handler import TXNS_MAX
 from coordination.zab.membership import VOTERS_MIN, Address, Configuration, Timing, parse_configuration
@@ -386,7 +386,7 @@ def write_dynamic_configuration(config_file: Path, my_id: int, configuration: Co
     dynamic_file = config_file.with_name(f"{config_file.name}.dynamic.{configuration.version:x}")
     lines = str(configuration).splitlines()[:-1]  # without the version
     replace_file(dynamic_file, "\n".join(lines) + "\n", mode=0o644)
-    text = read_text(config_file, legacy=JAVA)
+    text = read_settings(config_file)
     backup = config_file.with_name(f"{config_file.name}.bak")
     if not backup.exists():
         replace_file(backup, read_bytes(config_file), like=config_file.stat())
@@ -396,5 +396,5 @@ def write_dynamic_configuration(config_file: Path, my_id: int, configuration: Co
     if kept.endswith("\\\n"):
         kept += "\n"  # otherwise the backslash would join the new line to the last one
     escaped = str(dynamic_file).replace("\\", "\\\\")
-    rewrite(config_file, f"{kept}dynamicConfigFile={escaped}\n", legacy=JAVA)
+    rewrite(config_file, f"{kept}dynamicConfigFile={escaped}\n")
     return dynamic_file

@@ -152,13 +152,10 @@ def test_runs_that_wait_are_limited_by_cpu_time_and_memory(cores_per_run, cores,
     assert waiting_jobs(cores_per_run, cores, load, program_mib << 20, free_mib << 20) == jobs
 
 
-@pytest.mark.parametrize(("limit", "free"), [("max", 8192), ("5000", 4000), (None, 0)])
-def test_the_free_memory_is_that_of_the_container(tmp_path, limit, free):
-    files = {
-        "sys/fs/cgroup/memory.max": limit,
-        "sys/fs/cgroup/memory.current": 1000,
-        "proc/meminfo": "MemAvailable: 8 kB",
-    }
+@pytest.mark.parametrize(("limit", "free"), [("max", 8192), ("5000", 4000), (None, 8192)])
+def test_the_free_memory_is_that_of_the_container(monkeypatch, tmp_path, limit, free):
+    monkeypatch.setattr("psutil.virtual_memory", lambda: SimpleNamespace(available=8192))
+    files = {"sys/fs/cgroup/memory.max": limit, "sys/fs/cgroup/memory.current": 1000}
     for name, content in files.items() if limit else ():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{content}\n")

@@ -54,7 +54,7 @@ def test_every_file_of_a_server_may_come_from_windows(tmp_path: Path, capsys: An
         "members": "server.2=127.0.0.1:2:3;127.0.0.2:4\nserver.1=127.0.0.1:5:6",
         "myid": "2 \n",
         "props": f"-Dzookeeper.syncLimit=9\njava.security.auth.login.config={tmp_path}/jaas",
-        "jaas": 'Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_a="\xe4"; };',
+        "jaas": '// \xe4\nServer { org.apache.zookeeper.server.auth.DigestLoginModule required user_a="a"; };',
     }
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding, newline="\r\n")

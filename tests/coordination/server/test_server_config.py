@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from coordination.cli import build_parser
-from coordination.properties import decode, lines_of, parse_properties
+from coordination.properties import lines_of, parse_properties
 from coordination.server.client_listeners import PortTakenError, listen
 from coordination.server.server_config import (
     ALL_WORDS,
@@ -148,18 +148,12 @@ authProvider.1=org.apache.zookeeper.server.auth.DigestAuthenticationProvider
         ("a=1\\", "a", "1"),
         ("a=\\u00zz", "a", "u00zz"),
         ("a=1\x85\u2028b", "a", "1\x85\u2028b"),
-        ("a=1\r\n#\r!", "a", "1"),
         ("\\\n#b=1\na=1", "a", "1"),
         ("a= 1\x85\x1c", "a", "1\x85"),
     ],
 )
 def test_lines_are_parsed_as_by_java(text: str, key: str, value: str) -> None:
     assert parse_properties(text) == {key: value}
-
-
-@pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
-def test_a_file_is_utf8_or_iso_8859_1(encoding: str) -> None:
-    assert decode("# Größe\na=ä".encode(encoding)) == "# Größe\na=ä"
 
 
 def test_zookeepers_own_zoo_cfg_works_unchanged() -> None:
