@@ -4,8 +4,8 @@
 version 0. They cannot detect a newer version either, but they do reject a directory whose `owner` is not a file. A
 migration to a format that they would misread must therefore turn `owner` into a directory.
 
-`meta.properties` also holds the id of the cluster that the data belongs to. Data from an earlier release gets that id
-when its broker first joins. This needs no new version, because earlier releases ignore the line.
+`meta.properties` also holds the ids of the cluster and the broker that the data belongs to. Data from an earlier
+release gets them when its broker first joins. This needs no new version, because earlier releases ignore these lines.
 
 The format version in /master_epoch applies to the whole cluster. No broker of any release becomes the controller if it
 does not know that version.
@@ -70,9 +70,15 @@ def stored_cluster_id(directory: Path) -> str:
     return _properties(directory / VERSION_FILE).get("cluster.id", "")
 
 
-def store_cluster_id(directory: Path, cluster_id: str) -> None:
-    if stored_cluster_id(directory) != cluster_id:
-        _write_properties(directory / VERSION_FILE, {"cluster.id": cluster_id}, sync=True)
+def stored_broker_id(directory: Path) -> int | None:
+    """Return the id of the broker that a data directory belongs to; None if it has none yet."""
+    text = _properties(directory / VERSION_FILE).get("broker.id", "")
+    return int(text) if text.isdecimal() else None
+
+
+def store_ids(directory: Path, cluster_id: str, broker_id: int) -> None:
+    if (stored_cluster_id(directory), stored_broker_id(directory)) != (cluster_id, broker_id):
+        _write_properties(directory / VERSION_FILE, {"cluster.id": cluster_id, "broker.id": str(broker_id)}, sync=True)
 
 
 def _let_logs_keep_their_clean_offsets(directory: Path) -> None:

@@ -14,7 +14,7 @@ Three lifetimes are nested:
 * No log is opened before the data directory is checked and claimed. A clean shutdown syncs all logs.
 
 The exit code is 0 after a normal stop; 4 if the broker id, a port or the directory is in use, or the data belongs to
-another cluster; and 7 if the address or the disk is unusable.
+another cluster or broker; and 7 if the address or the disk is unusable.
 
 Kafka counterpart: KafkaServer.
 """
@@ -45,7 +45,7 @@ from brokerdemo.broker.coordinators.transaction_coordinator_service import (
 from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.controlled_shutdown import hand_over
-from brokerdemo.broker.membership.data_directory import DataDirectory, OtherClusterError
+from brokerdemo.broker.membership.data_directory import DataDirectory, ForeignDirectoryError
 from brokerdemo.broker.membership.fence import SILENCE, Fence, watch_clock
 from brokerdemo.broker.membership.registration import (
     OUTCOME_UNKNOWN,
@@ -162,7 +162,7 @@ def owner_of(start: StartSettings) -> str:
         kept = ""
     if kept:
         return kept
-    path.parent.mkdir(parents=True, exist_ok=True)
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     made = str(uuid.uuid4())
     replace_file(path, made + "\n", sync=False)
     return made
@@ -324,7 +324,7 @@ class Broker:
                 self._channel.log("warning", "coordination_unreachable", reason=str(first_leaf(group)))
             except* coordination.SessionExpiredError:
                 await self._on_session_lost()
-            except* (IdTakenError, OtherClusterError) as group:
+            except* (IdTakenError, ForeignDirectoryError) as group:
                 code = _give_up(self._channel, Code.CONFLICT, str(first_leaf(group)))
             except* (coordination.AuthFailedError, coordination.NoAuthError, coordination.RemoteProtocolError) as group:
                 code = _give_up(

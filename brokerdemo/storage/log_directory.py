@@ -13,13 +13,15 @@ the new version. A topic may be deleted and recreated while a broker is down, so
 directory or tagged with the topic id. A file with a newer format version raises `NewerFormatError`, and disk errors
 become `KafkaError`s with KAFKA_STORAGE_ERROR.
 
+A user may keep other files in a data directory, or in a log's directory. Only files with the names that a broker gives
+them are changed or deleted.
+
 Kafka counterparts: CheckpointFile, PartitionMetadataFile.
 """
 
 import base64
 import os
 import re
-import shutil
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -38,7 +40,10 @@ _VERSION = 0
 _SUFFIX = "-delete"
 # Leaves room for the id and the suffix within the 255 bytes of a file name.
 _NAME_KEPT = 200
-_LOG_FILE = re.compile(r"\.?(\d{20}\.[a-z0-9.]+|[a-z-]+-checkpoint|partition\.metadata)(\.tmp)?")
+_DISCARDED = re.compile(rf".+\.[0-9a-f]{{32}}{_SUFFIX}")
+_SEGMENT_FILE = r"\d{20}\.(log|index|timeindex|txnindex|snapshot)(\.cleaned|(\.\d+)?\.swap)?"
+_CHECKPOINT_FILE = r"(leader-epoch|(log-start|cleaner|recovery-point)-offset)-checkpoint"
+_LOG_FILE = re.compile(rf"\.?({_SEGMENT_FILE}|{_CHECKPOINT_FILE}|partition\.metadata)(\.tmp)?")
 
 
 class LogDirectory:
@@ -61,7 +66,7 @@ class LogDirectory:
         self.disk_failed: Callable[[str], None] = lambda reason: None
 
     def make(self) -> None:
-        os.makedirs(self.path, exist_ok=True)
+        os.makedirs(self.path, mode=0o700, exist_ok=True)
         write_topic_id(self.metadata_path, self.topic_id)
 
     def write_epochs(self, entries: list[EpochStart]) -> None:
@@ -75,16 +80,20 @@ class LogDirectory:
 
     def delete_orphaned_files(self) -> None:
         """Delete the offsets, indexes and snapshots of a log whose segments are gone. They would apply to new ones."""
-        names = [name for name in sorted(os.listdir(self.path)) if _LOG_FILE.fullmatch(name)]
+        names = log_files(self.path)
         if orphans := [name for name in names if name.endswith(("-offset-checkpoint", "index", ".snapshot"))]:
             for name in orphans:
                 os.unlink(f"{self.path}/{name}")
             sync_directory(Path(self.path))
 
     def discard(self) -> None:
-        """Rename the directory for later deletion. Existing log slices stay readable."""
+        """Rename the directory for later deletion, and put a user's files back. Existing log slices stay readable."""
         with suppress(FileNotFoundError):
-            discard(self.path)
+            foreign = [name for name in os.listdir(self.path) if not is_log_file(name)]
+            discarded = discard(self.path)
+            for name in foreign:
+                os.makedirs(self.path, mode=0o700, exist_ok=True)
+                os.rename(f"{discarded}/{name}", f"{self.path}/{name}")
 
     def failure(self, error: OSError) -> KafkaError:
         """Report a disk error through `disk_failed`, and return the `KafkaError` for the client."""
@@ -110,39 +119,64 @@ class LogDirectory:
             raise failure from error
 
 
+def is_log_file(name: str) -> bool:
+    """Return True if a broker gives this name to a file in a log's directory."""
+    return _LOG_FILE.fullmatch(name) is not None
+
+
+def log_files(directory: str | Path) -> list[str]:
+    """Return the sorted names of the files that a broker has written in a log's directory."""
+    return sorted(filter(is_log_file, os.listdir(directory)))
+
+
 def is_log_directory(path: Path) -> bool:
-    """Return True if the path is a log's directory, and not a discarded one or some other file."""
-    return path.name.rpartition("-")[2].isdecimal() and path.is_dir()
+    """Return True if the path is a log's directory, and not a discarded one or a user's, such as `photos-2024`."""
+    try:
+        return path.name.rpartition("-")[2].isdecimal() and any(map(is_log_file, os.listdir(path)))
+    except (FileNotFoundError, NotADirectoryError):
+        return False
 
 
 def holds_only_log_files(path: Path) -> bool:
     """Return True if a directory exists and has no file that a broker did not write, such as a user's notes."""
-    return path.is_dir() and all(_LOG_FILE.fullmatch(name) for name in os.listdir(path))
+    return path.is_dir() and all(map(is_log_file, os.listdir(path)))
 
 
-def discard(path: str, label: str = "") -> None:
+def discard(path: str, label: str = "") -> str:
     """Rename a log's directory or file to `label` (by default its own path) with a unique `-delete` suffix.
 
     Unlinking a gigabyte takes a tenth of a second, during which the broker could not serve clients. It therefore calls
     `remove_discarded` later, in a thread. Existing log slices stay readable. Kafka uses the same suffix.
+
+    Return the new path.
     """
     data_directory, name = os.path.split(label or path)
-    os.rename(path, f"{data_directory}/{name[:_NAME_KEPT]}.{uuid.uuid4().hex}{_SUFFIX}")
+    discarded = f"{data_directory}/{name[:_NAME_KEPT]}.{uuid.uuid4().hex}{_SUFFIX}"
+    os.rename(path, discarded)
+    return discarded
 
 
 def remove_discarded(data_directory: str | os.PathLike[str]) -> int:
     """Delete all discarded files and directories, and return how many there were."""
     with os.scandir(data_directory) as entries:
-        discarded = [entry for entry in entries if entry.name.endswith(_SUFFIX)]
+        discarded = [entry for entry in entries if _DISCARDED.fullmatch(entry.name)]
     if discarded:
         # Otherwise a power cut could undo the renaming of a directory, but not the deletion of some of its segments.
         sync_directory(Path(data_directory))
     for entry in discarded:
         if entry.is_dir(follow_symlinks=False):
-            shutil.rmtree(entry.path, ignore_errors=True)
+            _remove_log_directory(entry.path)
         else:
             os.unlink(entry.path)
     return len(discarded)
+
+
+def _remove_log_directory(path: str) -> None:
+    """Delete a log's files, and its directory unless it still has a user's files, as it can after a crash."""
+    with suppress(OSError):
+        for name in log_files(path):
+            os.unlink(f"{path}/{name}")
+        os.rmdir(path)
 
 
 # --- the text files

@@ -13,6 +13,7 @@ from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.replication.leader_epochs import LeaderEpochs
 from brokerdemo.storage.log_directory import (
     LogDirectory,
+    is_log_file,
     read_epochs,
     read_offset,
     read_topic_id,
@@ -95,6 +96,8 @@ def _finished_files(directory: str) -> tuple[dict[int, int], list[int]]:
     unfinished: list[str] = []
     with os.scandir(directory) as entries:
         for entry in entries:
+            if not is_log_file(entry.name):
+                continue
             stem, _, kind = entry.name.partition(".")
             if kind == "log" and stem.isdigit():
                 sizes[int(stem)] = entry.stat().st_size

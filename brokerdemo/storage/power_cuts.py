@@ -17,6 +17,8 @@ from brokerdemo.storage.log_directory import (
     LogDirectory,
     holds_only_log_files,
     is_log_directory,
+    is_log_file,
+    log_files,
     read_offset,
     read_topic_id,
     write_offset,
@@ -69,7 +71,7 @@ def stored_end_offset(directory: Path) -> int:
 def sync_logs(data_dir: Path) -> None:
     """Sync every log with its indexes and snapshots, and move its recovery point to its end."""
     directories = log_directories(data_dir)
-    sync_files(map(str, [*(path for log in directories for path in (*log.iterdir(), log)), data_dir]))
+    sync_files(map(str, [*(path for log in directories for path in (*_files(log), log)), data_dir]))
     for directory in directories:
         write_offset(LogDirectory(str(directory), b"").recovery_point_path, stored_end_offset(directory))
 
@@ -116,10 +118,10 @@ def repair_log(directory: Path) -> None:
         if holds_only_log_files(directory):
             files.discard()
         return
-    for path in sorted(directory.iterdir()):
+    for path in _files(directory):
         if path.name.endswith((CLEANED, SWAP)):
             finish_replacement(str(directory), path.name)
-    for path in (Path(files.epochs_path), *(path for path in directory.iterdir() if path.suffix in _REBUILT)):
+    for path in (Path(files.epochs_path), *(path for path in _files(directory) if path.suffix in _REBUILT)):
         path.unlink(missing_ok=True)
     start_offset = read_offset(files.start_path)
     _delete([segment for segment, later in _with_later(_segments(directory)) if _ends_by(start_offset, later)])
@@ -181,8 +183,12 @@ def discard_unsynced(directory: Path) -> None:
                 return
 
 
+def _files(directory: Path) -> list[Path]:
+    return [directory / name for name in log_files(directory)]
+
+
 def _segments(directory: Path) -> list[Segment]:
-    paths = sorted(path for path in directory.glob("*.log") if path.stem.isdigit())
+    paths = sorted(path for path in directory.glob("[0-9]*.log") if is_log_file(path.name))
     return [Segment(str(directory), int(path.stem), path.stat().st_size) for path in paths]
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from brokerdemo.kafka.record_batch import HEADER_BYTES, BatchHeader, CorruptBatchError, TxnMarker, read_header, records
-from brokerdemo.storage.log_directory import discard
+from brokerdemo.storage.log_directory import discard, log_files
 from brokerdemo.storage.segment import CLEANED, SWAP, LogSlice, Segment
 from coordination.durable_file import replace_file, sync_directory
 
@@ -232,7 +232,7 @@ def finish_replacement(directory: str, name: str) -> None:
     new.path = path
     # Series 0.2 did not name the last old segment.
     last_offset = max(last_base or (header.last_offset for _, header in new.headers(0, new.size_bytes)), default=-1)
-    stems = sorted(other.removesuffix(".log") for other in os.listdir(directory) if other.endswith(".log"))
+    stems = sorted(other.removesuffix(".log") for other in log_files(directory) if other.endswith(".log"))
     merged = [Segment(directory, int(stem)) for stem in stems if base_offset < int(stem) <= last_offset]
     sync_directory(Path(directory))
     _complete_swap(new, Segment(directory, base_offset), merged)

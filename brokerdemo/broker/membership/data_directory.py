@@ -1,4 +1,4 @@
-"""Checks a broker's data directory: which cluster it belongs to, and whether it has provably lost no records.
+"""Checks a broker's data directory: which cluster and broker it belongs to, and whether it has lost no records.
 
 Without that proof, the controller does not elect a restarted broker right away (`controller/log_recovery.py`). The
 proof has three parts:
@@ -6,7 +6,7 @@ proof has three parts:
 * The previous process synced its logs and stopped cleanly, or the machine has not rebooted since, so the page cache
   still holds its writes. `last-run.json` records which. After a failed sync, neither holds.
 * That process was the last one to run under this broker id, according to /data_directories/<id>. This rules out an
-  empty directory, an old backup, and the directory of another broker.
+  empty directory and an old backup.
 * No log ends before its checkpointed high watermark. This detects a log that was deleted or truncated by hand.
 
 Kafka accepts only a clean stop as proof. `Continuity.clean_since` applies that stricter rule, for `--like-kafka`.
@@ -40,8 +40,8 @@ LAST_RUN_FILE = "last-run.json"
 INCARNATIONS_KEPT = 16
 
 
-class OtherClusterError(Exception):
-    """The data directory holds the records of another cluster."""
+class ForeignDirectoryError(Exception):
+    """The data directory holds the records of another cluster, or belongs to another broker id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +86,7 @@ class DataDirectory:
 
     def __init__(self, path: Path, broker_id: int, incarnation: str) -> None:
         self._path = path
+        self._broker_id = broker_id
         self._znode = znodes.data_directory_path(broker_id)
         self._incarnation = incarnation
         self._run: LastRun | None = None
@@ -97,9 +98,10 @@ class DataDirectory:
     async def join(self, zk: "coordination.Client") -> str:
         """Create the cluster's base znodes and, on the first call, check and repair the logs. Return the cluster id.
 
-        Raise `OtherClusterError`, without changing anything, if the directory belongs to another cluster.
+        Raise `ForeignDirectoryError`, without changing anything, if the directory belongs to another cluster or broker.
         """
         await migrations.retrying(zk, partial(self._check_cluster, zk))
+        await migrations.retrying(zk, partial(self._check_broker, zk))
         await migrations.make_parents(zk)
         cluster_id = await migrations.retrying(zk, partial(migrations.make_cluster_id, zk))
         await trio.to_thread.run_sync(self._open, cluster_id)
@@ -113,15 +115,38 @@ class DataDirectory:
             topics = await zk.exists(znodes.TOPICS)
             is_own = topics is not None and topics.cversion > 0
         if not is_own and holds_records(self._path):
-            raise OtherClusterError(
+            raise ForeignDirectoryError(
                 f"{self._path} holds the records of another cluster than the one in this coordination service, and "
                 "joining would discard them. Use the coordination service that belongs to this data, or give the "
                 "broker an empty directory"
             )
 
+    async def _check_broker(self, zk: "coordination.Client") -> None:
+        stored_id = migrations.stored_broker_id(self._path)
+        owners = await self._claimants(zk) if stored_id is None else {stored_id}
+        if owners and self._broker_id not in owners:
+            owner = min(owners)
+            raise ForeignDirectoryError(
+                f"{self._path} belongs to broker {owner}, and broker {self._broker_id} would discard its records. "
+                f"Start it with --id {owner}, or give broker {self._broker_id} an empty directory"
+            )
+
+    async def _claimants(self, zk: "coordination.Client") -> set[int]:
+        """Return the brokers whose latest process has claimed this directory. Earlier releases stored no broker id."""
+        last = LastRun.read(self._path)
+        if last is None or await zk.exists(znodes.DATA_DIRECTORIES) is None:
+            return set()
+        claimants = set()
+        for broker in znodes.parse_ids(await zk.children(znodes.DATA_DIRECTORIES)):
+            with suppress(coordination.NoNodeError, ZnodeValueError):
+                value, _ = await zk.get(znodes.data_directory_path(broker))
+                if znodes.DataDirectory.decode(value).incarnation in last.incarnations:
+                    claimants.add(broker)
+        return claimants
+
     def _open(self, cluster_id: str) -> None:
         if self._run is not None:
-            migrations.store_cluster_id(self._path, cluster_id)
+            migrations.store_ids(self._path, cluster_id, self._broker_id)
             return
         last = LastRun.read(self._path)
         page_cache = self._page_cache()
@@ -140,7 +165,7 @@ class DataDirectory:
         earlier = [] if last is None or self.possible_loss else last.incarnations[-INCARNATIONS_KEPT:]
         if last is not None and last.stopped_cleanly:
             self._not_crashed += earlier[-1:]
-        migrations.store_cluster_id(self._path, cluster_id)
+        migrations.store_ids(self._path, cluster_id, self._broker_id)
         run = LastRun([*earlier, self._incarnation], self._page_cache())
         run.write(self._path)
         self._run = run

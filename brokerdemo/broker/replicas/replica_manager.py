@@ -37,7 +37,6 @@ from brokerdemo.settings.definitions import (
 from brokerdemo.storage.log_directory import (
     HIGH_WATERMARKS,
     LogDirectory,
-    discard,
     read_offsets,
     read_topic_id,
     remove_discarded,
@@ -184,9 +183,9 @@ class ReplicaManager:
                 if error.code is not ErrorCode.INCONSISTENT_TOPIC_ID or self._is_shared(topic, number):
                     raise
                 self.channel.log("info", "earlier_topic_discarded", topic=topic, partition=number)
-                path = f"{self.data_dir}/{topic}-{number}"
-                self.before_shortening(topic, number, read_topic_id(LogDirectory(path, b"").metadata_path) or b"")
-                discard(path)
+                earlier = LogDirectory(f"{self.data_dir}/{topic}-{number}", b"")
+                self.before_shortening(topic, number, read_topic_id(earlier.metadata_path) or b"")
+                earlier.discard()
                 log = PartitionLog.open(self.data_dir, topic, number, topic_id, settings)
         except (KafkaError, OSError) as error:
             self.channel.log("error", "log_unusable", topic=topic, partition=number, reason=str(error))

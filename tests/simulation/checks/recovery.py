@@ -99,7 +99,8 @@ def problems_of_logs(cluster: Cluster) -> Iterator[str]:
     for broker in cluster.brokers.values():
         needed = {replica.log.name for replica in broker.replicas if not replica.log.has_deferred_deletion}
         for directory in broker.disk.path.iterdir():
-            if directory.is_dir() and directory.name not in needed and not directory.name.endswith("-delete"):
+            has_files = directory.is_dir() and any(directory.iterdir())  # an empty directory may be a user's
+            if has_files and directory.name not in needed and not directory.name.endswith("-delete"):
                 yield f"{broker.name} keeps files in {directory.name} that it does not need"
     for partition in cluster.stored.partitions.values():
         replicas = replicas_of(cluster, partition)

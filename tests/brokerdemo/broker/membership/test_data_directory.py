@@ -18,11 +18,11 @@ from brokerdemo.broker.membership.data_directory import (
     LAST_RUN_FILE,
     Continuity,
     DataDirectory,
-    OtherClusterError,
+    ForeignDirectoryError,
     simulate_power_cut,
 )
 from brokerdemo.kafka.record_batch import Record, build
-from brokerdemo.storage.log_directory import HIGH_WATERMARKS, write_offsets
+from brokerdemo.storage.log_directory import HIGH_WATERMARKS, remove_discarded, write_offsets
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import sync_files
@@ -169,13 +169,59 @@ async def test_a_disk_error_before_the_sync_loses_nothing(cluster: Cluster, tmp_
     assert (await start(cluster.zk, tmp_path))[1]
 
 
-async def test_a_backup_and_the_directory_of_another_broker_prove_nothing(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_backup_proves_nothing(cluster: Cluster, tmp_path: Path) -> None:
     (await start(cluster.zk, tmp_path / "1"))[0].close()
     shutil.copytree(tmp_path / "1", tmp_path / "backup")
     (await start(cluster.zk, tmp_path / "1"))[0].close()
-    (await start(cluster.zk, tmp_path / "2", 2))[0].close()
     assert not (await start(cluster.zk, tmp_path / "backup"))[1]
-    assert not (await start(cluster.zk, tmp_path / "1", 2))[1]
+
+
+@pytest.mark.parametrize("has_id", [True, False], ids=["this release", "earlier release"])
+async def test_the_directory_of_another_broker_is_refused_and_unchanged(
+    has_id: bool, cluster: Cluster, tmp_path: Path
+) -> None:
+    directory, _ = await start(cluster.zk, tmp_path, 5)
+    commit_record(tmp_path)
+    directory.close()
+    if not has_id:
+        properties = tmp_path / migrations.VERSION_FILE
+        properties.write_text(properties.read_text().replace("broker.id=5\n", ""))
+    before = contents(tmp_path)
+    with pytest.raises(ForeignDirectoryError, match="belongs to broker 5"):
+        await start(cluster.zk, tmp_path, 6)
+    assert contents(tmp_path) == before
+    assert (await start(cluster.zk, tmp_path, 5))[1]
+    assert migrations.stored_broker_id(tmp_path) == 5
+
+
+async def test_the_files_of_a_user_survive_a_repair_and_the_deletion_of_a_log(cluster: Cluster, tmp_path: Path) -> None:
+    in_log = ("notes.txt", "2024.log", "data.cleaned", "a.swap", "book.index", f"{0:020d}.log.bak", "my-checkpoint")
+    names = ["do-not-delete/thesis.txt", "list-to-delete", "photos-2024/1.log", *(f"t-0/{name}" for name in in_log)]
+    for path in (tmp_path / name for name in names):
+        path.parent.mkdir(exist_ok=True)
+        path.write_text("mine")
+    (tmp_path / "empty-1").mkdir()
+    mine = contents(tmp_path)
+
+    await start(cluster.zk, tmp_path)
+    commit_record(tmp_path)
+    (await start(cluster.zk, tmp_path))[0].close()
+    await start(cluster.zk, tmp_path)
+    simulate_power_cut(tmp_path)
+    await start(cluster.zk, tmp_path)
+    log = PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings())
+    assert values(log) == [b"value"]
+    log.delete()
+    assert remove_discarded(tmp_path) == 1
+
+    own = (HIGH_WATERMARKS, LAST_RUN_FILE, migrations.VERSION_FILE)
+    assert {path: content for path, content in contents(tmp_path).items() if path.name not in own} == mine
+    assert (tmp_path / "empty-1").is_dir()
+
+
+def test_the_directory_of_a_log_is_private(tmp_path: Path) -> None:
+    commit_record(tmp_path)
+    assert (tmp_path / "t-0").stat().st_mode & 0o777 == 0o700
 
 
 @pytest.mark.parametrize("has_id", [True, False], ids=["this release", "earlier release"])
@@ -185,9 +231,9 @@ async def test_records_of_another_cluster_are_refused_and_unchanged(
     migrations.migrate(tmp_path)
     commit_record(tmp_path)
     if has_id:
-        migrations.store_cluster_id(tmp_path, "another")
+        migrations.store_ids(tmp_path, "another", 1)
     before = contents(tmp_path)
-    with pytest.raises(OtherClusterError, match="records of another cluster"):
+    with pytest.raises(ForeignDirectoryError, match="records of another cluster"):
         await start(cluster.zk, tmp_path)
     assert await cluster.zk.children("/") == []
     await migrations.make_parents(cluster.zk)  # a broker without records has founded the new cluster
@@ -202,7 +248,7 @@ async def test_data_of_an_earlier_release_gets_the_id_that_its_clients_know(clus
     known_to_clients = await migrations.read_cluster_id(cluster.zk)
     commit_record(tmp_path)
     await start(cluster.zk, tmp_path)
-    assert (tmp_path / "meta.properties").read_text() == f"version=1\ncluster.id={known_to_clients}\n"
+    assert (tmp_path / "meta.properties").read_text() == f"version=1\ncluster.id={known_to_clients}\nbroker.id=1\n"
     assert znodes.ClusterId.decode((await cluster.zk.get(znodes.CLUSTER_ID))[0]).id == known_to_clients
     simulate_power_cut(tmp_path)
     assert PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()).log_end_offset == 1, "old records are synced"
