@@ -18,6 +18,7 @@ from brokerdemo.cli.app import PrintedError
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.data_directories import reopen_command
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, UpOptions
 from brokerdemo.errors import ClusterError, Code
@@ -141,7 +142,9 @@ def _clusters() -> Iterator[Check]:
             reply = ControlClient(state_dir.layout(name).socket_path, timeout_s=2).call(verbs.ping())
             yield Check("cluster", "ok", f"{name}: supervisor pid {reply.get('pid')} answers")
         except ClusterError as error:
-            yield Check("cluster", "fail", f"{name}: {error.what}", f"brokerdemo down --force --cluster {name}")
+            yield Check(
+                "cluster", "fail", f"{name}: {error.what}", f"brokerdemo down --force --keep-data --cluster {name}"
+            )
     for place in map(state_dir.layout, state_dir.known()):
         directory = place.state_dir
         if directory.name not in alive and place.cluster_json.exists():
@@ -152,7 +155,8 @@ def _clusters() -> Iterator[Check]:
             else:
                 yield Check("left over", "ok", f"{directory.name}: was killed", state_dir.not_running(place).do)
         for previous in sorted(directory.glob("previous-*")):
-            yield Check("old data", "ok", f"{previous}: from a crashed cluster; delete it if you do not need it")
+            found = f"{previous}: from a crashed cluster; delete it if you do not need it"
+            yield Check("old data", "ok", found, reopen_command(place.name, previous))
 
 
 def versions() -> dict[str, str]:

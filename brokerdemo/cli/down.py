@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,8 +25,9 @@ if TYPE_CHECKING:
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo down           # shut down gracefully",
-            "brokerdemo down --force   # kill all processes with SIGKILL",
+            "brokerdemo down                 # shut down gracefully",
+            "brokerdemo down --force         # kill all processes with SIGKILL",
+            "brokerdemo down --keep-data     # keep the records until --delete-data",
             "brokerdemo down --all -y",
         )
     )(down)
@@ -35,7 +37,12 @@ def down(
     force: Annotated[
         bool, typer.Option("--force", help="Kill all processes instead of shutting down gracefully.")
     ] = False,
-    keep_data: Annotated[bool, typer.Option("--keep-data", help="Keep the data and logs for the next `up`.")] = False,
+    keep_data: Annotated[
+        bool, typer.Option("--keep-data", help="Keep the data and logs for every later `up`.")
+    ] = False,
+    delete_data: Annotated[
+        bool, typer.Option("--delete-data", help="Delete data that --keep-data has kept, also of a stopped cluster.")
+    ] = False,
     every: Annotated[bool, typer.Option("--all", help="Stop all running clusters.")] = False,
     yes: Annotated[bool, typer.Option("-y", "--yes", help="Skip the confirmation prompt of --all.")] = False,
     as_json: opt.Json = False,
@@ -48,25 +55,55 @@ def down(
 ) -> None:
     """Stop the cluster.
 
-    Stops the brokers, the coordination servers and the supervisor. The cluster's data is deleted, unless you pass
-    --keep-data or the cluster was started with --data.
+    Stops the brokers, the coordination servers and the supervisor. The cluster's data is deleted, unless it has been
+    kept with --keep-data, now or earlier, or the cluster was started with --data.
     """
+    if keep_data and delete_data:
+        raise opt.usage("--keep-data and --delete-data contradict each other", "leave one of them out")
     how: dict[str, int] = {"force": force, "keep_data": keep_data}
     if (within_ms := opt.duration_ms(within, "--within")) is not None:
         how["within_ms"] = within_ms
-    names = state_dir.running() if every else [state_dir.select_of_any_release().name]
+    names = state_dir.running() if every else [_select(keep_data=keep_data, delete_data=delete_data).name]
     if every and names and not yes:
-        opt.confirm(f"Stop {len(names)} clusters ({', '.join(names)})?", "brokerdemo down --all -y")
+        opt.confirm(f"Stop {len(names)} clusters ({', '.join(names)})?", opt.command(*sys.argv[1:], "--yes"))
     stopped = []
-    for name in names:
-        result = stop_cluster(name, None if as_json else screen.say_step, **how)
-        stopped.append({"cluster": name, **result})
-        if not as_json:
-            screen.out(f'Cluster "{name}" is down after {result["ms"]:.0f} ms.')
+    for place in map(state_dir.layout, names):
+        is_stopped = delete_data and not state_dir.is_running(place)
+        is_in_state_dir = is_stopped or not state_dir.data_elsewhere(place)
+        if not is_stopped:
+            result = stop_cluster(place.name, None if as_json else screen.say_step, **how)
+            stopped.append({"cluster": place.name, **result})
+            if not as_json:
+                screen.out(f'Cluster "{place.name}" is down after {result["ms"]:.0f} ms.')
+        if delete_data and is_in_state_dir:
+            state_dir.delete_data(place)
+            screen.say(f'The data of cluster "{place.name}" is deleted.')
+        elif is_in_state_dir and place.keep_mark.exists():
+            screen.say(f"Its data is kept until: brokerdemo down --delete-data --cluster {place.name}")
     if as_json:
         screen.emit({"stopped": stopped}, schema="brokerdemo.down/1")
     elif not names:
         screen.out("No cluster is running.")
+
+
+def _select(*, keep_data: bool, delete_data: bool) -> state_dir.StateDir:
+    """Return the cluster to stop. Raise ClusterError if its data cannot be kept or deleted as the user has asked."""
+    named = os.environ.get("BROKERDEMO_CLUSTER")
+    usual = state_dir.layout(named or state_dir.DEFAULT_NAME)
+    if delete_data and any(usual.state_dir.glob("brokers/*/data")) and not state_dir.is_running(usual):
+        if not named and (others := state_dir.running()):
+            what = f'cluster "{usual.name}" has left data, and "{others[0]}" is running'
+            raise ClusterError(Code.USAGE, what, "nothing was changed", "name the cluster with --cluster NAME")
+        return usual
+    place = state_dir.select_of_any_release()
+    elsewhere = state_dir.data_elsewhere(place)
+    if delete_data and elsewhere:
+        what, why = "--delete-data does not delete the directory of --data", "nothing was changed"
+        raise ClusterError(Code.USAGE, what, why, f"brokerdemo down, and then delete {elsewhere} yourself")
+    if keep_data and not elsewhere and state_dir.read_cluster_json(place).get("is_temporary"):
+        what, why = "the data of a temporary cluster cannot be kept", "the command that started it removes its files"
+        raise ClusterError(Code.USAGE, what, why, "start it with --data DIR")
+    return place
 
 
 def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: Any) -> "DownReply":
@@ -75,6 +112,13 @@ def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = N
     With `force`, an unresponsive supervisor is killed. Its child processes exit with it, and their data is kept.
     """
     began, place = time.monotonic(), state_dir.layout(name)
+    if not state_dir.data_elsewhere(place):
+        if how.get("keep_data"):
+            # Mark the data first, so that neither a concurrent stop nor a crash during this one discards it.
+            with suppress(OSError):  # on a full disk, the request alone keeps the data
+                place.keep_mark.touch()
+        if place.keep_mark.exists():
+            how["keep_data"] = True  # the supervisor of an earlier release goes by the request alone
     try:
         result = ControlClient.of(state_dir.select_of_any_release(name)).call(verbs.down(**how), on_step)
     except ClusterError as error:

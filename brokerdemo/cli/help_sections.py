@@ -9,7 +9,7 @@ BEHAVIOUR = {"Broker Behaviour": "--like-kafka --kafka-version --set --session-t
 NETWORK = {"Network and Security": "--host --base-port --advertise --tls --sasl"}
 EXTERNAL = {"External Cluster": "--bootstrap --client-config --shared --kill --stop --restart --pause --resume"}
 OF_UP = {
-    "Cluster": "--brokers --broker-ids --topic --name --data",
+    "Cluster": "--brokers --broker-ids --topic --name --data --reopen",
     **BEHAVIOUR,
     **NETWORK,
     "Coordination Service": "--coordination --observers --connect",

@@ -3,6 +3,7 @@
 import os
 import re
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -14,14 +15,14 @@ from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cli.status import bootstrap
 from brokerdemo.cli.up_settings import (
     OPTIONS,
+    Given,
     Setting,
     find_settings,
     parse_settings,
-    read_options,
     warn_of_ignored_settings,
     with_up_options,
 )
-from brokerdemo.cluster import state_dir
+from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
@@ -55,6 +56,10 @@ def up(
     *,
     detach: Annotated[bool, typer.Option("-d", "--detach", help="Run the cluster in the background.")] = False,
     with_dashboard: Annotated[bool, typer.Option("--dashboard", help="Open the dashboard in a browser.")] = False,
+    reopen: Annotated[
+        bool,
+        typer.Option("--reopen", help="Start the data of --data, or the kept data, with the options that it last had."),
+    ] = False,
     yes: opt.ManyBrokers = False,
     print_config: Annotated[
         bool, typer.Option("--print-config", help="Validate the options, print each value and its source, and exit.")
@@ -74,21 +79,38 @@ def up(
     `certificates = false`. In `data`, `~` means your home directory.
 
     Args:
+        --reopen: The stored options replace those of the environment and the files, and the command line overrides
+            them. Settings stay as they were last changed. A topic of `--topic` that was deleted is created again.
         --set: Takes one setting, or [pasted lines](settings.md#pasted-settings). The command line, the environment and
             the files are merged, so each overrides only the keys that it has. `reset` keeps these values.
     """
     given["name"] = given["name"] or os.environ.get("BROKERDEMO_CLUSTER")
+    settings = _reopened_settings(given) if reopen else find_settings(given)
     if print_config:
-        _print_config(find_settings(given), as_json)
+        _print_config(settings, as_json)
         return
-    wanted = read_options(given)
-    if not yes:
+    wanted = parse_settings(settings)
+    if not (yes or reopen):
         opt.confirm_many_brokers(len(wanted.ids))
     if with_dashboard:
         from brokerdemo.cli import dashboard
 
         dashboard.check_installed()  # before anything is started
     raise typer.Exit(_start(wanted, detach=detach, with_dashboard=with_dashboard, as_json=as_json))
+
+
+def _reopened_settings(given: Given) -> dict[str, Setting]:
+    """Return the options that are stored with the data, overridden by those on the command line."""
+    found = find_settings(given)
+    where = parse_settings({name: found[name] for name in ("name", "data")})
+    root = Path(where.data) if where.data else state_dir.layout(where.name).state_dir
+    origin = os.fspath(root / state_dir.OPTIONS_FILE)
+    stored = {name: Setting(text, origin) for name, text in stored_options.read(root).items()}
+    if given["brokers"]:
+        stored["broker-ids"] = Setting("", "default")
+    typed = {name: setting for name, setting in found.items() if setting.origin.startswith(f"--{name}")}
+    # With `data`, the data of a crashed cluster in the state directory is not moved aside.
+    return found | {"set": Setting("", "default"), "data": Setting(os.fspath(root), "--reopen")} | stored | typed
 
 
 def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bool) -> int:
@@ -129,12 +151,12 @@ def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bo
         return up_foreground.watch(wanted.name, announce, as_json=as_json)
     except BaseException as end:
         # A cluster that is still starting stops by itself. A foreground cluster that is ready must stop with this
-        # command, whatever the error. The user did not ask for that shutdown, so keep any data that predates the start.
+        # command, whatever the error.
         if not result and isinstance(end, Interrupted):
             raise Interrupted("\nStopped while starting: nothing is left running.") from None
         if result and not detach:
             with suppress(ClusterError):
-                stop_cluster(wanted.name, keep_data=result["data_reused"])
+                stop_cluster(wanted.name)
         raise
 
 
@@ -166,6 +188,7 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
         **{name: listed for name, listed in result.get("listeners", {}).items() if not listed.startswith(addresses)},
         "ZooKeeper": result["connect"],
         "secure": secure and f"settings for clients in {secure}",
+        "data": result["data_reused"] and not wanted.data and f"kept until: brokerdemo down --delete-data{flag}",
         "stop": f"brokerdemo down{flag}" if detach else "Ctrl-C (twice: kill)     d: detach, the cluster stays",
     }
     screen.say()

@@ -1,23 +1,25 @@
 """The data directories of a cluster, and the rules for when they are reused, moved aside or deleted.
 
-Only `down` deletes records, and only those in the state directory. `up` starts with an empty cluster unless `--data` or
-`down --keep-data` says otherwise, so it moves the data of a crashed cluster to `previous-N` in the state directory. A
-start that fails puts everything back.
+A stop deletes records only if they are in the state directory and were never kept with `down --keep-data`. `up` starts
+with an empty cluster unless it has `--data` or kept data, so it moves the data of a crashed cluster to `previous-N` in
+the state directory. A start that fails puts everything back.
 """
 
 import itertools
 import os
 import shlex
 import shutil
+import sys
 from contextlib import suppress
 from pathlib import Path
 
 import trio
 
-from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.state_dir import StateDir
-from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, UpOptions
+from brokerdemo.cluster import state_dir, stored_options
+from brokerdemo.cluster.state_dir import OPTIONS_FILE, StateDir
+from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
+from coordination.durable_file import replace_file
 
 
 class DataDirectories:
@@ -37,13 +39,10 @@ class DataDirectories:
         self.is_started = False
         """True once `up` has reported success. Until then, stopping the cluster restores the earlier directories."""
         self._crashed = state_dir.read_cluster_json(paths)
-        self._existing = self._directories(self.root)
+        self._existing = _directories(self.root)
         self._previous: Path | None = None
+        self._earlier_options: bytes | None = None
         self._is_prepared = False
-
-    @staticmethod
-    def _directories(root: Path) -> list[Path]:
-        return [*root.glob("coordination"), *root.glob("brokers/*/data")]
 
     def stored_brokers(self) -> list[int]:
         """Return the ids of the brokers whose existing data this cluster reuses."""
@@ -70,32 +69,46 @@ class DataDirectories:
         """
         try:
             self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
-            (self.root / ".writable").touch()
-            (self.root / ".writable").unlink()
             warning = self._move_aside() if self._existing and not self.is_reused else ""
+            with suppress(FileNotFoundError):
+                self._earlier_options = (self.root / OPTIONS_FILE).read_bytes()
+            if not self.is_reused:
+                shutil.rmtree(self.root / "brokers", ignore_errors=True)  # only logs are left in it
+                for log in self.root.glob("coordination*.log"):
+                    log.unlink()
+            (self.root / "brokers").mkdir(mode=0o700, exist_ok=True)
+            racks = stored_options.round_robin_racks(self._options, list(self._options.ids))
+            self._write_options(stored_options.encode(self._options, racks))
         except OSError as error:
             what = f"the data directory {self.root} cannot be used"
             raise ClusterError(Code.ENVIRONMENT, what, str(error.strerror), "brokerdemo up --data ./data") from None
         self._is_prepared = True
-        if not self.is_reused:
-            shutil.rmtree(self.root / "brokers", ignore_errors=True)  # only logs are left in it
-            for log in self.root.glob("coordination*.log"):
-                log.unlink()
         return warning
+
+    def store_brokers(self, racks: dict[int, str]) -> None:
+        """Update the stored options after brokers were added or removed. `racks` has the rack of each broker."""
+        try:
+            self._write_options(stored_options.encode(self._options, racks))
+        except OSError as error:  # the cluster works without it
+            print(f"{OPTIONS_FILE} is out of date: {error}", file=sys.stderr)
+
+    def _write_options(self, content: str | bytes) -> None:
+        replace_file(self.root / OPTIONS_FILE, content, sync=False, mode=0o600)
 
     def _move_aside(self) -> str:
         candidates = (self.root / f"previous-{number}" for number in itertools.count(1))
         self._previous = previous = next(path for path in candidates if not path.exists())
-        for directory in self._existing:
-            os.renames(directory, previous / directory.relative_to(self.root))
+        previous.mkdir(mode=0o700)
+        _move(self.root, previous)
         # cluster.json describes another directory if a cluster with --data has run in the meantime.
         known = self._crashed.get("up_options") if self._crashed.get("data") == os.fspath(self.root) else None
-        options = known or up_arguments(self._options, _broker_ids(self._existing))
-        reopen = shlex.join(["brokerdemo", "up", *options, "--data", os.fspath(previous)])
-        return f"the data of the last cluster was moved aside. To reopen it, stop this cluster and run: {reopen}"
+        reopen = reopen_command(self._options.name, previous, known)
+        note = "" if (previous / OPTIONS_FILE).exists() else f" {state_dir.OPTIONS_UNKNOWN}."
+        return f"the data of the last cluster was moved aside.{note} To reopen it, stop this cluster and run: {reopen}"
 
     async def release(self, *, keep: bool) -> None:
         """Delete or keep the data, and remove cluster.json. Call this after all processes have exited."""
+        keep = keep or self._paths.keep_mark.exists()
         if self.is_started and self._options.data is None and not keep:
             # This can take minutes. Meanwhile `down` pings the supervisor, and `--force` needs its pid in cluster.json.
             with suppress(OSError):
@@ -113,14 +126,27 @@ class DataDirectories:
         # An old or external coordination service may have moved replicas to a new broker already.
         is_new = not self.is_reused or (self._options.connect is None and self.root / "coordination" not in kept)
         if self._is_prepared and is_new:
-            for directory in set(self._directories(self.root)) - set(kept):
+            for directory in set(_directories(self.root)) - set(kept):
                 shutil.rmtree(directory)
+            if not kept:
+                (self.root / OPTIONS_FILE).unlink(missing_ok=True)
+        if self._earlier_options is not None:
+            self._write_options(self._earlier_options)
         self._is_prepared = False  # a signal may stop the cluster a second time
         if self._previous is not None:
-            for directory in self._directories(self._previous):
-                os.renames(directory, self.root / directory.relative_to(self._previous))
+            _move(self._previous, self.root)
         if self._crashed:
             state_dir.write_cluster_json(self._paths, self._crashed)
+
+
+def _directories(root: Path) -> list[Path]:
+    return [*root.glob("coordination"), *root.glob("brokers/*/data")]
+
+
+def _move(source: Path, target: Path) -> None:
+    """Move the data of a cluster and its options to another directory. Remove the directories that become empty."""
+    for path in [*_directories(source), *source.glob(OPTIONS_FILE)]:
+        os.renames(path, target / path.relative_to(source))
 
 
 def _broker_ids(directories: list[Path]) -> list[int]:
@@ -128,16 +154,27 @@ def _broker_ids(directories: list[Path]) -> list[int]:
 
 
 def up_arguments(options: UpOptions, broker_ids: list[int]) -> list[str]:
-    """Return the arguments of `up`, except `--data`, that reopen the data of a cluster with these options."""
-    consecutive = broker_ids == list(range(1, len(broker_ids) + 1))
-    values = {
-        "--name": options.name != state_dir.DEFAULT_NAME and options.name,
-        "-n": consecutive and len(broker_ids),
-        "--broker-ids": not consecutive and ",".join(map(str, broker_ids)),
-        "--connect": options.connect,
-        "--coordination": options.coordination > 1 and options.coordination,
-        "--observers": options.observers,
-        "--base-port": options.base_port != DEFAULT_BASE_PORT and (options.base_port or "auto"),
-    }
-    flags = ["-d", "--like-kafka"] if options.like_kafka else ["-d"]
-    return [*flags, *(word for name, value in values.items() if value for word in (name, str(value)))]
+    """Return the arguments of `up`, except `--data`, that reopen the data of a cluster with these brokers."""
+    return [*_detached(options.name), *_selecting(broker_ids), "--reopen"]
+
+
+def reopen_command(name: str, root: Path, recorded: list[str] | None = None) -> str:
+    """Return the command that reopens the data in `root`, which no cluster is using.
+
+    Earlier releases stored no options with the data. They listed some in cluster.json, which `recorded` has if known.
+    """
+    if (root / OPTIONS_FILE).exists():
+        arguments = [*_detached(name), "--reopen"]
+    else:
+        arguments = recorded or [*_detached(name), *_selecting(_broker_ids(_directories(root)))]
+    return shlex.join(["brokerdemo", "up", *arguments, "--data", os.fspath(root)])
+
+
+def _detached(name: str) -> list[str]:
+    return ["-d"] if name == state_dir.DEFAULT_NAME else ["-d", "--name", name]
+
+
+def _selecting(broker_ids: list[int]) -> list[str]:
+    if broker_ids == list(range(1, len(broker_ids) + 1)):
+        return ["-n", str(len(broker_ids))] if broker_ids else []
+    return ["--broker-ids", ",".join(map(str, broker_ids))]

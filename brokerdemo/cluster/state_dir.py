@@ -32,6 +32,9 @@ from brokerdemo.version import SERIES
 DEFAULT_NAME = "default"
 SOCKET_PATH_MAX_BYTES = 103  # macOS; Linux has 107
 POLL_S = 0.02
+OPTIONS_FILE = "brokerdemo-options.json"
+"""The file beside a cluster's data that has its options (`stored_options.py`)."""
+OPTIONS_UNKNOWN = "An earlier release has stored it, so add the other options that it had, such as --sasl and --tls"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,40}")
 _pinned: dict[str, "StateDir"] = {}
 
@@ -88,7 +91,7 @@ class StateDir:
 
     @property
     def keep_mark(self) -> Path:
-        """A marker file that tells the next `up` to reuse the existing data."""
+        """A marker file for kept data: each `up` reuses the data, and only `down --delete-data` deletes it."""
         return self.state_dir / "KEEP"
 
     def remove_data(self) -> None:
@@ -97,6 +100,7 @@ class StateDir:
 
         for data in (self.coordination_dir, *(self.state_dir / "brokers").glob("*/data")):
             shutil.rmtree(data, ignore_errors=True)
+        (self.state_dir / OPTIONS_FILE).unlink(missing_ok=True)
         self.keep_mark.unlink(missing_ok=True)
 
     def prepare(self) -> None:
@@ -143,6 +147,11 @@ def home() -> Path:
     except RuntimeError:
         what, why = "this user has no home directory", "the state of clusters is kept there"
         raise ClusterError(Code.ENVIRONMENT, what, why, "export BROKERDEMO_HOME=DIRECTORY") from None
+
+
+def standalone_broker_dir(broker: int) -> Path:
+    """Return the default data directory of `brokerdemo broker`. Raise ClusterError like `home`."""
+    return home() / "brokers" / str(broker)
 
 
 def layout(name: str = DEFAULT_NAME) -> StateDir:
@@ -229,6 +238,24 @@ def own(place: StateDir) -> Iterator[None]:
         yield
     finally:
         os.close(fd)
+
+
+def delete_data(place: StateDir) -> None:
+    """Delete the data in the state directory of a stopped cluster. Raise ClusterError (CONFLICT) if it has started."""
+    with open(place.lock, "ab") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise already_running(place) from None
+        place.remove_data()
+        if not data_elsewhere(place):
+            place.cluster_json.unlink(missing_ok=True)  # of a crash; it would suggest reopening the data
+
+
+def data_elsewhere(place: StateDir) -> str:
+    """Return the `--data` of a running or crashed cluster, or "" if its data is in its state directory."""
+    data = read_cluster_json(place).get("data", "")
+    return "" if not data or os.path.realpath(data) == os.path.realpath(place.state_dir) else str(data)
 
 
 def wait_owner(place: StateDir) -> None:
@@ -318,6 +345,8 @@ def not_running(place: StateDir) -> ClusterError:
         crashed = read_cluster_json(place)
         if data := crashed.get("data"):
             why += ", and its data is still there"
+            if "--reopen" not in crashed["up_options"]:
+                why += f". {OPTIONS_UNKNOWN}"
             do = shlex.join(["brokerdemo", "up", *crashed["up_options"], "--data", data])
     return ClusterError(Code.NOT_FOUND, f'no running cluster named "{place.name}"', why, do)
 
@@ -330,7 +359,7 @@ def already_running(place: StateDir) -> ClusterError:
         Code.CONFLICT,
         f'cluster "{place.name}" is already running{pid}',
         "cluster names must be unique",
-        "brokerdemo status, brokerdemo down, or start a second one: brokerdemo up --name two --base-port auto",
+        "brokerdemo status, or start a second one: brokerdemo up --name two --base-port auto",
     )
 
 

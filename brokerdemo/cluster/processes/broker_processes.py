@@ -163,8 +163,8 @@ class LocalBroker(Process):
             raise ClusterError(
                 Code.CONFLICT, f"{self.name} is already running", "", f"brokerdemo restart {self.broker_id}"
             )
-        self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for directory in (self.data_dir.parent, self.data_dir, self.directory):
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         child, channel = await self._brokers.forks.fork_with_socket(
             "broker", self.broker_id, {**self.options, "port": self.port}, self.stderr_log
         )

@@ -181,7 +181,7 @@ def test_data_is_deleted_only_on_request(home: Path, cli: Cli) -> None:
     assert shell("consume t --exit").out == "paid\n"
     shell("remove 2")
     assert not witness.parent.exists()
-    shell("down")
+    shell("down --delete-data")
     assert [*place.state_dir.glob("coordination"), *place.state_dir.glob("brokers/*/data")] == []
 
 
