@@ -5,13 +5,13 @@ import re
 import socket
 import sys
 import time
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cluster import state_dir
+from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.errors import ClusterError, Code
 
@@ -40,7 +40,8 @@ def reset(
     """Reset the cluster to its initial state.
 
     Heals all faults, restarts dead brokers, and deletes all records, consumer groups and settings. Only the topics
-    that the cluster was started with remain. On a terminal, it asks first if you started the cluster by hand.
+    that the cluster was started with remain. If you started the cluster by hand, it asks first, and without a terminal
+    it refuses.
     """
     opt.duration_ms(within, "--within")  # reject an invalid duration before anything is changed
     place = state_dir.select()
@@ -51,7 +52,7 @@ def reset(
     if not heal_only and "topics" not in started:
         opt.refuse_external("reset")
         what = f"version {started.get('version')} started this cluster and did not record its initial topics"
-        raise ClusterError(Code.CONFLICT, what, "", "brokerdemo down, then brokerdemo up as before")
+        raise ClusterError(Code.CONFLICT, what, "", "brokerdemo down --keep-data, then brokerdemo up as before")
     if not heal_only and started["keeps_data"] and not yes:
         raise ClusterError(
             Code.CONFLICT,
@@ -59,8 +60,7 @@ def reset(
             "the cluster was started with --data or --connect, or on data that `down --keep-data` had kept",
             "brokerdemo reset --heal-only\nor to delete all records: brokerdemo reset --yes",
         )
-    is_for_tests = started.get("is_temporary") or started.get("started_by_group") == os.getpgrp()
-    if not (heal_only or yes or is_for_tests):
+    if not (heal_only or yes or _is_for_tests(place, started, bootstrap)):
         question = f'Delete all records, consumer groups and settings of the cluster "{place.name}"?'
         opt.confirm(question, opt.command(*sys.argv[1:], "--yes"))
     began = time.monotonic()
@@ -75,6 +75,15 @@ def reset(
         screen.emit({"cluster": place.name, "ms": ms}, schema="brokerdemo.reset/1")
     else:
         screen.say(f'Cluster "{place.name}" was {"healed" if heal_only else "reset"} in {ms:.0f} ms.')
+
+
+def _is_for_tests(place: state_dir.StateDir, started: dict[str, Any], bootstrap: str | None) -> bool:
+    """Return True if `run` or this script has started the cluster, or if it was started for the tests of an IDE."""
+    if started.get("is_temporary") or started.get("started_by_group") == os.getpgrp():
+        return True
+    if not bootstrap or not _has_address(place, bootstrap):
+        return False
+    return stored_options.read(place.state_dir).get("log-requests") == "true"
 
 
 def _check_is_cluster_of_tests(place: state_dir.StateDir, bootstrap: str) -> None:

@@ -146,11 +146,13 @@ def pairs(words: Sequence[str], example: str) -> dict[str, str]:
 
 
 def confirm(question: str, do: str) -> None:
-    """Ask for confirmation if running on a terminal, and raise ClusterError unless the user answers yes.
+    """Ask for confirmation, and raise ClusterError unless the user answers yes on a terminal.
 
     `do` is the command to suggest for skipping the prompt.
     """
-    if screen.look().interactive and input(f"{question} [y/N] ").strip().lower() not in ("y", "yes"):
+    if not screen.look().interactive:
+        raise ClusterError(Code.CONFLICT, "nothing was changed, because there is no terminal to ask", question, do)
+    if input(f"{question} [y/N] ").strip().lower() not in ("y", "yes"):
         raise ClusterError(Code.INTERRUPTED, "nothing was changed", "", do)
 
 

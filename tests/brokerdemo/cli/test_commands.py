@@ -211,12 +211,13 @@ def test_an_unsafe_cluster_warns_in_the_background_too(cli: Cli, monkeypatch: py
 
 
 @pytest.mark.processes
-def test_up_starts_many_brokers_in_a_script_without_asking(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_up_starts_many_brokers_in_a_script_only_with_yes(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     def start(options: Any) -> Any:
         yield {"ok": True, "result": {"brokers": [{"host": "h", "port": port} for port in options.ids]}}
 
     monkeypatch.setattr(launcher, "start", start)
-    ran = cli("up -d -n 51 --json")
+    assert cli("up -d -n 51 --json").code == 4
+    ran = cli("up -d -n 51 --json --yes")
     assert (ran.code, len(ran.json["brokers"])) == (0, 51)
 
 
@@ -291,7 +292,7 @@ def test_topics(fake: Fake, cli: Cli) -> None:
     assert fake.requests[-1] == {
         "verb": "topics_create", "name": "t", "partitions": 2, "rf": 1, "configs": {"a": "b"},
     }  # fmt: skip
-    assert cli("topics delete t").out == "topic t is gone\n"  # no prompt without a terminal
+    assert cli("topics delete t -y").out == "topic t is gone\n"
 
 
 def test_print_config_shows_where_each_value_comes_from(

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from brokerdemo.cli import screen
-from brokerdemo.cluster import state_dir
+from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.control_socket.verbs import VERBS
+from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import Code
 from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from tests.brokerdemo.cli.conftest import Cli, Fake, Rejection
@@ -54,10 +55,11 @@ REQUESTS: dict[str, dict[str, Any]] = {
     "restart 2 --rolling --within 7s": RESTART | WITHIN | {"rolling": True},
     "restart 2 --down-for 5s --new-port": RESTART | {"down_for_ms": 5000, "new_port": True},
     "restart 2 --clean": RESTART | {"clean": True},
-    "add": {"verb": "add", "brokers": 1},
-    "add 2 --within 7s": {"verb": "add", "brokers": 2} | WITHIN,
+    "add -y": {"verb": "add", "brokers": 1},
+    "add 2 -y --within 7s": {"verb": "add", "brokers": 2} | WITHIN,
     "remove 2": REMOVE,
     "remove 2 --drain --within 7s": REMOVE | WITHIN | {"drain": True},
+    "remove 2 --lose-data": REMOVE | {"lose_data": True},
     "down": DOWN,
     "down --keep-data": DOWN | {"keep_data": True},
     "down --force --within 7s": DOWN | WITHIN | {"force": True},
@@ -76,7 +78,7 @@ REQUESTS: dict[str, dict[str, Any]] = {
     "topics create t --replication-factor 2 --within 7s": CREATE | WITHIN | {"rf": 2},
     "topics alter t --config a=1 --unset b --within 7s": SET | WITHIN | {"settings": {"a": "1", "b": None}},
     "topics describe t": {"verb": "topics_describe", "name": "t"},
-    "topics delete t --within 7s": {"verb": "topics_delete", "name": "t"} | WITHIN,
+    "topics delete t -y --within 7s": {"verb": "topics_delete", "name": "t"} | WITHIN,
     "topics rebalance --within 7s": {"verb": "topics_rebalance"} | WITHIN,
 }
 
@@ -106,7 +108,7 @@ def test_down_stops_the_selected_cluster_or_all(
     for name in "ab":
         start_fake(name).answers["down"] = lambda request: {"ms": 1}
     assert [stopped["cluster"] for stopped in cli("down --cluster b --json").json["stopped"]] == ["b"]
-    assert [stopped["cluster"] for stopped in cli("down --all --json").json["stopped"]] == ["a", "b"]
+    assert [stopped["cluster"] for stopped in cli("down --all -y --json").json["stopped"]] == ["a", "b"]
 
 
 # --- prompts
@@ -123,8 +125,10 @@ def resets(fake: Fake, monkeypatch: pytest.MonkeyPatch) -> list[tuple[Any, ...]]
     return calls
 
 
-def record_start(*, keeps_data: bool) -> None:
-    started = {"topics": [["t", 1, 1]], "keeps_data": keeps_data}
+def record_start(*, keeps_data: bool, is_temporary: bool = False, logs_requests: bool = False) -> None:
+    started = {"topics": [["t", 1, 1]], "keeps_data": keeps_data, "is_temporary": is_temporary}
+    options = stored_options.encode(UpOptions(logs_requests=logs_requests), {1: ""})
+    Path(state_dir.layout().state_dir, state_dir.OPTIONS_FILE).write_text(options)
     Path(state_dir.layout().state_dir, "cluster.json").write_text(json.dumps(started))
 
 
@@ -142,6 +146,24 @@ def test_on_a_terminal_a_drastic_command_needs_consent(
     assert (len(changes), ran.code == Code.INTERRUPTED) == (int(proceeds), not proceeds), ran.err
 
 
+@pytest.mark.parametrize("line", ["topics delete t", "down --all", "add 60", "reset"])
+def test_without_a_terminal_a_drastic_command_refuses(line: str, fake: Fake, resets: list[Any], cli: Cli) -> None:
+    rejecting(fake)
+    ran = cli(line)
+    assert [request for request in fake.requests if request["verb"] != "status"] + resets == []
+    assert (ran.code, "there is no terminal to ask" in ran.err) == (Code.CONFLICT, True)
+
+
+@pytest.mark.parametrize("logs_requests", [False, True])
+@pytest.mark.parametrize("bootstrap", ["", "127.0.0.1:19093"])
+def test_the_tests_of_an_ide_reset_only_a_cluster_that_was_started_for_them(
+    logs_requests: bool, bootstrap: str, resets: list[Any], cli: Cli
+) -> None:
+    record_start(keeps_data=False, logs_requests=logs_requests)
+    cli("reset", KAFKA_BOOTSTRAP_SERVERS=bootstrap)
+    assert bool(resets) == bool(logs_requests and bootstrap)
+
+
 @pytest.mark.parametrize(
     ("line", "keeps_data", "bootstrap", "done"),
     [
@@ -157,7 +179,7 @@ def test_on_a_terminal_a_drastic_command_needs_consent(
 def test_reset_spares_kept_data_and_a_cluster_that_the_tests_do_not_use(
     line: str, keeps_data: bool, bootstrap: str, done: list[Any], resets: list[Any], cli: Cli
 ) -> None:
-    record_start(keeps_data=keeps_data)
+    record_start(keeps_data=keeps_data, is_temporary=True)
     ran = cli(line, KAFKA_BOOTSTRAP_SERVERS=bootstrap)
     assert (resets, ran.code) == (done, Code.OK if done else Code.CONFLICT), ran.err
 
