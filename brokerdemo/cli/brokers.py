@@ -10,7 +10,7 @@ import typer
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import as_model, damaged_last_leaders, lines_of, orphan_lines
+from brokerdemo.cluster.health import as_model, harmful_leaders, lines_of, orphan_lines
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import JSON, describe_given_up
@@ -40,7 +40,7 @@ def add(app: typer.Typer) -> None:
         "remove",
         epilog=opt.examples(
             "brokerdemo remove 5 --drain   # move its replicas to other brokers first",
-            "brokerdemo remove 5           # replicas move after reassign.delay.ms",
+            "brokerdemo remove 5           # move only the last in-sync copies first",
         ),
     )(remove_brokers)
 
@@ -130,7 +130,7 @@ def _explain_kafkas_election(error: ClusterError) -> None:
         status = opt.client().call(verbs.status())
         for line in lines_of(condition for condition in offline(as_model(status)) if condition.last_leader):
             screen.say(line)
-        if damaged_last_leaders(status):
+        if harmful_leaders(status):
             error.do = "brokerdemo status"
 
 
@@ -203,7 +203,7 @@ def add_brokers(
     The controller then moves a share of the replicas to the new brokers.
     """
     brokers, within_ms = opt.whole(count, "N", 1, BROKERS_MAX), opt.duration_ms(within, "--within")
-    if not yes and screen.look().interactive:
+    if not yes:
         total = brokers + len(opt.client().call(verbs.status())["brokers"])
         if total <= BROKERS_MAX:  # above the maximum, the supervisor rejects the request anyway
             opt.confirm_many_brokers(total)
@@ -219,18 +219,32 @@ def add_brokers(
 def remove_brokers(
     targets: opt.Targets,
     drain: Annotated[bool, typer.Option("--drain", help="Move all replicas to other brokers first.")] = False,
+    lose_data: Annotated[
+        bool, typer.Option("--lose-data", help="Delete even the last copy of records, instead of moving it first.")
+    ] = False,
     within: Annotated[str, opt.timeout("2m")] = "",
     as_json: opt.Json = False,
 ) -> None:
     """Remove brokers permanently and delete their data.
 
+    If no other broker has a partition in sync, it is first copied to one. If that is impossible, nothing is removed.
     \f
+    The records of a dead or paused broker cannot be copied, so start or resume it first. Like `restart`, the command
+    warns if a partition will have too few in-sync replicas to take writes, and then continues.
+
     A removal gets no report, so the waits that it causes are not shown. Its outages may appear in the report of the
     incident before it.
     """
-    on_step = None if as_json else screen.say_step
+
+    def on_step(answer: JSON) -> None:
+        if (step := answer.get("step")) and step["name"] == "warning":
+            screen.warn(step["detail"])
+        elif not as_json:
+            screen.say_step(answer)
+
     within_ms = opt.duration_ms(within, "--within")
-    reply = opt.client().call(verbs.remove(targets=targets, drain=drain, within_ms=within_ms), on_step)
+    call = verbs.remove(targets=targets, drain=drain, lose_data=lose_data or None, within_ms=within_ms)
+    reply = opt.client().call(call, on_step)
     warn_of_lost_records(reply.get("given_up", ()))
     if as_json:
         screen.emit(reply, schema="brokerdemo.remove/1")

@@ -294,7 +294,7 @@ def heal(
         screen.emit(reply, schema="brokerdemo.heal/1")
         return
     screen.out(f"healed: {', '.join(reply['healed'])}" if reply["healed"] else "there was nothing to heal")
-    from brokerdemo.cluster.health import paused_servers  # slow to import
+    from brokerdemo.cluster.health import harmful_leaders, paused_servers  # slow to import
 
     for answer in ended:
         screen.say(f"  no longer active: {answer['step']['detail']}")
@@ -303,6 +303,7 @@ def heal(
         screen.say(f"  still active: {fault['fault']}  {lasting_fault(fault)}")
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
-        screen.say(f"  {processes_are(dead)} still dead: brokerdemo restart dead")
+        do = "brokerdemo status" if harmful_leaders(status) else "brokerdemo restart dead"
+        screen.say(f"  {processes_are(dead)} still dead: {do}")
     if paused := [*(broker["id"] for broker in local if broker["state"] == "paused"), *paused_servers(status)]:
         screen.say(f"  {processes_are(paused)} still paused: brokerdemo resume all")

@@ -14,6 +14,7 @@ from brokerdemo.cluster import health
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.durations import clock
 from brokerdemo.errors import Code
+from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.statements.types import ProcessesAre
 from brokerdemo.plurals import noun_for
 from coordination.connect_string import host_and_port
@@ -164,13 +165,16 @@ def _next_steps(reply: "Status") -> list[str]:
     faults = reply.get("faults", ())
     timed = {fault["target"] for fault in faults if "left_ms" in fault}
     covered = {due["broker"] for due in reply.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
-    covered |= health.damaged_last_leaders(reply)
+    harmful = health.harmful_leaders(reply)
     states: dict[int | str, str] = dict.fromkeys(health.paused_servers(reply), "paused")
     for broker in reply["brokers"]:
         if broker.get("local", True) and broker["id"] not in covered and "resumes_in_ms" not in broker:
             states[broker["id"]] = broker["state"]
-    commands = health.repairs({fault["target"] for fault in faults} - covered - timed, states, faults)
-    return [screen.typeable(f"  next: {'     '.join(commands)}")] if commands else []
+    commands = health.repairs({fault["target"] for fault in faults} - covered - timed, states, faults, harmful)
+    lines = [f"  next: {'     '.join(commands)}"] if commands else []
+    if harmful:
+        lines.append(f"  keep {processes_name(harmful)} down until another replica leads, or more records are lost")
+    return [screen.typeable(line) for line in lines]
 
 
 def _external_lines(reply: "ExternalStatus", *, wide: bool) -> list[str]:
@@ -218,7 +222,8 @@ def _moves(reply: "Status") -> list[str]:
 def _repairs(reply: "Status", broker: int) -> list[str]:
     """Return the commands that would bring a lost broker back. There are none for a broker of another host."""
     local = [listed for listed in reply["brokers"] if listed["id"] == broker and listed.get("local", True)]
-    return health.repairs([broker], {listed["id"]: listed["state"] for listed in local}, reply.get("faults", ()))
+    states: dict[int | str, str] = {listed["id"]: listed["state"] for listed in local}
+    return health.repairs([broker], states, reply.get("faults", ()), health.harmful_leaders(reply))
 
 
 def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide: bool) -> list[str]:

@@ -57,7 +57,7 @@ class ClusterState:
     stale_isr: dict[TopicPartition, set[int]] = field(default_factory=dict)
     """The registered brokers that an ISR lists from an earlier incarnation. The controller has yet to handle them."""
     last_leaders: dict[TopicPartition, tuple[int, int]] = field(default_factory=dict)
-    """For each partition that is offline under Kafka 4's election: its last leader, and the broker epoch it led in."""
+    """Under Kafka 4's election: each partition's current or last leader, and the broker epoch that it led in."""
     loss_epochs: dict[TopicPartition, int] = field(default_factory=dict)
     """Under Kafka 4's election: the leader epoch of each replicated partition's latest unclean election."""
 
@@ -169,6 +169,9 @@ def _add_partitions(state: ClusterState, name: str, topic: TopicView, view: Cont
             state.stale_isr[key] = stale
         if has_eligible_leaders and stored.last_leader is not None:
             state.last_leaders[key] = stored.last_leader, stored.last_in_sync_epoch(stored.last_leader)
+        elif has_eligible_leaders and stored.elr is not None and stored.leader != znodes.NO_LEADER:
+            # If all brokers die, no controller is left to record this leader as the last one.
+            state.last_leaders[key] = stored.leader, stored.last_in_sync_epoch(stored.leader)
         if stored.elr is not None and stored.loss_epoch and len(assigned.replicas) > 1:
             state.loss_epochs[key] = stored.loss_epoch
 

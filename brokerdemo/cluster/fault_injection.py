@@ -148,7 +148,10 @@ class FaultInjector:
         ):
             raise being_changed(process)
         if process is None or not process.alive:
-            raise ClusterError(Code.CONFLICT, f"{name} is already dead", "", f"brokerdemo restart {target}")
+            # Under Kafka's election, the restart of a broker that has lost data can lose more. `status` knows when.
+            state = self._brokers.log.model.state
+            do = "brokerdemo status" if state.is_like_kafka and state.damages else f"brokerdemo restart {target}"
+            raise ClusterError(Code.CONFLICT, f"{name} is already dead", "", do)
         if kind == "pause" and process.paused and self.pause_of(target) is not None:
             raise ClusterError(Code.CONFLICT, f"{name} is already paused", "", f"brokerdemo resume {target}")
 

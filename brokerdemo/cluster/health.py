@@ -150,6 +150,8 @@ def _advice_for_kafkas_election(offline: t.Offline, last_leader: LastLeader) -> 
         yield f"  to keep what they have, start them and elect one of them while broker {last_leader.broker} is down"
     by_replicas = zip(offline.candidates, offline.electable, strict=True)
     for (first, has_rival), names in conditions.grouped(((live[0], len(live) > 1), name) for live, name in by_replicas):
+        if last_leader.damage and first == last_leader.broker:
+            continue  # that election is the loss which the lines above warn of
         # A command that lists topics also covers partitions with another first replica.
         who = f"broker {first}" if len(names) <= NAMED_MAX else f"each first live replica, such as broker {first},"
         yield f"  to elect {who} and lose the records that it lacks: {_elect_command(names)}"
@@ -157,10 +159,9 @@ def _advice_for_kafkas_election(offline: t.Offline, last_leader: LastLeader) -> 
             yield f"    another live replica may have more records; to elect the next one, stop broker {first} first"
 
 
-def damaged_last_leaders(status: "Status") -> set[int]:
-    """Return the brokers whose return can make the other replicas of an offline partition delete records."""
-    last_leaders = (condition.last_leader for condition in conditions.offline(as_model(status)))
-    return {last_leader.broker for last_leader in last_leaders if last_leader and last_leader.damage}
+def harmful_leaders(status: "Status") -> dict[int, bool]:
+    """Return the brokers whose election would make other replicas delete records, and whether each is running."""
+    return {broker["id"]: broker["pid"] is not None for broker in status["brokers"] if broker.get("endangers_records")}
 
 
 def orphan_lines(status: "Status") -> list[str]:
@@ -207,9 +208,17 @@ def returning_brokers(status: "Status") -> set[int]:
     }
 
 
-def repairs(targets: Collection[int | str], states: Mapping[int | str, str], faults: Sequence[JSON]) -> list[str]:
-    """Return the commands that bring `targets` back, given the processes' states and the active faults."""
+def repairs(
+    targets: Collection[int | str], states: Mapping[int | str, str], faults: Sequence[JSON], harmful: Mapping[int, bool]
+) -> list[str]:
+    """Return the commands that bring `targets` back, given the processes' states and the active faults.
+
+    `harmful` is a result of `harmful_leaders`. Those brokers must be down while the other replicas return.
+    """
+    states = {process: state for process, state in states.items() if process not in harmful}
     commands = []
+    if "dead" in states.values() and (running := [str(broker) for broker in harmful if harmful[broker]]):
+        commands.append(f"brokerdemo kill {','.join(running)} --no-wait")
     if healable := [fault["fault"] for fault in faults if fault["target"] in targets]:
         commands.append("brokerdemo heal" if len(healable) == len(faults) else f"brokerdemo heal {' '.join(healable)}")
     for state, verb in (("paused", "resume"), ("dead", "restart")):

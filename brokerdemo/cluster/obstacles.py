@@ -14,7 +14,7 @@ from brokerdemo.cluster.targets import Target
 from brokerdemo.cluster.waiting import Obstacle
 from brokerdemo.observe.event_types import FaultInjected
 from brokerdemo.observe.fault_kinds import are_cut
-from brokerdemo.observe.model.remedies import moves_due
+from brokerdemo.observe.model.remedies import harmful_leaders, moves_due
 from brokerdemo.plurals import some
 from brokerdemo.topic_partition import TopicPartition
 
@@ -74,18 +74,22 @@ def of_catching_up(context: ClusterContext, replicas: Iterable[tuple[TopicPartit
 
 def repairs(context: ClusterContext, targets: Collection[Target]) -> list[str]:
     """Return the commands that bring these processes back, in the order in which they work."""
-    states = {target: _state(context, target) for target in targets}
+    harmful = harmful_leaders(context.model.state, context.coordination.last_known.last_leaders)
+    # The other replicas of a harmful leader must return before it does.
+    others = [other for leader in harmful if leader in targets for other in sorted(harmful[leader])]
+    states = {target: _state(context, target) for target in [*targets, *others]}
     for target in states.keys() & context.brokers.by_id.keys():
         broker = context.brokers.by_id[int(target)]
         if broker.doomed and broker.changed_by is None:
             states[target] = "dead"  # it is about to exit
     if "dead" in states.values():  # a broker needs the coordination service in order to start
         states = {server: _state(context, server) for server in _voters(context)} | states
-    return health.repairs(targets, states, _lasting_faults(context))
+    is_running = {leader: context.model.state.broker(leader).is_running for leader in harmful}
+    return health.repairs(targets, states, _lasting_faults(context), is_running)
 
 
 def _obstacle(context: ClusterContext, why: str, targets: Collection[Target]) -> Obstacle:
-    return Obstacle(why, "\n".join(repairs(context, targets)))
+    return Obstacle(why, "\n".join(repairs(context, targets)) or "brokerdemo status")
 
 
 def _voters(context: ClusterContext) -> list[Target]:

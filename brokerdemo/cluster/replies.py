@@ -63,6 +63,8 @@ class BrokerStatus(BrokerSummary):
     """During a `pause --for`: the time until the broker is resumed."""
     stopping: NotRequired[bool]
     """True during a controlled shutdown, in which its `state` is `suspect`."""
+    endangers_records: NotRequired[bool]
+    """With `--like-kafka`: true if it is a last leader that has lost records, which other replicas would delete too."""
     port_changes: NotRequired[int]
     """How often `restart --new-port` has moved it. Absent while it has its first ports."""
     uptime_ms: NotRequired[float]

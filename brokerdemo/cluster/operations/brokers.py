@@ -21,6 +21,7 @@ from brokerdemo.cluster.context import GRACE_S, ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.fault_injection import FOR_MS_MAX
 from brokerdemo.cluster.lost_records import reporting_losses
+from brokerdemo.cluster.operations import last_copies
 from brokerdemo.cluster.operations.conditions import (
     not_recovered,
     raise_if_exited,
@@ -42,7 +43,7 @@ from brokerdemo.cluster.replies import (
     RestartedServer,
     RestartReply,
 )
-from brokerdemo.cluster.targets import NoDeadBrokerError, brokers_among
+from brokerdemo.cluster.targets import NoDeadBrokerError, brokers_among, parse
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
@@ -88,6 +89,7 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
             'zookeeper.restart("all", clean=True) in a test of the `zookeeper` fixture',
         )  # fmt: skip
     ids, down_for_ms = brokers_among(targets), request.whole("down_for_ms", 0, most=FOR_MS_MAX)
+    as_dead = _selected_as_dead(context, request, ids)
     if (request.flag("new_port") or down_for_ms) and len(ids) < len(targets):
         raise ClusterError(
             Code.USAGE, "--down-for and --new-port apply to brokers only",
@@ -96,7 +98,7 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
         )  # fmt: skip
     if any(broker.alive for broker in context.brokers.by_id.values() if broker.broker_id in ids):
         await context.sampler.before_fault()
-    restart = _Restart(context, request, request.ms("within_ms"), down_for_ms)
+    restart = _Restart(context, request, request.ms("within_ms"), down_for_ms, as_dead)
     for server in context.coordination_servers:
         if server.name in targets:
             await restart.coordination(server)
@@ -112,9 +114,25 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
     if restart.stop is not None:
         await _wait_for_leaders(context)
         await context.sampler.before_report()
-    if ids and not restart.done:
+    if set(ids) - as_dead and not restart.done:
         raise ClusterError(Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", "brokerdemo status")
     return restart.reply
+
+
+def _selected_as_dead(context: ClusterContext, request: Request, ids: list[int]) -> frozenset[int]:
+    """Return the brokers that the target `dead` has just selected. Another command may start them at any time."""
+    if not any(part.kind == "dead" and not part.excluded for part in parse(request.targets())):
+        return frozenset()
+    return frozenset(broker for broker in ids if _is_dead(context.brokers.by_id[broker]))
+
+
+def _still_selected(locked: list[LocalBroker], as_dead: frozenset[int]) -> list[LocalBroker]:
+    """Return the locked brokers, without those that were selected as dead and have been started since."""
+    return [broker for broker in locked if broker.broker_id not in as_dead or _is_dead(broker)]
+
+
+def _is_dead(broker: LocalBroker) -> bool:
+    return not broker.alive or broker.doomed
 
 
 async def _warn_of_elections(context: ClusterContext, request: Request, before: ClusterState, since: int) -> None:
@@ -144,6 +162,7 @@ class _Restart:
     request: Request
     within_ms: float
     down_for_ms: int
+    as_dead: frozenset[int]
     asked_ns: int = field(default_factory=time.monotonic_ns)
     done: list[RestartedBroker | RestartedServer] = field(default_factory=list)
     given_up: list[GivenUp] = field(default_factory=list)
@@ -220,7 +239,9 @@ class _Restart:
                 await self._wait_in_sync(started)
             waiting.remove(started)
 
-        async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as brokers:
+        async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as locked:
+            if not (brokers := _still_selected(locked, self.as_dead)):
+                return
             running = {broker.broker_id for broker in brokers if broker.alive and not broker.killed}
             if running:
                 self.stop = self.context.stops.begin("restart", sorted(running), self.asked_ns, self.stop)
@@ -418,11 +439,18 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
                     for failed in brokers[len(added) :]:
                         local.pop(failed.broker_id, None)
                     context.write_cluster_json()
+                    _store_brokers(context)
                     if broker.broker_id not in had_data:
                         await clean_up(context, [broker.broker_id])
                     raise
+                _store_brokers(context)
                 request.step("registered", f"broker {broker.broker_id}")
     return {"added": added}
+
+
+def _store_brokers(context: ClusterContext) -> None:
+    brokers = sorted(context.brokers.by_id.items())
+    context.data.store_brokers({broker_id: broker.options["rack"] for broker_id, broker in brokers})
 
 
 async def _start_new(context: ClusterContext, broker: LocalBroker, timeout: Timeout) -> AddedBroker:
@@ -439,7 +467,10 @@ async def _start_new(context: ClusterContext, broker: LocalBroker, timeout: Time
 
 
 async def remove(context: ClusterContext, request: Request) -> RemoveReply:
-    """Stop brokers permanently and delete their data. With `drain`, move their replicas to other brokers first."""
+    """Stop brokers permanently and delete their data.
+
+    First move the last in-sync copies to other brokers, unless `lose_data` is set. With `drain`, move all replicas.
+    """
     within_ms, drain = request.ms("within_ms", DRAIN_WITHIN_MS), request.flag("drain")
     if forgotten := _forget_remote(context, request.targets()):
         await clean_up(context, forgotten)
@@ -449,14 +480,24 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
     if len(ids) < len(targets):
         raise ClusterError(Code.USAGE, "only brokers can be removed", "", "brokerdemo remove 3 --drain")
     _check_not_last(context, ids)
+    as_dead, keeps_records = _selected_as_dead(context, request, ids), not request.flag("lose_data")
+    if keeps_records and not drain:
+        await last_copies.move_away(context, frozenset(ids), within_ms, request)
     async with (
         drained(context, frozenset(ids), within_ms, request) if drain else nullcontext(),
         context.brokers.changing(ids, "remove", within_ms / 1000) as brokers,
     ):
         _check_not_last(context, ids)  # another command may have removed the others
+        if len(_still_selected(brokers, as_dead)) < len(brokers):
+            why = "another command has started it; no broker was removed"
+            raise ClusterError(Code.CONFLICT, "a broker that was dead is running again", why, "brokerdemo status")
+        if warning := would_block(context.model.state, ids, is_removal=True):
+            request.step("warning", say(warning))
         with trio.CancelScope(shield=True):
             await context.faults.heal([fault["fault"] for fault in context.faults.present if fault["target"] in ids])
             await _stop(context, brokers, request)
+            if keeps_records:
+                await last_copies.check_none_left(context, frozenset(ids))
             given_up = await _remove_data(context, brokers, "remove")
             for broker in brokers:
                 del context.brokers.by_id[broker.broker_id]
@@ -464,6 +505,7 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
                 context.coordination.last_known.workers.pop(broker.broker_id, None)
                 context.log.emit({"event": "broker_removed", "broker": broker.broker_id})
             context.write_cluster_json()
+            _store_brokers(context)
             if not drain:
                 await clean_up(context, ids)
     return {"removed": ids, "given_up": given_up} if given_up else {"removed": ids}

@@ -32,7 +32,7 @@ from brokerdemo.observe.fault_kinds import details_of
 from brokerdemo.observe.fault_report import Degraded
 from brokerdemo.observe.model.entities import NO_LEADER, Broker, Process
 from brokerdemo.observe.model.outages import has_leader
-from brokerdemo.observe.model.remedies import timers
+from brokerdemo.observe.model.remedies import harmful_leaders, timers
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements.types import Condition, Missing
 from brokerdemo.observe.statements.wording import say
@@ -206,6 +206,7 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
     leaders = Counter(partition.leader for partition in users)
     in_sync = Counter(broker for partition in users for broker in partition.isr)
     default_host = context.options.advertised_at(0).get(PLAINTEXT, (context.options.host, 0))[0]
+    harmful = {} if context.options.hides_faults else harmful_leaders(known, state.last_leaders)
     entries = []
     for broker_id in sorted(local.keys() | state.workers.keys() | remote.keys()):
         broker, registration = local.get(broker_id), state.workers.get(broker_id)
@@ -229,6 +230,8 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
         }
         if seen.process is Process.STOPPING:
             entry["stopping"] = True
+        if broker_id in harmful:
+            entry["endangers_records"] = True
         if broker is not None and broker.earlier_addresses:
             entry["port_changes"] = len(broker.earlier_addresses)
         if child is not None:

@@ -340,7 +340,8 @@ class Cluster(ClusterObserver):
 
         Args:
             target: The broker, which may be dead.
-            drain: First move its replicas to other brokers. If False, the records that only this broker has are lost.
+            drain: First move its replicas to other brokers. If False, move only those of which it has the last
+                in-sync copy. To lose them instead, first `kill` the broker with `lose_disk=True`.
             within: The timeout.
         """
         await self.refresh()

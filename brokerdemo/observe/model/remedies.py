@@ -1,7 +1,9 @@
 """What can be done about an outage: the processes to repair, and the moves that the controller has announced."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
+from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.observe.fault_kinds import LOSE_DISK
 from brokerdemo.observe.model.entities import NO_LEADER, Partition, Process, ScheduledMoves
 from brokerdemo.observe.model.outages import Cause, can_copy
 from brokerdemo.observe.model.state import State
@@ -46,6 +48,39 @@ def _needed_brokers(state: State, key: TopicPartition, cause: Cause) -> Collecti
         return [broker for broker in partition.replicas if broker not in partition.isr and broker in healthy]
     # Example: broker 2 is dead, and broker 3 is paused.
     return partition.replicas
+
+
+def harmful_leaders(state: State, last_leaders: Mapping[TopicPartition, tuple[int, int]]) -> dict[int, set[int]]:
+    """Return the brokers whose election would make other replicas delete records, each with those other replicas.
+
+    Kafka 4 elects a partition's last leader whatever it has lost. `last_leaders` has that broker for each partition,
+    and the broker epoch that it led in.
+    """
+    harmful: dict[int, set[int]] = {}
+    for key, (leader, epoch) in last_leaders.items():
+        partition = state.partitions.get(key)
+        if partition is None or key.topic == PROBER_TOPIC or not (loss := _loss_since(state, leader, epoch)):
+            continue
+        has_live_member = any(state.broker(member).state == "live" for member in partition.isr)
+        if partition.leader == NO_LEADER or (partition.leader == leader and not has_live_member):
+            others = set(partition.replicas) - state.removed - {leader}
+            if richer := {b for b in others if _loss_since(state, b, _latest_epoch(state, b)) < loss}:
+                harmful.setdefault(leader, set()).update(richer)
+    return harmful
+
+
+def _latest_epoch(state: State, broker: int) -> int:
+    """Return the epoch of a broker's last registration. It may have copied again whatever it had lost before."""
+    registration = state.own_registrations.get(broker)
+    return 0 if registration is None else registration.epoch
+
+
+def _loss_since(state: State, broker: int, broker_epoch: int) -> int:
+    """Rank what `kill` has deleted of a broker's data since an epoch: 0 nothing, 1 unsynced writes, 2 everything."""
+    damage = state.damages.get(broker)
+    if damage is None or damage.broker_epoch < broker_epoch:
+        return 0
+    return 2 if damage.kind == LOSE_DISK else 1
 
 
 def _spare_brokers(state: State, partition: Partition) -> int:

@@ -98,18 +98,23 @@ def unwritable(state: State) -> list[t.Unwritable]:
     return [t.Unwritable(names, effect, reason) for (effect, reason), names in grouped(reasons)]
 
 
-def would_block(state: State, brokers: Sequence[int], known: Container[str] = ()) -> t.WouldBlock | None:
+def would_block(
+    state: State, brokers: Sequence[int], known: Container[str] = (), *, is_removal: bool = False
+) -> t.WouldBlock | None:
     """Return the partitions of users and their groups that take writes now, but not without one of these brokers.
 
+    A restart stops one broker at a time, and a removal all of them.
     Leave out the partitions that are `known`. Return None if there is no other.
     """
     needed: dict[str, set[int]] = {}
     for key, partition in [*_users(state), *((key, state.partitions[key]) for key in state.groups_by_partition())]:
         is_writable = cause_of(state, key, partition) in (None, Cause.TAKING_OVER)
-        is_minimal = is_writable and len(partition.isr) <= state.settings.min_isr(key, partition)
-        if is_minimal and str(key) not in known and (members := set(partition.isr).intersection(brokers)):
+        members = set(partition.isr).intersection(brokers)
+        left = len(partition.isr) - (len(members) if is_removal else 1)
+        if is_writable and members and left < state.settings.min_isr(key, partition) and str(key) not in known:
             needed[str(key)] = members
-    return t.WouldBlock(tuple(needed), tuple(sorted(set[int]().union(*needed.values())))) if needed else None
+    blocking = tuple(sorted(set[int]().union(*needed.values())))
+    return t.WouldBlock(tuple(needed), blocking, is_removal) if needed else None
 
 
 def of_outages(outages: Iterable[Outage]) -> list[t.Unwritable | t.PartitionsAre]:

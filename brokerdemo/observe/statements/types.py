@@ -499,6 +499,8 @@ class WouldBlock(NamedTuple):
 
     subjects: Names
     brokers: Processes
+    is_removal: bool = False
+    """True if the brokers are removed together, and False if they are restarted one at a time."""
 
 
 class AwaitingAck(NamedTuple):

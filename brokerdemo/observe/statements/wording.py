@@ -536,9 +536,10 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.AckedOnlyOn(names, broker, records):
             acked = f"{_records_of(plural(records, 'record'), names, most)} {noun_for(records, 'is', 'are')}"
             return f"{acked} acknowledged, but only on broker {broker}"
-        case t.WouldBlock(names, brokers):
+        case t.WouldBlock(names, brokers, is_removal):
             blocks = f"will block writes with acks=all to {partitions(names, most)}"
-            return f"restarting {processes_name(brokers)} {blocks}: too few other replicas are in sync"
+            action = "removing" if is_removal else "restarting"
+            return f"{action} {processes_name(brokers)} {blocks}: too few other replicas are in sync"
         case t.AwaitingAck(names, records, includes_unsent):
             wait = noun_for(records, "waits", "wait") + ("" if includes_unsent else " at the leader")
             return f"{_records_of(plural(records, 'record'), names, most)} {wait} for an acknowledgement"

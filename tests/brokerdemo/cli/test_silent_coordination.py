@@ -77,7 +77,8 @@ def test_a_command_waits_for_a_pause_only_if_it_has_a_timer(cli: Cli) -> None:
 @pytest.mark.long
 def test_a_broker_that_is_removed_during_the_silence_is_not_shown_as_live(cli: Cli) -> None:
     assert cli("up -d -n 2 --load 0 --base-port auto --session-timeout 20s").code == 0
-    assert [cli(line).code for line in ("status", "pause coordination --no-wait", "remove 2")] == [0, 0, 0]
+    assert [cli(line).code for line in ("status", "pause coordination --no-wait", "remove 2")] == [0, 0, 6]
+    assert cli("remove 2 --lose-data").code == 0
     status = cli("status --json").json
     assert [broker["id"] for broker in status["brokers"]] == [1]
     assert 2 not in [partition["leader"] for partition in status["topics"][0]["partitions"]]

@@ -127,15 +127,10 @@ def test_status_names_the_brokers_that_a_partition_waits_for(fake: Fake, cli: Cl
 def _offline_like_kafka(fake: Fake, dead: set[int], **partition: Any) -> None:
     """Let `t/0`, on brokers 2, 3 and 1, be offline under Kafka 4's election. Broker 1 was its last leader."""
     brokers = [{**row, "state": "dead" if row["id"] in dead else "live"} for row in STATUS["brokers"]]
-    offline = {
-        **SETTLED,
-        "partition": 0,
-        "leader": -1,
-        "leader_epoch": 3,
-        "replicas": [2, 3, 1],
-        "isr": [1],
-        "last_leader": 1,
-    }
+    if "last_leader_damage" in partition and "replicas" not in partition:
+        brokers[0] |= {"endangers_records": True, "pid": None}
+    offline = SETTLED | {"partition": 0, "leader": -1, "leader_epoch": 3}
+    offline |= {"replicas": [2, 3, 1], "isr": [1], "last_leader": 1}
     topic = {"name": "t", "partitions": [offline | partition], "config": {}}
     fake.answers["status"] = lambda request: STATUS | {"like_kafka": True, "brokers": brokers, "topics": [topic]}
 
@@ -162,12 +157,13 @@ def test_status_says_when_one_eligible_replica_is_enough(fake: Fake, cli: Cli) -
 
 def test_status_does_not_suggest_restarting_a_last_leader_without_its_disk(fake: Fake, cli: Cli) -> None:
     _offline_like_kafka(fake, {1, 3}, waiting_for=[1], last_leader_damage="lose-disk")
-    assert cli("status").lines[-5:] == [
+    assert cli("status").lines[-6:] == [
         "! t/0 is offline, waiting for broker 1, the last leader, which is elected whatever it has lost",
         "!   broker 1 has lost its disk: if it is elected, the other replicas delete what it has lost",
         "!   to keep what they have, start them and elect one of them while broker 1 is down",
         "!   to elect broker 2 and lose the records that it lacks: brokerdemo elect --unclean t/0",
         "  next: brokerdemo restart 3",
+        "  keep broker 1 down until another replica leads, or more records are lost",
     ]
 
 

@@ -1,0 +1,110 @@
+"""`remove`, `restart dead` and the suggested commands delete no records unless the user has asked for that."""
+
+import shlex
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.errors import ClusterError
+from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
+
+pytestmark = pytest.mark.processes
+
+UP = "up -d --base-port auto --load 0 --session-timeout 20s"
+Shell = Callable[..., Ran]
+
+
+@pytest.fixture
+def shell(home: Path, cli: Cli) -> Iterator[Shell]:
+    """Run a command line and check its exit code."""
+
+    def run(line: str, stdin: str = "", code: int = 0) -> Ran:
+        ran = cli(shlex.split(line), stdin.encode(), COLUMNS="200")
+        assert ran.code == code, ran.err
+        return ran
+
+    yield run
+    stop_all_clusters()
+
+
+def replicas(shell: Shell, topic: str) -> list[int]:
+    return shell(f"topics describe {topic} --json").json["partitions"][0]["replicas"]
+
+
+def test_remove_moves_the_last_copies_of_several_brokers_and_warns_of_blocked_writes(shell: Shell) -> None:
+    shell(f"{UP} -n 3 --topic solo:3:1 --topic pair:3:2 --topic wide:1:3")
+    for topic, partition in [(topic, partition) for topic in ("solo", "pair") for partition in range(3)]:
+        shell(f"produce {topic} -p {partition}", f"{partition}\n")
+    warning = shell("remove 1,2").err
+    assert "removing brokers 1,2 will block writes with acks=all to" in warning
+    assert "wide/0" in warning
+    for topic in ("solo", "pair"):
+        assert sorted(shell(f"consume {topic} --exit").out.split()) == ["0", "1", "2"]
+
+
+@pytest.mark.parametrize(
+    ("fault", "repair"), [("kill", "restart"), pytest.param("pause", "resume", marks=pytest.mark.long)]
+)
+def test_remove_refuses_a_last_copy_that_cannot_be_read(fault: str, repair: str, shell: Shell) -> None:
+    shell(f"{UP} -n 3 --topic solo:1:1")
+    shell("produce solo", "paid\n")
+    (holder,) = replicas(shell, "solo")
+    shell(f"{fault} {holder} --no-wait")
+    assert f"brokerdemo {repair} {holder}" in shell(f"remove {holder}", code=4).err
+    shell(f"{repair} {holder}")
+    assert shell("consume solo --exit").out == "paid\n"
+    assert "solo/0 offsets 0 to 0" in shell(f"remove {holder} --lose-data").err
+
+
+@pytest.mark.long
+def test_two_removals_at_once_leave_one_copy(shell: Shell) -> None:
+    shell(f"{UP} -n 3 --topic pair:1:2")
+    shell("produce pair", "paid\n")
+    client = ControlClient.find("default")
+    with ThreadPoolExecutor() as pool:
+        removals = [pool.submit(client.call, verbs.remove(targets=broker)) for broker in replicas(shell, "pair")]
+    assert all(isinstance(removal.exception(), ClusterError | None) for removal in removals)
+    shell("restart dead")
+    assert shell("consume pair --exit").out == "paid\n"
+
+
+@pytest.mark.parametrize(("line", "code"), [("restart dead --clean", 0), ("remove dead", 4)])
+def test_the_target_dead_spares_a_broker_that_another_command_starts(line: str, code: int, shell: Shell) -> None:
+    shell(f"{UP} -n 2 --topic t:1:2")
+    client, is_stopped = ControlClient.find("default"), threading.Event()
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(client.call, verbs.restart(targets=2, down_for_ms=3000), lambda _step: is_stopped.set())
+        assert is_stopped.wait(20)
+        shell(line, code=code)
+    assert shell("status --json").json["brokers"][1]["pid"] == first.result()["restarted"][0]["pid"]
+
+
+@pytest.mark.parametrize("is_back", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_no_hint_elects_a_last_leader_without_its_disk(is_back: bool, shell: Shell, cli: Cli) -> None:
+    shell("up -d --base-port auto --load 0 -n 2 --like-kafka --certificates --topic t:1:2 --set min.insync.replicas=2")
+    shell("produce t", "paid\n")
+    leader, follower = replicas(shell, "t")
+    shell(f"kill {follower}")
+    said = [
+        shell(f"kill {leader} --lose-disk", code=5),
+        shell("heal"),
+        shell("timeline"),
+        shell(f"kill {leader}", code=4),
+    ]
+    if is_back:
+        assert "elect --unclean" not in shell(f"restart {leader}").err
+    status = shell("status")
+    hints = "\n".join(ran.out + ran.err for ran in [*said, status])
+    assert not any(f"restart {target}" in hints for target in (leader, "1,2", "2,1", "dead")), hints
+
+    (line,) = (line for line in status.lines if line.startswith("  next: "))
+    for command in line.split("brokerdemo ")[1:]:
+        cli(command.strip())
+    shell("elect --unclean t")
+    shell(f"restart {leader}")
+    assert shell("consume t --exit").out == "paid\n"
