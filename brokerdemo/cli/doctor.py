@@ -142,9 +142,8 @@ def _clusters() -> Iterator[Check]:
             reply = ControlClient(state_dir.layout(name).socket_path, timeout_s=2).call(verbs.ping())
             yield Check("cluster", "ok", f"{name}: supervisor pid {reply.get('pid')} answers")
         except ClusterError as error:
-            yield Check(
-                "cluster", "fail", f"{name}: {error.what}", f"brokerdemo down --force --keep-data --cluster {name}"
-            )
+            keep = "" if state_dir.read_cluster_json(state_dir.layout(name)).get("is_temporary") else " --keep-data"
+            yield Check("cluster", "fail", f"{name}: {error.what}", f"brokerdemo down --force{keep} --cluster {name}")
     for place in map(state_dir.layout, state_dir.known()):
         directory = place.state_dir
         if directory.name not in alive and place.cluster_json.exists():
@@ -156,6 +155,8 @@ def _clusters() -> Iterator[Check]:
                 yield Check("left over", "ok", f"{directory.name}: was killed", state_dir.not_running(place).do)
         for previous in sorted(directory.glob("previous-*")):
             found = f"{previous}: from a crashed cluster; delete it if you do not need it"
+            if not (previous / state_dir.OPTIONS_FILE).exists():
+                found += f". {state_dir.OPTIONS_UNKNOWN}"
             yield Check("old data", "ok", found, reopen_command(place.name, previous))
 
 

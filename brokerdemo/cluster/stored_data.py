@@ -34,7 +34,8 @@ def check_coordination_data(data_root: Path, options: UpOptions) -> None:
         do = "the same command with the --coordination and --observers of that cluster"
     else:
         why = f"the topics that they belong to are missing from {directory}"
-        do = f"restore that directory, use the --connect of that cluster, or delete {shlex.quote(str(data_root))}"
+        records = shlex.quote(str(data_root / "brokers"))
+        do = f"restore that directory, or use the --connect of that cluster\nor to lose the records: delete {records}"
     raise ClusterError(
         Code.CONFLICT, f"this start would discard the records in {data_root}; nothing was changed", why, do
     )

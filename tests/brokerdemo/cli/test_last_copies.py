@@ -16,6 +16,8 @@ from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
 pytestmark = pytest.mark.processes
 
 UP = "up -d --base-port auto --load 0 --session-timeout 20s"
+# Below the minimum, a new leader cannot advance its high watermark to the records that it has.
+COMMIT_ALONE = "config set cluster min.insync.replicas=1"
 Shell = Callable[..., Ran]
 
 
@@ -43,6 +45,7 @@ def test_remove_moves_the_last_copies_of_several_brokers_and_warns_of_blocked_wr
     warning = shell("remove 1,2").err
     assert "removing brokers 1,2 will block writes with acks=all to" in warning
     assert "wide/0" in warning
+    shell(COMMIT_ALONE)
     for topic in ("solo", "pair"):
         assert sorted(shell(f"consume {topic} --exit").out.split()) == ["0", "1", "2"]
 
@@ -70,6 +73,7 @@ def test_two_removals_at_once_leave_one_copy(shell: Shell) -> None:
         removals = [pool.submit(client.call, verbs.remove(targets=broker)) for broker in replicas(shell, "pair")]
     assert all(isinstance(removal.exception(), ClusterError | None) for removal in removals)
     shell("restart dead")
+    shell(COMMIT_ALONE)
     assert shell("consume pair --exit").out == "paid\n"
 
 

@@ -205,7 +205,7 @@ def test_down_keeps_the_data_on_request_and_stops_paused_brokers_gracefully(up: 
     assert wait_gone(processes) == {}
     assert not cluster.place.cluster_json.exists()
     assert not cluster.place.socket_path.exists()
-    assert not cluster.place.coordination_dir.exists()
+    assert cluster.place.coordination_dir.exists(), "kept data stays kept"
 
 
 @pytest.mark.processes

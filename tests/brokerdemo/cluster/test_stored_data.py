@@ -30,6 +30,7 @@ def test_check(servers_with_data: list[str], coordination: int, refusal: str | N
     (tmp_path / "brokers/1/data").mkdir(parents=True)
     check_coordination_data(tmp_path, options)  # without records there is nothing to lose
     (tmp_path / "brokers/1/data/demo-0").mkdir()
+    (tmp_path / f"brokers/1/data/demo-0/{0:020d}.log").touch()
     if refusal is None:
         check_coordination_data(tmp_path, options)
         return
