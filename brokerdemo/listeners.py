@@ -9,6 +9,7 @@ Kafka counterpart: EndPoint, ListenerName.
 import re
 from collections.abc import Mapping
 
+LOOPBACK = "127.0.0.1"
 PLAINTEXT = "PLAINTEXT"
 """The listener that every broker has. Brokers use it to reach each other."""
 SECURE_LISTENERS = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")

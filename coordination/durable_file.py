@@ -50,10 +50,10 @@ def sync_directory(directory: Path) -> None:
 
 
 def make_directory(directory: Path) -> None:
-    """Create a directory and its missing parents, durably. Do nothing if it exists."""
+    """Create a directory and its missing parents, durably, for this user only. Do nothing if it exists."""
     if not directory.is_dir():
         make_directory(directory.parent)
-        directory.mkdir(exist_ok=True)
+        directory.mkdir(mode=0o700, exist_ok=True)
         with suppress(PermissionError):  # the parent may be writable but not readable
             sync_directory(directory.parent)
 

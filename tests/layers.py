@@ -15,7 +15,7 @@ LAYERS = {
         "__main__",
     ],
     "brokerdemo": [
-        "durations errors internal_topics listeners plurals syntax_trees topic_partition version znode_value",
+        "durations errors internal_topics listeners plurals redaction syntax_trees topic_partition version znode_value",
         "__init__ kafka znodes",
         "observe",
         "client controller coordinator judge migrations replication",

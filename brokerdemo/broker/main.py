@@ -227,7 +227,7 @@ class Broker:
         try:
             self._owner = owner_of(start)
             request_log = RequestLog(start.request_log, self._id, self.metadata) if start.request_log else None
-            sockets = {name: await listener.bind(start.host, port) for name, port in start.ports.items()}
+            sockets = {name: await listener.bind(start.host_of(name), port) for name, port in start.ports.items()}
         except OSError as error:
             return _give_up(
                 self._channel,

@@ -69,7 +69,7 @@ def certify_on(
     on_progress: Callable[[str], None] = lambda text: None,
 ) -> list[Outcome]:
     """Do what `certify` does, on a running cluster. Unless that is external, it must have the topics already."""
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if options.cluster.lacks(START_OPTIONS):
         run_in_real_time(_create_topics, cluster, options)
     certification = _Certification(options, directory, notify, on_progress)

@@ -17,6 +17,7 @@ from brokerdemo.external.requirements import REQUEST_LOGS
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.plurals import plural
+from brokerdemo.redaction import shown_command
 
 DRILL_FILE = "drill.json"
 LOST_FILE = "lost.ndjson"
@@ -200,7 +201,7 @@ class Report:
         """Return the output of `certify --json`."""
         unknown = dict.fromkeys(_FROM_REQUESTS if self.options.cluster.lacks(REQUEST_LOGS) else ())
         return {
-            "command": self.options.command,
+            "command": shown_command(self.options.command),
             "survived": self.verdict is Verdict.PASSED,
             "verdict": self.verdict.value,
             "faults": [outcome.as_json() | unknown for outcome in self._tried],

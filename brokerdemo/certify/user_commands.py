@@ -11,6 +11,7 @@ import trio
 from brokerdemo.certify.identifiers import Decode, Message, is_binary
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, parse_command, search_path
+from brokerdemo.redaction import shown_command, shown_output
 
 TOPIC_VARIABLE = "BROKERDEMO_TOPIC"
 
@@ -60,11 +61,16 @@ def decoder(command: str) -> Decode | None:
 def _filtered(command: str, topic: str, data: bytes) -> bytes:
     """Return what a command prints for some data on its stdin. Raises SubprocessError and OSError."""
     environment = {**os.environ, "PATH": search_path(), TOPIC_VARIABLE: topic}
-    done = subprocess.run(
-        parse_command(command), input=data, capture_output=True, env=environment, timeout=CHECK_WITHIN_S
-    )
+    try:
+        done = subprocess.run(
+            parse_command(command), input=data, capture_output=True, env=environment, timeout=CHECK_WITHIN_S
+        )
+    except subprocess.TimeoutExpired:  # its message has the whole command
+        raise subprocess.TimeoutExpired(shown_command(command), CHECK_WITHIN_S) from None
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, shown_command(command)) from None
     if done.returncode:
-        last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        last_line = shown_output(done.stderr.decode(errors="replace").strip().rpartition("\n")[2], command)
         raise subprocess.SubprocessError(f"exit code {done.returncode}: {last_line or 'it printed no error'}")
     return done.stdout
 

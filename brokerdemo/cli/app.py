@@ -18,10 +18,11 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
+from brokerdemo import redaction
 from brokerdemo.cli import COMMANDS, screen, signals
 from brokerdemo.errors import ClusterError, Code, cause
 
-_FLAGS = ("--no-color", "--ascii", "--quiet", "-q")
+_FLAGS = ("--no-color", "--ascii", "--quiet", "-q", redaction.OPTION)
 
 MEANING: Mapping[Code, str] = {
     Code.OK: "success",
@@ -137,10 +138,15 @@ def _globals(
     no_color: Annotated[bool, typer.Option("--no-color", help="Disable colored output.")] = False,
     ascii_only: Annotated[bool, typer.Option("--ascii", help="Use only ASCII characters in the output.")] = False,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Suppress progress messages and hints.")] = False,
+    show_secrets: Annotated[
+        bool, typer.Option(redaction.OPTION, help="Show and save the arguments of commands, and ignored settings.")
+    ] = False,
 ) -> None:
     is_usual = cluster == (os.environ.get("BROKERDEMO_CLUSTER") or "default")
     if cluster:
         os.environ["BROKERDEMO_CLUSTER"] = cluster
+    if show_secrets:
+        os.environ[redaction.VARIABLE] = "1"
     screen.set_look(no_colour=no_color, ascii_only=ascii_only, quiet=quiet)
     screen.note_scope(cluster="" if is_usual else cluster)
 

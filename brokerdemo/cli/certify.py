@@ -1,8 +1,6 @@
 """The `certify` command: run a user's program through faults, and report which ones it survived."""
 
 import os
-import shlex
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -173,9 +171,7 @@ def certify(
     elif id_places or decode:
         raise opt.usage("--id and --decode describe the records that are counted", "--reads orders --writes invoices")
     elif options.feed_per_s and not options.topics:
-        raise opt.usage(
-            "--feed needs a topic to write to", shlex.join(["brokerdemo", *sys.argv[1:], "--topic", "orders"])
-        )
+        raise opt.usage("--feed needs a topic to write to", opt.with_arguments("--topic", "orders"))
     else:
         expected = expectations([parse_expect(text) for text in expect or ()], id_field, group)
         options = replace(options, faults=options.faults or tuple(certification.TITLES), expect=tuple(expected))

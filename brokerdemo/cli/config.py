@@ -10,7 +10,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.settings.names import NAME, is_secret, without_secret
+from brokerdemo.settings.names import NAME
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
@@ -166,7 +166,8 @@ def set_(
     """
     scope, settings = _with_scope(scope, settings or ())
     lacks_equals_sign = len(settings) == 2 and "=" not in "".join(settings)
-    pair = "=".join(settings) if lacks_equals_sign and not is_secret(*settings) else "KEY=VALUE"
+    may_repeat = lacks_equals_sign and settings[1] in _shown({settings[0]: settings[1]}).values()
+    pair = "=".join(settings) if may_repeat else "KEY=VALUE"
     example = opt.command("config", "set", scope, pair)
     if not settings:
         raise opt.usage("config set needs KEY=VALUE", example)
@@ -174,6 +175,12 @@ def set_(
     for argument in settings:
         wanted |= _pasted(scope, argument) or opt.pairs([argument], example)
     _write(scope, wanted, within, bootstrap, client_config, as_json)
+
+
+def _shown(settings: Mapping[str, str]) -> dict[str, str]:
+    from brokerdemo.settings.assignments import shown_settings  # most commands do not need the settings' definitions
+
+    return shown_settings(settings)
 
 
 def _pasted(scope: str, argument: str) -> dict[str, str]:
@@ -225,7 +232,10 @@ def _write(
 ) -> None:
     within_ms = opt.duration_ms(within, "--within")
     reply = ask(verbs.config_set(scope=scope, settings=dict(wanted), within_ms=within_ms), bootstrap, client_config)
-    reply["settings"] = {name: text and without_secret(name, text) for name, text in reply["settings"].items()}
+    reply["settings"] = {
+        **reply["settings"],
+        **_shown({name: text for name, text in reply["settings"].items() if text}),
+    }
     if as_json:
         screen.emit(reply, schema="brokerdemo.config_set/1")
         return

@@ -78,7 +78,7 @@ def dashboard(
         # Without a display, `webbrowser` would start a text-mode browser that takes over the terminal.
         has_screen = sys.platform == "darwin" or os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
         if has_screen and not no_open:
-            webbrowser.open(link.url)
+            webbrowser.open(link.url_for_browser())
 
     if link.listener is None:
         ready()  # another process is already serving the dashboard

@@ -1,7 +1,6 @@
 """The `explore` command: inject each fault at each request type of a program, and report which ones break it."""
 
 import os
-import re
 import shlex
 import sys
 import time
@@ -14,6 +13,7 @@ from brokerdemo.cli import help_sections, program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cli.up_settings import chosen_behaviour
+from brokerdemo.redaction import shown_command
 
 if TYPE_CHECKING:
     from brokerdemo.cli.explore_options import Options
@@ -23,9 +23,6 @@ if TYPE_CHECKING:
     from brokerdemo.explore.progress import ProgressEstimator
 
 BAR_WIDTH = 24
-_SECRET_NAME = r"(?:pass|secret|token)[\w.-]*"
-_SECRET = re.compile(rf"(://[^\s:/]*:(?=\S+@)|{_SECRET_NAME}=|--[\w-]*{_SECRET_NAME} )[^\s@]+", re.IGNORECASE)
-"""A password in a URL, in an assignment or after an option."""
 _STARTING = "running the program without a fault ..."
 _STOPPED = "\nStopped; the program and its clusters are gone."
 _HELP_SECTIONS = {
@@ -77,6 +74,10 @@ def explore(
     destination: Annotated[
         str,
         typer.Option("--destination", metavar="HOST:PORT", help="Also fail this server, reached at {destination}."),
+    ] = "",
+    proxy_host: Annotated[
+        str,
+        typer.Option("--proxy-host", metavar="ADDRESS", help="Address of the destination's proxy (default: loopback)."),
     ] = "",
     instances: Annotated[
         str, typer.Option("--instances", metavar="N", help="Run N copies at once. Faults hit the first.")
@@ -207,6 +208,7 @@ def explore(
         --destination: There is at most one. If none of its faults is reached, the program is not judged. Error replies
             of the server, and outages of more than 4 s, are not tried. A server that never replies, such as syslog, has
             only the request `#1`. A client that follows redirects, as with Redis Cluster, bypasses the proxy.
+        --proxy-host: Whoever can reach this address can reach the destination, which takes them for this machine.
         --at: Some points fail in only half of their runs, because the program's batches vary. A point that you name is
             therefore run up to ten times, for about a minute at most, or for 20 to 30 s if you name several. Its row
             says how many runs it has survived. The point fails if any run fails. If the program may only have been
@@ -215,9 +217,9 @@ def explore(
             such a point with `--at` is judged by its other points. The job is not judged if it reaches none of its
             points. The same holds if an unreached point does not apply to the program, such as `EndTxn:after:drop`
             without transactions.
-        --resume: It repeats the clean runs, and tries the remaining points with the same options. Only `--jobs` may
-            change, and `--sasl` must be given again. It does not notice a changed program. The folder holds your
-            commands, with any passwords in them.
+        --resume: It repeats the clean runs, and tries the remaining points with the same options. Only `--jobs` and
+            `--proxy-host` may change, and `--sasl` must be given again. It does not notice a changed program. The
+            folder is private, because `progress.json` holds your commands in full.
         --strict: If librdkafka stalls in its known bug after `NOT_COORDINATOR` at OffsetFetch, a run normally ends
             after 3 s without progress. With `--strict`, it waits for the whole of `--within`.
         --jobs: By default, up to four runs share each core. Runs that mostly wait, for example for a commit every 5 s,
@@ -234,7 +236,7 @@ def explore(
         command=command or "", topic=topic or [], feed=feed, feed_from=feed_from, key_delimiter=key_delimiter,
         feed_command=feed_command, id_field=id_field, once=once, ordered=ordered, odd_input=odd_input, setup=setup,
         check=check, destination=destination, instances=instances, at=at or [], accept=accept or [], strict=strict,
-        within=within, jobs=jobs, **listeners._asdict(),
+        within=within, jobs=jobs, proxy_host=proxy_host, **listeners._asdict(),
     )  # fmt: skip
     if resume:
         typed = {name: setting for name, setting in behaviour.items() if f"--{name}" in setting.origin}
@@ -258,9 +260,7 @@ def _warn_about_variables(exploration: "Exploration") -> None:
     from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
 
     if os.environ.get("ZOOKEEPER_CONNECT"):
-        screen.warn(
-            "$ZOOKEEPER_CONNECT is set, so the program gets that address, and its requests there are not explored"
-        )
+        screen.warn("$ZOOKEEPER_CONNECT is set, but the program gets a temporary server with an empty tree instead")
     for name in (RUN_VARIABLE, PORT_VARIABLE):
         if name in os.environ and exploration.subject.needs_isolation:
             screen.warn(f"${name} is set, so every run gets that value instead of its own")
@@ -272,7 +272,7 @@ def _show_rewritten_commands(exploration: "Exploration") -> None:
     files = subject.files_of_run(exploration.directory / "run-N")
     for name, command in (("the program", subject.command), ("the check", subject.check)):
         if (rewritten := files.for_program(command)) != command:
-            screen.say(f"{name} runs as: " + _SECRET.sub(r"\1***", rewritten))
+            screen.say(f"{name} gets the files of your project by their absolute paths: {shown_command(rewritten)}")
     for original in sorted(files.originals):
         receivers = "all commands" if original in files.shared else "the setup and the feed command"
         screen.say(f"each run has a private copy of {os.path.relpath(original, subject.origin)}, for {receivers}")

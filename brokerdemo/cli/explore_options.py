@@ -15,7 +15,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.up_settings import Setting, chosen_behaviour
 from brokerdemo.client.connection import Address
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore import saved_progress
@@ -28,6 +28,7 @@ from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.saved_progress import SavedProgress
 from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.kafka.request_faults import INPUT, Point
+from brokerdemo.listeners import LOOPBACK
 from brokerdemo.settings.assignments import parse_assignments
 
 BROKERS = 3
@@ -39,6 +40,7 @@ RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 INSTANCES_MAX = 16
 NOT_SAVED = "(not saved)"
 _BEHAVIOUR = ("kafka-version", "like-kafka", "session-timeout", "certificates", "set", "racks")
+_MAY_CHANGE = ("jobs", "proxy_host")
 _NAMES_IN_ERRORS = {"command": "the command", "kafka_version": "the Kafka version (--kafka-version)"}
 
 
@@ -59,6 +61,7 @@ class Options:
     setup: str = ""
     check: str = ""
     destination: str = ""
+    proxy_host: str = ""
     instances: str = "1"
     at: list[str] = field(default_factory=list)
     accept: list[str] = field(default_factory=list)
@@ -110,8 +113,8 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
 def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Options]:
     """Return the exploration that is saved in a folder, and its options. Raises ClusterError (usage).
 
-    `given` has either no command and no options, or the same ones as before. Only `--jobs` may change, and the
-    credentials of `--sasl`, which are not saved, must be given again.
+    `given` has either no command and no options, or the same ones as before. Only `--jobs` and `--proxy-host`
+    may change, and the credentials of `--sasl`, which are not saved, must be given again.
     """
     directory = Path(folder).absolute()
     saved = saved_progress.load(directory)
@@ -133,11 +136,11 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
         given = given.with_behaviour(found)
     for name, value in asdict(given).items():
         is_given = given.command or value != defaults[name]
-        if is_given and name != "jobs" and _meaning(name, value) != _meaning(name, getattr(options, name)):
+        if is_given and name not in _MAY_CHANGE and _meaning(name, value) != _meaning(name, getattr(options, name)):
             changed = _NAMES_IN_ERRORS.get(name, f"--{name.replace('_', '-')}")
             why = "the finished points would not be comparable with the others"
             raise ClusterError(Code.USAGE, f"--resume: {changed} is not as in that exploration", why, do)
-    options = replace(options, jobs=given.jobs or options.jobs)
+    options = replace(options, **{name: getattr(given, name) or getattr(options, name) for name in _MAY_CHANGE})
     exploration = new_exploration(options, None if given.command else saved.origin)
     if _input_digest(exploration) != saved.input_digest:
         what = f"--resume: {options.feed_from} has changed since that exploration"
@@ -203,8 +206,9 @@ def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool)
     return Subject(
         command=options.command, plan=plan, topics=topics, feed=feed, key_delimiter=options.key_delimiter,
         check=options.check, setup=options.setup, feed_command=options.feed_command,
-        destination=_destination(options.destination), host=options.host or UpOptions().host,
-        origin=origin or Path.cwd(),
+        destination=_destination(options.destination),
+        host=LOOPBACK if options.host in ("", "localhost") else options.host,
+        proxy_host=options.proxy_host or LOOPBACK, origin=origin or Path.cwd(),
     )  # fmt: skip
 
 

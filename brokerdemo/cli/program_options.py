@@ -13,6 +13,7 @@ from brokerdemo.cli.up_settings import Setting, command_line_option, parse_field
 from brokerdemo.cluster.up_options import UpOptions, by_precedence
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.judge.verdict import Verdict
+from brokerdemo.redaction import shown_command
 
 if TYPE_CHECKING:
     from brokerdemo.harness.programs.feed import Feed
@@ -70,7 +71,8 @@ def check_commands(command: str, *others: str) -> None:
     for line in filter(None, [command or " ", *others]):
         parse_command(line)
         if uses_our_python(line):
-            screen.warn(f"`python` is the interpreter that uvx made for brokerdemo, without your packages: {line}")
+            shown = shown_command(line)
+            screen.warn(f"`python` is the interpreter that uvx made for brokerdemo, without your packages: {shown}")
 
 
 def write(path: Path, text: str) -> None:

@@ -14,6 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
+from brokerdemo import redaction
 from brokerdemo.cli import screen
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
@@ -122,6 +123,8 @@ def corrected(option: str, wrong: str, right: str) -> str:
     `option` is the option that has the value, or the name of a positional argument. The last match is replaced.
     """
     words = sys.argv[1:]
+    if not redaction.may_repeat(words):
+        return f"{option} {right}"
     for place in reversed(range(len(words))):
         follows_option = words[place - 1] == option or re.fullmatch(r"-\w", words[place - 1])
         if words[place] == f"{option}={wrong}":
@@ -134,13 +137,20 @@ def corrected(option: str, wrong: str, right: str) -> str:
     return command(*words)
 
 
+def with_arguments(*added: str) -> str:
+    """Return the current command line with more arguments, as a suggestion in an error."""
+    return command(*sys.argv[1:], *added) if redaction.may_repeat(sys.argv[1:]) else f"add {' '.join(added)}"
+
+
 def pairs(words: Sequence[str], example: str) -> dict[str, str]:
     """Parse `KEY=VALUE` arguments into a dict. Raise a usage error that suggests `example` if one is malformed."""
     values: dict[str, str] = {}
     for word in words:
         key, equals, value = word.partition("=")
         if not equals or not key:
-            raise usage(f"{word!r} is not KEY=VALUE", example)
+            raise usage(
+                f"{word if redaction.is_plain(word) else redaction.shown_value(word)!r} is not KEY=VALUE", example
+            )
         values[key.strip()] = value
     return values
 
@@ -160,7 +170,7 @@ def confirm_many_brokers(total: int) -> None:
     """Ask for confirmation if a cluster would have more brokers than a typical laptop can run."""
     if total > LAPTOP_BROKERS_MAX:
         question = f"{total} brokers may be too many for a laptop: each is a process. Start them?"
-        confirm(question, command(*sys.argv[1:], "--yes"))
+        confirm(question, with_arguments("--yes"))
 
 
 def command(*words: object) -> str:

@@ -1,7 +1,6 @@
 """The command `up`, which starts a cluster. Once ready, the cluster runs independently of this process."""
 
 import os
-import re
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -27,7 +26,7 @@ from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import UNSAFE
-from brokerdemo.settings.names import HIDDEN, NAME, is_secret
+from brokerdemo.redaction import shown_value
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import UpReply
@@ -201,13 +200,14 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
 def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     wanted = parse_settings(settings)
     warn_of_ignored_settings(wanted)
-    # A setting with a secret is refused, so the text has one only in a value that is overridden.
-    text = settings["set"].value
-    if is_secret("", text) or any(is_secret(word, "") for word in re.findall(NAME, text)):
-        settings["set"] = settings["set"]._replace(value="\n".join(map("=".join, wanted.settings)))
+    if wanted.settings:
+        from brokerdemo.settings.assignments import shown_settings  # `up` rarely needs the settings' definitions
+
+        shown = shown_settings(dict(wanted.settings))
+        settings["set"] = settings["set"]._replace(value="\n".join(map("=".join, shown.items())))
     for name, option in OPTIONS.items():
         if option.secret and settings[name].value:
-            settings[name] = Setting(HIDDEN, settings[name].origin)
+            settings[name] = Setting(shown_value(settings[name].value), settings[name].origin)
     if as_json:
         values = {name: setting._asdict() for name, setting in settings.items()}
         screen.emit({"settings": values}, schema="brokerdemo.config/1")

@@ -121,6 +121,7 @@ class ClusterContext:
         broker_options: dict[str, Any] = {
             "broker_id": broker_id,
             "host": options.host,
+            "plaintext_host": options.plaintext_host,
             **self._addresses(port_place, options.ports_at(port_place)),
             "connect": self.brokers.connect,
             "session_timeout_ms": options.session_timeout_ms,
@@ -228,7 +229,7 @@ class ClusterContext:
         """Look up the coordinator of each consumer group or transactional id. Unknown names are left out."""
         from brokerdemo.client import admin  # few clusters need it
 
-        host = LOOPBACK if self.options.host in ANY_HOST else self.options.host
+        host = LOOPBACK if self.options.plaintext_host in ANY_HOST else self.options.plaintext_host
         brokers = [b for b in self.brokers.by_id.values() if b.alive and not b.paused]
         async with admin.connected([(host, b.port) for b in brokers]) as client:
             coordinators = {name: await client.coordinator(name) for name in names}

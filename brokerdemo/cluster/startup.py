@@ -40,7 +40,7 @@ from brokerdemo.cluster.up_options import (
 )
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
+from brokerdemo.listeners import LOOPBACK, PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
 from brokerdemo.observe.event_types import ClusterStarting
 from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.model.entities import Leadership
@@ -143,6 +143,12 @@ class Startup:
         await self._store_settings()
         if note := options.selected_settings.note:
             self._warnings.append(note)
+        is_plaintext_wanted = options.connect or added_listeners(options.advertised_at(0))
+        if is_plaintext_wanted and options.plaintext_host != options.host:
+            self._warnings.append(
+                "with --tls or --sasl, the plaintext listeners are on loopback, where neither containers nor the "
+                f"brokers of other hosts reach them. To open them on {options.host}, without a login: --open-plaintext"
+            )
         await self._reserve_topics()
         controller = await self._start_brokers(brokers, since)
         await drain.clean_up(context, options.ids)  # the last supervisor may have ended during a drain
@@ -180,9 +186,13 @@ class Startup:
         host.check_ports_free(options.host, {0: ""})  # check the address itself before choosing ports on it
         host.check_open_files(len(options.ids))
         users = options.port_users({place: f"broker {broker}" for place, broker in enumerate(options.ids)})
+        for address in {options.host, options.plaintext_host}:
+            host.check_ports_free(address, users)
         if self._context.embedded:
-            users |= dict.fromkeys(self._coordination_ports(), "the coordination service")
-        host.check_ports_free(options.host, users)
+            host.check_ports_free(options.coordination_host, {0: ""})
+            users = dict.fromkeys(self._coordination_ports(), "the coordination service")
+            for address in {options.coordination_host, LOOPBACK}:
+                host.check_ports_free(address, users)
 
     async def _connect(self) -> None:
         """Open the supervisor's own session. With an external service, also wait until it is connected."""
@@ -261,7 +271,7 @@ class Startup:
         if options.coordination == 1:
             return [first]
         ports = [first + i if first else 0 for i in range(options.coordination + options.observers)]
-        self._context.ensemble = Ensemble(options.host, ports, observers=options.observers)
+        self._context.ensemble = Ensemble(options.coordination_host, ports, observers=options.observers)
         return self._context.ensemble.all_ports
 
     async def _start_coordination(self) -> None:
@@ -276,7 +286,7 @@ class Startup:
             number = name.partition(":")[2]
             server = CoordinationServer(
                 self._context.brokers,
-                bind=self._options.host,
+                bind=self._options.coordination_host,
                 port=self._coordination_port() if ensemble is None else ensemble.port(name),
                 data_dir=data / number if number else data,
                 log=log.with_stem(f"coordination-{number}") if number else log,

@@ -10,6 +10,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import (
+    LOOPBACK,
     PLAINTEXT,
     SECURE_LISTENERS,
     Address,
@@ -290,7 +291,14 @@ class UpOptions:
     broker_ids: tuple[int, ...] | None = _option(
         None, parse_broker_ids, "broker-ids", "1-3", "Broker ids to use instead of 1 to N, as a list or range."
     )
-    host: str = _option("127.0.0.1", str, "host", "ADDRESS", "Address to listen on (default: DEFAULT).")
+    host: str = _option(LOOPBACK, str, "host", "ADDRESS", "Address on which the brokers listen (default: DEFAULT).")
+    coordination_host: str = _option(
+        LOOPBACK,
+        str,
+        "coordination-host",
+        "ADDRESS",
+        "Address on which the coordination service listens. It needs no login (default: DEFAULT).",
+    )
     advertise: str | None = _option(
         None,
         str,
@@ -307,6 +315,13 @@ class UpOptions:
         "USER:PASSWORD",
         "Add a listener that requires SASL (PLAIN or SCRAM) with these credentials.",
         secret=True,
+    )
+    open_plaintext: bool = _option(
+        False,
+        _boolean,
+        "open-plaintext",
+        "",
+        "With --tls or --sasl, let the plaintext ports, which need no login, listen on --host instead of loopback.",
     )
     unsafe: str = _option(
         "",
@@ -402,9 +417,8 @@ class UpOptions:
                 "it must be between 100 ms and 60 s; with less, the sessions of healthy brokers would expire",
                 "brokerdemo up --session-timeout 1500ms",
             )
-        if self.unsafe and (
-            self.connect or self.advertise or not re.fullmatch(r"127\.[\d.]+|localhost|::1", self.host)
-        ):
+        is_local = all(re.fullmatch(r"127\.[\d.]+|localhost|::1", host) for host in (self.host, self.coordination_host))
+        if self.unsafe and (self.connect or self.advertise or not is_local):
             yield (
                 f"--unsafe {self.unsafe} works on loopback only",
                 "such a cluster can lose records, so other hosts must not use it",
@@ -516,6 +530,12 @@ class UpOptions:
         return secure_listener(tls=self.tls, sasl=bool(self.sasl))
 
     @property
+    def plaintext_host(self) -> str:
+        """The address of the plaintext listeners. Beside a secure listener on `host`, they would bypass it."""
+        is_confined = self.secure_listener and not self.open_plaintext and self.host not in ("localhost", "::1")
+        return LOOPBACK if is_confined else self.host
+
+    @property
     def is_published(self) -> bool:
         """True if clients reach the brokers through a port mapping, as with `docker run -p 32768:19092`.
 
@@ -532,10 +552,13 @@ class UpOptions:
         """Return the addresses in `advertise` for a broker. `place` is 0 for this host's first broker, and so on."""
         given = parse_endpoints(self.advertise or "")
         addresses = {name: (host, port and port + place) for name, (host, port) in given.items()}
+        is_confined = self.plaintext_host != self.host
+        if self.secure_listener and (self.is_published or is_confined):
+            addresses.setdefault(self.secure_listener, (given.get(PLAINTEXT, (self.host, 0))[0], 0))
         if self.is_published:
-            if self.secure_listener:
-                addresses.setdefault(self.secure_listener, (given[PLAINTEXT][0], 0))
-            return {EXTERNAL: addresses.pop(PLAINTEXT), **addresses}
+            addresses = {EXTERNAL: addresses.pop(PLAINTEXT), **addresses}
+        if is_confined:
+            addresses[PLAINTEXT] = (self.plaintext_host, 0)
         return addresses
 
     def ports_at(self, place: int) -> dict[str, int]:

@@ -4,7 +4,8 @@ It needs the extra `dashboard`. The buttons kill processes, so other web pages i
 trigger them:
 
 * The server listens on loopback and accepts only loopback names in the Host header, which prevents DNS rebinding.
-* A command needs the token. The token is in the fragment of the printed link, which browsers do not send.
+* A command needs the token. The token is in the fragment of the printed link, which browsers do not send. The
+  link that opens a browser has a ticket instead (`tickets.py`).
 * A command from another origin is rejected. No response permits CORS, and no GET request has a side effect.
 * Only a fixed list of commands is accepted, and their target must be a broker, a coordination server or a demo client.
 * An address that is shared with other hosts is read-only, even with the token.
@@ -37,6 +38,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.dashboard import tickets
 from brokerdemo.dashboard.feed import Feed
 from brokerdemo.dashboard.recording import PAGE, page_with
 from brokerdemo.errors import ClusterError, Code
@@ -86,6 +88,7 @@ class _Routes:
     def __init__(self, feed: Feed, token: str) -> None:
         self._feed = feed
         self._token = token
+        self._tickets = tickets.Tickets(token, time.time_ns())
 
     async def events(self, _request: Request) -> Response:
         return StreamingResponse(self._messages(), media_type="text/event-stream")
@@ -103,6 +106,14 @@ class _Routes:
     async def report(self, _request: Request) -> Response:
         recording = self._feed.view.recording
         return Response(page_with(self._feed.place.name, [recording]), media_type="text/html")
+
+    async def token(self, request: Request) -> Response:
+        """Exchange a ticket for the token."""
+        if reason := _wrong_origin(request):
+            return _error(403, reason)
+        if not self._tickets.redeem(request.headers.get("x-brokerdemo-ticket", ""), time.time_ns()):
+            return _error(403, "this link works only once", "open the link that `brokerdemo dashboard` prints")
+        return JSONResponse({"token": self._token})
 
     async def command(self, request: Request) -> Response:
         """Check a button's command `{verb, target}`, and pass it to the supervisor. After `by_ms`, it is rejected."""
@@ -138,19 +149,26 @@ class _Routes:
 
     def _rejection(self, request: Request) -> str:
         """Return the reason for rejecting a command request, or an empty string if it is authorised."""
-        # The sender chooses the Host header, but not the address of the socket that has accepted the connection.
-        address, _port = request.scope.get("server") or ("", 0)
-        if address != OWN_ADDRESS or request.url.hostname not in HOSTS:
-            return "this address is for watching only"
-        origin = request.headers.get("origin")
-        if origin is not None and origin != f"http://{request.headers['host']}":
-            return "another page may not give commands"
-        if request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
-            return "another page may not give commands"
+        if reason := _wrong_origin(request):
+            return reason
         given = request.headers.get("x-brokerdemo-token", "")
         if not secrets.compare_digest(given.encode(), self._token.encode()):
             return "a command needs the token of the link that `brokerdemo dashboard` prints"
         return ""
+
+
+def _wrong_origin(request: Request) -> str:
+    """Return why a request may change nothing, or an empty string if our own page has sent it over loopback."""
+    # The sender chooses the Host header, but not the address of the socket that has accepted the connection.
+    address, _port = request.scope.get("server") or ("", 0)
+    if address != OWN_ADDRESS or request.url.hostname not in HOSTS:
+        return "this address is for watching only"
+    origin = request.headers.get("origin")
+    if origin is not None and origin != f"http://{request.headers['host']}":
+        return "another page may not give commands"
+    if request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
+        return "another page may not give commands"
+    return ""
 
 
 def _error(status_code: int, what: str, do: str = "") -> Response:
@@ -167,6 +185,7 @@ def application(feed: Feed, token: str, share: str = "") -> Starlette:
             Route("/replays/{fault}", routes.replay),
             Route("/report.html", routes.report),
             Route("/commands", routes.command, methods=["POST"]),
+            Route("/token", routes.token, methods=["POST"]),
             Mount("/", StaticFiles(directory=PAGE, html=True)),
         ],
         middleware=[Middleware(_Headers), Middleware(TrustedHostMiddleware, allowed_hosts=hosts, www_redirect=False)],
@@ -191,6 +210,10 @@ class Link:
     def url(self) -> str:
         """The dashboard's URL. The token is in the fragment, which browsers do not send."""
         return f"http://127.0.0.1:{self.port}/#t={self.token}"
+
+    def url_for_browser(self) -> str:
+        """Return a URL that works only once, and so may be in the arguments of a process."""
+        return f"http://127.0.0.1:{self.port}/#once={tickets.issue(self.token, time.time_ns())}"
 
 
 def take_link(place: state_dir.StateDir, port: int | None) -> Link:

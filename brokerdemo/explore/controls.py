@@ -38,7 +38,7 @@ from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.runner_pool import HeadStart, Runner, RunnerPool
-from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE
+from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, CONNECT_VARIABLES
 
 EXTRA_CLEAN_RUNS_MAX = 2
 """How many clean runs may be added to the first two. `batch_ends` has four ways to split the input, one for each."""
@@ -190,8 +190,10 @@ class Controls:
         We set $ZOOKEEPER_CONNECT to a server with an empty tree. A program that reads its configuration from an
         existing ZooKeeper finds nothing there, and may work if that variable is not set.
         """
-        if self._pool.subject.asks_for_zookeeper or os.environ.get(CONNECT_VARIABLE):
-            return False  # the user has chosen the server
+        if self._pool.subject.asks_for_zookeeper:
+            return False
+        if any(map(os.environ.get, CONNECT_VARIABLES)):
+            return False  # without our value, the program would inherit the address of somebody's server
         if not any(run.zookeeper.is_used for run in runs):
             return False
         has_done_nothing = not any(run.zookeeper.tree or run.kafka.output.findings.outputs for run in runs)

@@ -43,8 +43,8 @@ def _resolve(host: str) -> set[object]:
 class DestinationProxy:
     """A proxy that listens on `host` until `nursery` is cancelled. The program connects to it at `address`.
 
-    `advertised` is the host name at which the program reaches the brokers. They listen on `host` too, so `address`
-    normally has that name. But if the destination's own name, such as `localhost`, resolves to the same IP address,
+    `advertised` is the host name at which the program reaches `host`, so `address` normally has that
+    name. But if the destination's own name, such as `localhost`, resolves to the same IP address,
     `address` keeps the destination's name, so that its TLS certificate still matches.
 
     If the destination cannot be reached, a task in `nursery` raises ClusterError, because the run would prove nothing.

@@ -33,7 +33,7 @@ from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.timed_commit import is_commit_imminent
 from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
-from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, INSTANCE_VARIABLE, Instances
+from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLES, INSTANCE_VARIABLE, Instances
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.clients.request_log_reader import POLL_S
 from brokerdemo.harness.programs.feed import Feed
@@ -50,6 +50,7 @@ It is short because a program that ignores SIGTERM makes every run this much lon
 """
 QUICK_POLL_S = 0.005
 """The polling interval just before a periodic commit, where records are fed 25 ms apart and the kill must be prompt."""
+ALL_ADDRESSES = ("0.0.0.0", "::")
 ZOOKEEPER, DESTINATION = "{zookeeper}", "{destination}"
 
 
@@ -71,7 +72,9 @@ class Subject:
     feed_command: str = ""
     destination: Address | None = None
     host: str = LOOPBACK
-    """The address on which the brokers listen, and so the proxy of the destination."""
+    """The address on which the brokers listen."""
+    proxy_host: str = LOOPBACK
+    """The address on which the proxy of the destination listens."""
     origin: Path = field(default_factory=Path.cwd)
     """The directory against which relative paths in the commands are resolved."""
     gets_zookeeper_variable: bool = True
@@ -126,8 +129,10 @@ class Execution:
         self._proxy: DestinationProxy | None = None
         if subject.destination:
             (advertised, _), *_ = parse_bootstrap(kafka.access(is_under_test=True)[0])
+            if subject.proxy_host not in (subject.host, *ALL_ADDRESSES):  # the brokers' name does not lead there
+                advertised = subject.proxy_host
             self._proxy = DestinationProxy(
-                subject.destination, run.destination, nursery, host=subject.host, advertised=advertised
+                subject.destination, run.destination, nursery, host=subject.proxy_host, advertised=advertised
             )
         self._feed_command: FeedCommand | None = None
         self._instances = Instances(run, server, nursery, self._instance, self._evict)
@@ -269,7 +274,7 @@ class Execution:
         bootstrap, environment = kafka
         environment |= {**variables, **environment_for(command, origin)}
         if not self._subject.gets_zookeeper_variable:
-            del environment[CONNECT_VARIABLE]
+            environment = {name: value for name, value in environment.items() if name not in CONNECT_VARIABLES}
         line = command.replace(ZOOKEEPER, zookeeper)
         if self._subject.destination:
             line = line.replace(DESTINATION, variables[DESTINATION_VARIABLE])

@@ -97,6 +97,7 @@ Notify = Callable[[Outcome[Description] | None], None]
 
 def explore(exploration: Exploration, notify: Notify) -> None:
     """Run a program once per fault point. Raises ClusterError if its clean runs allow no verdict."""
+    exploration.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     explorer, began_s = _Explorer(exploration, notify), time.monotonic()
     try:
         trio.run(explorer.run)

@@ -22,6 +22,7 @@ from brokerdemo.observe.junit import Case, junit_xml
 from brokerdemo.observe.sequence_diagram import Paint, Section
 from brokerdemo.observe.visible_text import visible_line, visible_lines
 from brokerdemo.plurals import plural, some
+from brokerdemo.redaction import shown_command, shown_output
 
 SCHEMA = "brokerdemo.exploration/1"
 POINTS_SCHEMA = "brokerdemo.exploration_points/1"
@@ -177,7 +178,7 @@ def _doubt(exploration: Exploration) -> str:
 def as_json(exploration: Exploration) -> dict[str, Any]:
     """Return the fields of a `brokerdemo.exploration/1` object."""
     return {
-        "command": exploration.subject.command,
+        "command": shown_command(exploration.subject.command),
         "survived": exploration.verdict is Verdict.PASSED,
         "verdict": exploration.verdict.value,
         "not_judged": _doubt(exploration) or None,
@@ -218,22 +219,23 @@ def page(exploration: Exploration) -> str:
     detailed = (outcome for outcome in exploration.outcomes if outcome.run.details and not outcome.repeats)
     failed = [outcome for outcome in detailed if outcome.evidence.failures]
     sections = []
+    commands = f"{exploration.subject.command}; {exploration.subject.check}"
     for outcome in sorted(failed, key=lambda outcome: not exploration.is_failure(outcome)):  # warnings come last
         heading = f"{outcome.smallest}: {outcome.run.symptoms}"
         sections.append(Section(heading, "\n".join(outcome.run.details), outcome.run.diagram))
-        sections += _output_sections(exploration.directory / outcome.run.folder)
+        sections += _output_sections(exploration.directory / outcome.run.folder, commands)
     rows = [row(exploration, outcome) for outcome in exploration.outcomes]
     table = Section(summary(exploration), "\n".join([*conclusion(exploration), "", *rows]))
-    title = f"brokerdemo explore {shlex.quote(exploration.subject.command)}"
+    title = f"brokerdemo explore {shlex.quote(shown_command(exploration.subject.command))}"
     return sequence_diagram.page(title, [*sections, table], exploration.verdict)
 
 
-def _output_sections(directory: Path) -> Iterator[Section]:
+def _output_sections(directory: Path, commands: str) -> Iterator[Section]:
     """Yield the end of what each instance and the check have printed."""
     # By stem, output.txt of instance 1 comes before output-2.txt. check.txt is missing if no check has run.
     for path in (*sorted(directory.glob("output*.txt"), key=lambda path: path.stem), directory / "check.txt"):
         with suppress(OSError), path.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
             start = file.seek(max(0, size - OUTPUT_BYTES_IN_PAGE))
-            text = visible_lines(file.read().decode(errors="replace").rstrip()) or "(empty)"
+            text = visible_lines(shown_output(file.read().decode(errors="replace").rstrip(), commands)) or "(empty)"
             yield Section(f"{directory.name}/{path.name}", f"...{text}" if start else text)

@@ -40,7 +40,7 @@ class SavedProgress:
             "points": [str(point) for point in self.points],
             "outcomes": [_outcome_json(outcome) for outcome in self.outcomes],
         }
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(directory / FILE_NAME, json.dumps(content), sync=False, mode=0o600)
 
 

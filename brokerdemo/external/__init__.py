@@ -1,7 +1,6 @@
 """A supervisor for an external Kafka cluster, which this project did not start: Apache Kafka, Redpanda or another.
 
 commands.py          the user's shell commands that kill and restart a broker, and the login settings
-redaction.py         hides the secrets in those commands
 requirements.py      lists what such a cluster lacks, and finds out whether a scenario or a test needs that
 notices.py           tells the user what the run is doing, and keeps its warnings
 metadata.py          converts Metadata responses to events

@@ -9,15 +9,15 @@ import signal
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property
 from subprocess import DEVNULL
 
 import trio
 
+from brokerdemo import redaction
 from brokerdemo.client.client_config import ClientConfig, parse_bootstrap
 from brokerdemo.client.security_settings import Login
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import notices, redaction
+from brokerdemo.external import notices
 from brokerdemo.external.reconciler import CommandTimedOut
 
 BROKER = "{broker}"
@@ -55,7 +55,7 @@ class ExternalOptions:
     shared: bool = False
 
     def __post_init__(self) -> None:
-        _ = self.addresses, self.login, self._secrets
+        _ = self.addresses, self.login
         for name in COMMANDS:
             command = getattr(self, name)
             if command and BROKER not in command:
@@ -82,10 +82,6 @@ class ExternalOptions:
     def login(self) -> Login:
         return ClientConfig.read(self.client_config).login()
 
-    @cached_property
-    def _secrets(self) -> set[str]:
-        return redaction.secrets_of([getattr(self, name) for name in COMMANDS], os.environ, self.client_settings)
-
     def need(self, *names: str) -> None:
         """Raise ClusterError (SCENARIO_BROKEN) if the user has not supplied one of these commands."""
         if missing := [name for name in names if not getattr(self, name)]:
@@ -96,12 +92,19 @@ class ExternalOptions:
 
     def command(self, name: str, broker: int | str = BROKER) -> str:
         """Return the user's command `name` for a broker as it may be shown, or "" if there is none."""
-        return redaction.redact_command(getattr(self, name), self._secrets).replace(BROKER, str(broker))
+        return redaction.shown_command(getattr(self, name)).replace(BROKER, str(broker))
 
     def command_to_type(self, name: str, broker: int) -> str:
-        """Return a command as `command` does. If a part of it is hidden, add where the user finds that part."""
+        """Return a command as `command` does. If a part of it is hidden, say which one to run for which broker."""
         command = self.command(name, broker)
-        return f"{command}   # your --{name}, with {broker} for {BROKER}" if redaction.HIDDEN in command else command
+        if redaction.HIDDEN not in command:
+            return command
+        return f"your --{name} command ({command}), with {broker} for {BROKER}"
+
+    def _shown_output(self, name: str, output: str) -> str:
+        """Return what may be shown of a command's output. A drill's record is for a ticket, so this hides much."""
+        secrets = [*os.environ.values(), self.login.password, *redaction.tokens_in(output)]
+        return redaction.shown_output(output, getattr(self, name), secrets)
 
     async def run(self, name: str, broker: int) -> trio.abc.ReceiveStream | None:
         """Run the user's command `name` for a broker. Raise ClusterError if it is missing, fails or times out.
@@ -126,7 +129,8 @@ class ExternalOptions:
         return background
 
     async def _run(self, name: str, broker: int, inherited_fd: int) -> CommandFailed | None:
-        command, shell = self.command(name, broker), ["/bin/sh", "-c", getattr(self, name).replace(BROKER, str(broker))]
+        shell = ["/bin/sh", "-c", getattr(self, name).replace(BROKER, str(broker))]
+        subject = f"the {name} command for broker {broker} ({self.command(name, broker)})"
         # If the job is killed during its cleanup, the end of its log says how to finish that.
         repair = f": {self.command_to_type(name, broker)}" if name in ("restart", "resume") else ""
         notices.say(f"running the {name} command for broker {broker}{repair}")
@@ -144,13 +148,13 @@ class ExternalOptions:
                 with trio.CancelScope(shield=True):
                     await process.wait()
                 raise CommandTimedOut(
-                    Code.ENVIRONMENT, f"{command!r} has not ended after {COMMAND_WITHIN_S} s",
+                    Code.ENVIRONMENT, f"{subject} has not ended after {COMMAND_WITHIN_S} s",
                     "the command must not run as long as the broker; it may return before its effect",
                     f"--{name} '... &'",
                 )  # fmt: skip
             errors.seek(0)
-            output = redaction.redact_output(errors.read().decode(errors="replace").strip(), self._secrets)
-        what = f"{command!r} ended with exit code {process.returncode}"
+            output = self._shown_output(name, errors.read().decode(errors="replace").strip())
+        what = f"{subject} ended with exit code {process.returncode}"
         return CommandFailed(Code.ENVIRONMENT, what, output) if process.returncode else None
 
 

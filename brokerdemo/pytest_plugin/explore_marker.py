@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination
 
 _MARKER = (
-    "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination=''): "
+    "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination='', proxy_host=...): "
     "rerun the test once for each fault that can be injected into the Kafka requests it sends"
 )
 
@@ -71,6 +71,8 @@ class _Options:
 
     Its requests are counted from the start of the test.
     """
+    proxy_host: str = "127.0.0.1"
+    """The address of the destination's proxy. Whoever can reach it can reach the destination."""
 
 
 @dataclass(slots=True)
@@ -162,8 +164,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     if (run := item.stash.get(_RUN, None)) is not None:
         from brokerdemo.pytest_plugin.explored_environment import explored_environment
 
-        host = getattr(item.get_closest_marker("brokers"), "kwargs", {}).get("host")
-        environment = explored_environment(run.options.setup, run.options.destination, run.point, host)
+        options = run.options
+        environment = explored_environment(options.setup, options.destination, run.point, options.proxy_host)
         run.destination = run.environment.enter_context(environment)
 
 

@@ -52,11 +52,11 @@ class ProxiedDestination:
 
 @contextmanager
 def explored_environment(
-    setup: str, destination: str, point: Point | None, host: str | None = None
+    setup: str, destination: str, point: Point | None, host: str = LOOPBACK
 ) -> Iterator[ProxiedDestination | None]:
     """Set the variables of a run for the block, run the setup command, and start the proxy of the destination.
 
-    `host` is the address on which the brokers listen, if the test has chosen one.
+    `host` is the address on which the proxy listens.
     """
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
         for name, value in RunVariables().of_instance("1").items():
@@ -67,7 +67,7 @@ def explored_environment(
             _set_up(setup)
         proxied = None
         if destination:
-            proxied = stack.enter_context(_proxied(parse_destination(destination), point, host or LOOPBACK))
+            proxied = stack.enter_context(_proxied(parse_destination(destination), point, host))
             patch.setenv(DESTINATION_VARIABLE, proxied.address)
         yield proxied
 

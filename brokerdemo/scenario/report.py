@@ -300,7 +300,7 @@ class Result:
 
     def write(self) -> None:
         """Replace result.json atomically."""
-        self.directory.mkdir(parents=True, exist_ok=True)
+        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(self.directory / "result.json", json.dumps(self.as_json(), indent=1) + "\n", sync=False)
 
 

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.redaction import HIDDEN_VALUE
 from brokerdemo.settings.definitions import LOWER_BOUNDS, REPLICA_SELECTOR, SETTINGS, WITHOUT_EFFECT
 from brokerdemo.settings.group_timing import check_heartbeat_interval
 from brokerdemo.settings.legacy import check_legacy
@@ -68,6 +69,15 @@ def as_written(rejected: Iterable[Rejected], names: Iterable[str]) -> list[Rejec
     """Give the rejected settings the spelling that they have in `names`, so that the user can search for them."""
     written = {stored_name(name): name for name in names}
     return [replace(setting, name=written.get(setting.name, setting.name)) for setting in rejected]
+
+
+def shown_settings(settings: Mapping[str, Any]) -> dict[str, str]:
+    """Return settings as the user has written them, with only those values that may be shown."""
+    shown = {}
+    for written, value in settings.items():
+        ((name, text),) = as_texts({written: value}).items()
+        shown[written] = as_text(value) if SETTINGS.shown(name, text) == text else HIDDEN_VALUE
+    return shown
 
 
 class Selection(NamedTuple):

@@ -509,7 +509,7 @@ def start_values(start: StartSettings) -> dict[str, Value]:
         BROKER_RACK.name: start.rack,
         LOG_DIRS.name: start.data_dir or "",
         "log.dir": start.data_dir or "",
-        "listeners": format_endpoints({name: (start.host, port) for name, port in start.ports.items()}),
+        "listeners": format_endpoints({name: (start.host_of(name), port) for name, port in start.ports.items()}),
         "listener.security.protocol.map": ",".join(protocols),
         ADVERTISED_LISTENERS.name: format_endpoints(advertised),
         SESSION_TIMEOUT_MS.name: start.session_timeout_ms,

@@ -19,7 +19,8 @@ from brokerdemo import znodes
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
-from brokerdemo.settings.names import dotted, is_secret, without_secret
+from brokerdemo.redaction import is_plain, shown_value
+from brokerdemo.settings.names import dotted
 from brokerdemo.settings.rejected import EXPLAINED_MAX, shortened
 from brokerdemo.settings.rejected import Rejected as Rejected
 from brokerdemo.settings.unsupported import EQUIVALENT_SETTINGS, classify, exact_names
@@ -127,13 +128,23 @@ class ConfigDef:
             if setting is None or scope not in setting.scopes:
                 # The search for a similar name is slow, so skip it for the settings that no message explains.
                 why = self._why_not_settable(name, text, scope, suggest=len(rejected) < EXPLAINED_MAX)
-                rejected.append(Rejected(name, without_secret(name, text), *why))
+                rejected.append(Rejected(name, self.shown(name, text), *why))
                 continue
             try:
                 values[name] = setting.parse(text)
             except ValueError as error:
                 rejected.append(_invalid_value(setting, text, str(error)))
         return values, rejected
+
+    def shown(self, name: str, text: str) -> str:
+        """Return what may be shown of a value: a valid one, or a plain one that is invalid for a known setting."""
+        if name not in self:
+            return shown_value(text)
+        try:
+            self[name].parse(text)
+        except ValueError:
+            return _shown_if_invalid(text)
+        return text if self[name].scopes else shown_value(text)
 
     def _why_not_settable(self, name: str, text: str, scope: str, *, suggest: bool) -> tuple[str, str]:
         """Return why `scope` has no setting `name`, and the name to use there instead, if there is one."""
@@ -173,15 +184,19 @@ def _closest(name: str, known: Iterable[str], similarity_min: float) -> str:
     return next(iter(difflib.get_close_matches(wanted, known, 1, similarity_min)), "")
 
 
+def _shown_if_invalid(text: str) -> str:
+    return text if is_plain(text) else shown_value(text)
+
+
 def _invalid_value(setting: Setting[Any], text: str, reason: str) -> Rejected:
-    name, hint = setting.name, "" if setting.parse.is_fixed else setting.name
-    if is_secret(name, text):
-        return Rejected(name, without_secret(name, text), "its value is not valid, and may contain a secret", hint)
+    name, hint, shown = setting.name, "" if setting.parse.is_fixed else setting.name, _shown_if_invalid(text)
     if re.search(r"\$[{(]|\{\{", text):
-        return Rejected(name, text, "its value comes from a variable or a template; write the value itself", hint)
+        return Rejected(name, shown, "its value comes from a variable or a template; write the value itself", hint)
     if (rule := classify(name, text)) and rule.refusal:
-        return Rejected(name, text, rule.refusal)
-    return Rejected(name, text, reason, hint)
+        return Rejected(name, shown, rule.refusal)
+    if shown != text:
+        reason = re.sub(r"""['"].*['"]""", "its value", reason)  # a validator quotes what it rejects
+    return Rejected(name, shown, reason, hint)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,6 @@
 
 import re
 
-HIDDEN = "***"
 NAME = r"[\w.-]+"
 """A regular expression for the name of a setting, in any spelling."""
 _SECRET_NAME = re.compile(r"pas+w|passphrase|secret|credential|jaas|(\bpass|\bpwd|key|token|license|user\.info)$")
@@ -27,10 +26,8 @@ def reference_to(variable: str) -> str:
 
 
 def is_secret(name: str, text: str) -> bool:
-    """Return True if a setting is named like a secret, or if its value contains one, as `-Dpassword=x` does."""
+    """Return True if a setting is named like a secret, or if its value contains one, as `-Dpassword=x` does.
+
+    This decides how a pasted text is read, and what is refused. It misses secrets, so `redaction` does not rely on it.
+    """
     return bool(_SECRET_NAME.search(name.lower().replace("_", ".")) or _SECRET_IN_VALUE.search(text))
-
-
-def without_secret(name: str, text: str) -> str:
-    """Return the value of a setting for a message or a log."""
-    return HIDDEN if text and is_secret(name, text) else text

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from brokerdemo.durations import parse_ms
-from brokerdemo.listeners import PLAINTEXT, Address, added_listeners, parse_endpoints, secure_listener
+from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, added_listeners, parse_endpoints, secure_listener
 
 # File names in `security_dir`.
 CERTIFICATE, USERS = "broker.pem", "users"
@@ -26,6 +26,7 @@ class StartSettings:
     """Settings that do not change while the broker runs.
 
     Attributes:
+        plaintext_host: The address of the listeners without TLS and SASL, if it is not `host`.
         port: The Kafka port; 0 picks a free one.
         connect: A ZooKeeper connect string: `host:port,host:port`, optionally with a chroot.
         data_dir: Holds the logs and the owner id. With None nothing is kept, so a restarted broker does not recognize
@@ -43,6 +44,7 @@ class StartSettings:
 
     broker_id: int
     host: str = "127.0.0.1"
+    plaintext_host: str = ""
     port: int = 0
     connect: str = "127.0.0.1:2181"
     session_timeout_ms: int = 10_000
@@ -83,9 +85,13 @@ class StartSettings:
         tls, sasl = (os.path.exists(f"{self.security_dir}/{file}") for file in (CERTIFICATE, USERS))
         return secure_listener(tls=tls, sasl=sasl)
 
+    def host_of(self, listener: str) -> str:
+        """Return the address to which a listener is bound."""
+        return self.host if listener in SECURE_LISTENERS else self.plaintext_host or self.host
+
     @property
     def ports(self) -> dict[str, int]:
-        """The port of each listener on `host`, by name. With 0, the operating system chooses."""
+        """The port of each listener, by name. With 0, the operating system chooses."""
         given, secure = parse_endpoints(self.advertise), self.secure_listener
         added = {name: self.listener_ports.get(name, given[name][1]) for name in added_listeners(given)}
         return {PLAINTEXT: self.port} | ({secure: self.secure_port} if secure else {}) | added

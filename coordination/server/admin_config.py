@@ -41,10 +41,18 @@ class AdminSettings:
 
 @dataclass(frozen=True, slots=True)
 class MetricsSettings:
-    host: str = "127.0.0.1"
+    hosts: tuple[str, ...] = ("127.0.0.1",)
     port: int = 7000
-    allowed_hosts: tuple[str, ...] | None = ()
-    """Additional host names accepted in the Host header, or None to accept any name."""
+    allowed_hosts: tuple[str, ...] | None = None
+    """Additional host names accepted in the Host header, or None if metricsProvider.allowedHosts is not set."""
+
+    def allowed_hosts_on(self, address: str) -> tuple[str, ...] | None:
+        """Return the additional names that the listener on an address accepts, or None if it accepts any name.
+
+        The check protects a loopback address, which a web page could reach through the operator's browser. On any
+        other address the header is checked only if metricsProvider.allowedHosts is set.
+        """
+        return () if self.allowed_hosts is None and is_loopback(address) else self.allowed_hosts
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,19 +101,20 @@ def admin_settings(reader: ConfigReader) -> AdminSettings | None:
     return settings if enabled else None
 
 
-def metrics_settings(reader: ConfigReader, default_host: str = "127.0.0.1") -> MetricsSettings | None:
-    """Return the settings of /metrics, or None if it is disabled.
+def listen_hosts(reader: ConfigReader, key: str, default: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the address that a key sets, or else the default addresses."""
+    host = reader.host(key, default[0])
+    return (host,) if reader.has(key) else default
 
-    The Host header check protects a loopback address, which a web page could reach through the operator's browser. On
-    any other address the header is checked only if metricsProvider.allowedHosts is set.
-    """
-    host, allowed_hosts = reader.host("metricsProvider.httpHost", default_host), "metricsProvider.allowedHosts"
-    any_name = not is_loopback(host) and not reader.has(allowed_hosts)
+
+def metrics_settings(reader: ConfigReader, default_hosts: tuple[str, ...]) -> MetricsSettings | None:
+    """Return the settings of /metrics, or None if it is disabled."""
+    allowed_hosts = "metricsProvider.allowedHosts"
     provider = reader.text("metricsProvider.className", _OTHER_PROVIDERS[0])
     settings = MetricsSettings(
-        host=host,
+        hosts=listen_hosts(reader, "metricsProvider.httpHost", default_hosts),
         port=reader.port("metricsProvider.httpPort", 7000),
-        allowed_hosts=None if any_name else reader.names(allowed_hosts),
+        allowed_hosts=reader.names(allowed_hosts) if reader.has(allowed_hosts) else None,
     )
     https = reader.has("metricsProvider.httpsPort")
     if provider == PROMETHEUS:

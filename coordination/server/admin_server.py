@@ -32,7 +32,7 @@ from coordination.secret import Secret
 from coordination.server import four_letter_words, server_metrics
 from coordination.server.admin_config import IDLE_TIMEOUT_MS
 from coordination.server.four_letter_words import ACTIONS, PRIMARY_NAMES, QUERIES, SNAPSHOT
-from coordination.server.server_config import AdminSettings, Config, ConfigError, MetricsSettings
+from coordination.server.server_config import AdminSettings, Config, ConfigError
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import ServerStats
 from coordination.text_files import TextFileError, read_bytes, without_bom
@@ -144,13 +144,13 @@ READ_TIMEOUT_S = 30
 def start_admin_ports(
     nursery: trio.Nursery,
     config: Config,
-    listeners: dict[str, socket.socket],
+    listeners: list[tuple[str, socket.socket]],
     stats: ServerStats,
     take_snapshot: "TakeSnapshot | None",
     server_log: ServerLog,
 ) -> None:
     """Start the admin server ("admin") and /metrics ("metrics") on their listeners. Their errors are only logged."""
-    for name, listener in listeners.items():
+    for name, listener in listeners:
         host, port = listener.getsockname()[:2]
         server_log.write(f"serving_{name}", host=host, port=port)
         if not is_loopback(host):
@@ -164,7 +164,7 @@ def start_admin_ports(
             pages = admin_application(config.admin, stats, take_snapshot, failed)
             idle_timeout_ms = config.admin.idle_timeout_ms
         elif config.metrics is not None:
-            pages = metrics_application(config.metrics, stats, failed)
+            pages = metrics_application(config.metrics.allowed_hosts_on(host), stats, failed)
         nursery.start_soon(serve_http, pages, listener, server_log, name, idle_timeout_ms)
 
 
@@ -301,7 +301,7 @@ _QUANTILES = {server_metrics.BASIC: ("0.5",), server_metrics.ADVANCED: ("0.5", "
 
 
 def metrics_application(
-    settings: MetricsSettings, stats: ServerStats, failed: Callable[[BaseException], None]
+    allowed_hosts: Iterable[str] | None, stats: ServerStats, failed: Callable[[BaseException], None]
 ) -> ASGIApp:
     """Return the ASGI application for /metrics, wrapped in a `Guard`.
 
@@ -314,7 +314,7 @@ def metrics_application(
     async def page(_: Request) -> Response:
         return Response(exposition(registry), headers={"Content-Type": CONTENT_TYPE})
 
-    return Guard(Starlette(routes=[Route("/metrics", page)]), settings.allowed_hosts, failed)
+    return Guard(Starlette(routes=[Route("/metrics", page)]), allowed_hosts, failed)
 
 
 def exposition(registry: CollectorRegistry) -> bytes:

@@ -59,11 +59,22 @@ def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket
         if isinstance(error, socket.gaierror):
             advice = "The host name cannot be resolved. Correct it."
         elif error.errno == errno.EADDRNOTAVAIL:
-            advice = hint or "This machine does not have that address. Correct it."
+            advice = hint or "This machine does not have that address. Set one that it has, as in clientPortAddress."
         else:
             advice = hint or "Another server may hold the port. Choose one with --port, or stop the other."
         raise PortTakenError(f"Cannot listen on {where}: {error.strerror or error}. {advice}") from None
     return listener
+
+
+def listen_on_each(hosts: Sequence[str], port: int, ports: ExitStack, backlog: int = -1) -> list[socket.socket]:
+    """Listen on one port of each host. `ports` closes the sockets. Raises `PortTakenError`."""
+    sockets: list[socket.socket] = []
+    for host in hosts:
+        if sockets and sockets[0].getsockname()[0] == host:
+            continue  # the first host is a name of this address
+        sockets.append(ports.enter_context(listen(host, port, backlog)))
+        port = sockets[0].getsockname()[1]
+    return sockets
 
 
 def load_certificates(config: Config, server_log: ServerLog) -> ReloadedContext | None:
@@ -86,21 +97,21 @@ def open_listeners(config: Config, server_log: ServerLog, ports: ExitStack) -> l
     verifies = context is not None and tls.settings_from(config.ssl).verify_client_host
     listeners: list[Listener] = []
     if config.port is not None:
-        sock = ports.enter_context(listen(config.host, config.port, config.listen_backlog))
         unified = config.port_unification
-        listeners.append(Listener(sock, context if unified else None, verifies, port_unification=unified))
+        sockets = listen_on_each(config.hosts, config.port, ports, config.listen_backlog)
+        listeners += [Listener(sock, context if unified else None, verifies, unified) for sock in sockets]
     if config.secure_port is not None:
-        sock = ports.enter_context(listen(config.secure_host, config.secure_port, config.listen_backlog))
-        listeners.append(Listener(sock, context, verifies))
+        sockets = listen_on_each(config.secure_hosts, config.secure_port, ports, config.listen_backlog)
+        listeners += [Listener(sock, context, verifies) for sock in sockets]
     return listeners
 
 
 def report_reach(listeners: Sequence[Listener], config: Config, server_log: ServerLog) -> None:
     """Warn if the client port defaults to loopback only, or is open to the network without TLS or authentication."""
-    if config.host_is_default and config.port is not None and is_loopback(config.host):
+    if config.host_is_default and config.port is not None and all(map(is_loopback, config.hosts)):
         server_log.write(
             "loopback_only",
-            what=f"only this machine can connect to {config.host}. To serve others, set "
+            what=f"only this machine can connect to {config.hosts[0]}. To serve others, set "
             f"clientPortAddress={ALL_ADDRESSES} in zoo.cfg, or give --host {ALL_ADDRESSES}",
         )
     for listener in listeners:

@@ -12,18 +12,26 @@ ZooKeeper counterparts: QuorumPeerConfig.parseDynamicConfig, QuorumServer and Qu
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from pathlib import Path
 
 from coordination import tls
 from coordination.durable_file import replace_file
 from coordination.errors import RemoteProtocolError
-from coordination.properties import ALL_ADDRESSES, JAVA_INT_MAX, PORT_MAX, ConfigError, ConfigReader, without_keys
+from coordination.properties import (
+    ALL_ADDRESSES,
+    ALL_ADDRESSES_IPV6,
+    JAVA_INT_MAX,
+    PORT_MAX,
+    ConfigError,
+    ConfigReader,
+    without_keys,
+)
 from coordination.text_files import read_bytes, read_settings, rewrite
 from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.zab.learner_handler import TXNS_MAX
-from coordination.zab.membership import VOTERS_MIN, Address, Configuration, Timing, parse_configuration
+from coordination.zab.membership import VOTERS_MIN, Address, Configuration, Member, Timing, parse_configuration
 from coordination.zab.packets import DATA_BYTES_MAX
 
 QUORUM = "ssl.quorum."
@@ -374,17 +382,36 @@ def version_of(dynamic_file: str) -> str | None:
     return match[1] if match else None
 
 
-def write_dynamic_configuration(config_file: Path, my_id: int, configuration: Configuration) -> Path:
+def _saved_line(member: Member, client_host: str) -> str:
+    """Return a member's own line, with which it listens for clients where it does today.
+
+    A configuration has 0.0.0.0 for a client address that is only a port. In a file, that would ask for all addresses.
+    """
+    if member.client_address is None or member.client_address.host != ALL_ADDRESSES:
+        return str(member)
+    if client_host in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6):
+        return str(member)
+    port = member.client_address.port
+    return f"{replace(member, client_address=None)};{Address(client_host, port) if client_host else port}"
+
+
+def write_dynamic_configuration(
+    config_file: Path, my_id: int, configuration: Configuration, client_host: str = ""
+) -> Path:
     """Write `configuration` to a new dynamic configuration file, point zoo.cfg at it, and return its path.
 
     zoo.cfg and its backup keep their comments, encoding and file mode. After a crash between the two writes, zoo.cfg
     still refers to the old file, and the member learns the new configuration from the others.
+
+    `client_host` is the address for clients that the member's settings name, if any.
 
     Raises `OSError` or `TextFileError`.
     """
     config_file = config_file.absolute()
     dynamic_file = config_file.with_name(f"{config_file.name}.dynamic.{configuration.version:x}")
     lines = str(configuration).splitlines()[:-1]  # without the version
+    if member := configuration.members.get(my_id):
+        lines[lines.index(str(member))] = _saved_line(member, client_host)
     replace_file(dynamic_file, "\n".join(lines) + "\n", mode=0o644)
     text = read_settings(config_file)
     backup = config_file.with_name(f"{config_file.name}.bak")

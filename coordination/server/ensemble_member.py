@@ -116,6 +116,7 @@ class EnsembleMember:
         self._config_file = config.file if reconfig_enabled else None
         """The zoo.cfg that a reconfig rewrites, or None if reconfig is disabled."""
         self._client_port = config.port
+        self._client_host = "" if config.host_is_default else config.hosts[0]
         directories = () if ensemble.votes_when_empty else (store.directory, store.log.directory)
         self._initialize_files = {directory.parent / INITIALIZE for directory in directories}
         check_history(store)
@@ -359,7 +360,7 @@ class EnsembleMember:
         if self._config_file is None:
             return
         try:
-            write_dynamic_configuration(self._config_file, self.peer.my_id, configuration)
+            write_dynamic_configuration(self._config_file, self.peer.my_id, configuration, self._client_host)
         except (OSError, TextFileError) as error:
             self._server_log.write("configuration_not_saved", what=str(error))
 

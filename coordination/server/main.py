@@ -24,7 +24,7 @@ from coordination.properties import ALL_ADDRESSES, ALL_ADDRESSES_IPV6, is_loopba
 from coordination.server.admin_config import user_name
 from coordination.server.client_listeners import (
     PortTakenError,
-    listen,
+    listen_on_each,
     load_certificates,
     open_listeners,
     report_reach,
@@ -75,14 +75,18 @@ def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -
         return EXIT_STORAGE
 
 
-def open_admin_ports(config: Config, ports: ExitStack) -> dict[str, socket.socket]:
+def open_admin_ports(config: Config, ports: ExitStack) -> list[tuple[str, socket.socket]]:
     """Open the listening sockets of the admin server ("admin") and /metrics ("metrics"), if they are enabled.
 
     Raises `ConfigError` if the HTTP libraries are not installed, and `PortTakenError` if a port cannot be bound.
     """
-    enabled = {name: each for name, each in (("admin", config.admin), ("metrics", config.metrics)) if each is not None}
+    enabled: list[tuple[str, Sequence[str], int]] = []
+    if config.admin is not None:
+        enabled.append(("admin", [config.admin.host], config.admin.port))
+    if config.metrics is not None:
+        enabled.append(("metrics", config.metrics.hosts, config.metrics.port))
     if not enabled:
-        return {}
+        return []
     try:
         import coordination.server.admin_server  # noqa: F401 - imported lazily, because it slows down startup
     except ImportError as error:
@@ -91,14 +95,14 @@ def open_admin_ports(config: Config, ports: ExitStack) -> dict[str, socket.socke
             "Run: pip install starlette 'hypercorn[trio]' prometheus-client (the packages of brokerdemo[admin]), "
             "or leave admin.enableServer and metricsProvider.className out."
         ) from None
-    return {name: ports.enter_context(listen(each.host, each.port)) for name, each in enabled.items()}
+    return [(name, sock) for name, hosts, port in enabled for sock in listen_on_each(hosts, port, ports)]
 
 
 async def _serve(
     config: Config,
     listeners: list[Listener],
     member_listeners: list[socket.socket],
-    admin_listeners: dict[str, socket.socket],
+    admin_listeners: list[tuple[str, socket.socket]],
     ready_fd: int | None,
     server_log: ServerLog,
 ) -> int:
@@ -189,7 +193,10 @@ class _Server:
             self._store.close()
 
     async def start(
-        self, nursery: trio.Nursery, member_listeners: list[socket.socket], admin_listeners: dict[str, socket.socket]
+        self,
+        nursery: trio.Nursery,
+        member_listeners: list[socket.socket],
+        admin_listeners: list[tuple[str, socket.socket]],
     ) -> None:
         """Start the server's tasks in `nursery`, and return once clients are being served."""
         config, server_log, member, snapshotter = self._config, self._server_log, self._member, self._snapshotter
@@ -204,9 +211,9 @@ class _Server:
             start_admin_ports(nursery, config, admin_listeners, self._stats, take_snapshot, server_log)
         report_reach(self._listeners, config, server_log)
         if config.port is not None and config.port_unification:
-            server_log.write("serving_tls", host=config.host, port=self.port_numbers[0])
+            server_log.write("serving_tls", host=config.hosts[0], port=self.port_numbers[0])
         if config.secure_port is not None:
-            server_log.write("serving_tls", host=config.secure_host, port=self.port_numbers[-1])
+            server_log.write("serving_tls", host=config.secure_hosts[0], port=self.port_numbers[-1])
         if config.audit is not None:
             server_log.write(AUDIT, user=user_name(), operation=SERVER_START, result=SUCCESS)
         if member is not None:
@@ -215,7 +222,7 @@ class _Server:
         if member is not None:
             await member.first_served.wait()
         data = str(config.data_dir or "in memory")
-        server_log.write("serving", host=config.host, port=self.port_numbers[0], data=data)
+        server_log.write("serving", host=config.hosts[0], port=self.port_numbers[0], data=data)
 
 
 def notify_systemd(state: str) -> None:
@@ -279,11 +286,11 @@ def check(config: Config) -> Iterator[str]:
 def _addresses(config: Config) -> Iterator[str]:
     if config.port is not None:
         kind = "clients, with or without TLS" if config.port_unification else "clients"
-        yield f"{kind}: {_address(config.host, config.port)}"
-        if config.host_is_default and is_loopback(config.host):
+        yield from (f"{kind}: {_address(host, config.port)}" for host in config.hosts)
+        if config.host_is_default and all(map(is_loopback, config.hosts)):
             yield f"  (clientPortAddress={ALL_ADDRESSES} lets other machines connect)"
     if config.secure_port is not None:
-        yield f"clients with TLS: {_address(config.secure_host, config.secure_port)}"
+        yield from (f"clients with TLS: {_address(host, config.secure_port)}" for host in config.secure_hosts)
     if config.ensemble is not None:
         own = config.ensemble.configuration.members[config.ensemble.my_id]
         for name, address in (("quorum port", own.quorum_address), ("election port", own.election_address)):
@@ -291,7 +298,7 @@ def _addresses(config: Config) -> Iterator[str]:
     if config.admin is not None:
         yield f"admin server: {_address(config.admin.host, config.admin.port)}"
     if config.metrics is not None:
-        yield f"/metrics: {_address(config.metrics.host, config.metrics.port)}"
+        yield from (f"/metrics: {_address(host, config.metrics.port)}" for host in config.metrics.hosts)
 
 
 def _address(host: str, port: int) -> str:

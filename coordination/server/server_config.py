@@ -6,6 +6,8 @@
   Unknown keys are only logged.
 * The admin server and /metrics are disabled by default. The admin server listens on loopback unless an address is
   given.
+* Without an address, clients and /metrics are served on loopback, and by a member also on the address in its server.N
+  line. ZooKeeper serves them on all addresses.
 
 ZooKeeper counterparts: QuorumPeerConfig and ServerConfig.
 """
@@ -25,7 +27,6 @@ from coordination.properties import (
     JAVA_INT_MAX,
     ConfigError,
     ConfigReader,
-    is_loopback,
     parse_properties,
 )
 from coordination.server import ignored_config_keys
@@ -37,6 +38,7 @@ from coordination.server.admin_config import (
     MetricsSettings,
     admin_settings,
     audit_settings,
+    listen_hosts,
     log_settings,
     metrics_settings,
     user_name,
@@ -51,12 +53,13 @@ from coordination.storage.txn_log import DEFAULT_PREALLOC_BYTES
 from coordination.storage.txn_snap_log import MIN_RETAIN_COUNT
 from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.wire.server_connection import WORDS
-from coordination.zab.membership import Address
+from coordination.zab.membership import Address, Configuration
 
 __all__ = ["ALL_WORDS", "PROMETHEUS", "AdminSettings", "AuditSettings", "Config", "ConfigError", "LogSettings"]
 __all__ += ["MetricsSettings", "build", "parse_properties"]
 
 ALL_WORDS = frozenset(word.decode() for word in WORDS)
+LOOPBACK = "127.0.0.1"
 SNAP_COUNT_DEFAULT = 100_000
 SLOW_SYNC_MS = 1000  # fsync.warningthresholdms
 KEYS_NAMED_MAX = 100
@@ -90,12 +93,13 @@ class ClientPortSettings:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    host: str = "127.0.0.1"
+    hosts: tuple[str, ...] = (LOOPBACK,)
+    """The addresses of the plain client port."""
     host_is_default: bool = False
     """True if neither the settings nor the command line specify the client address."""
     port: int | None = 2181
     """The plain client port, or None if only the secure port is open."""
-    secure_host: str = "127.0.0.1"
+    secure_hosts: tuple[str, ...] = (LOOPBACK,)
     secure_port: int | None = None
     ssl: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The `ssl.*` settings. They may contain passwords."""
@@ -185,26 +189,22 @@ def build(
         standalone=reader.flag("standaloneEnabled", True),
     )
     _remove_member_line(merged, members.client_address)
-    others = members.configuration.members.values() if members.configuration is not None else ()
-    remote_hosts = [each.quorum_address.host for each in others if not is_loopback(each.quorum_address.host)]
-    # If members are on other hosts, listen on all addresses, as ZooKeeper does. Java's 0.0.0.0 includes IPv6.
-    everywhere = ALL_ADDRESSES_IPV6 if any(":" in host for host in remote_hosts) else ALL_ADDRESSES
-    default_host = everywhere if remote_hosts else "127.0.0.1"
+    default_hosts = _default_hosts(members.configuration, members.my_id)
     config = Config(
         ssl={key: value for key, value in merged.items() if key.startswith("ssl.")},
         log=log_settings(reader),
         audit=audit_settings(reader),
         admin=admin_settings(reader),
-        metrics=metrics_settings(reader, default_host),
-        text="".join(f"{key}={_masked(key, value)}\n" for key, value in zoo_cfg.items()),
-        properties={key: _masked(key, value) for key, value in properties.items()},
+        metrics=metrics_settings(reader, default_hosts),
         places=dict(places or {}),
     )
-    config = _with_clients(config, reader, options, default_host)
+    config = _with_clients(config, reader, options, default_hosts)
     own_host = "" if members.client_address is None else members.client_address.host
-    if own_host and (config.host_is_default or config.host in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6)):
-        host = reader.effective["clientPortAddress"] = everywhere if own_host == ALL_ADDRESSES else own_host
-        config = replace(config, host=host, host_is_default=False)
+    if own_host and (config.host_is_default or config.hosts[0] in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6)):
+        if own_host == ALL_ADDRESSES and _uses_ipv6(members.configuration):
+            own_host = ALL_ADDRESSES_IPV6  # Java's 0.0.0.0 includes IPv6
+        reader.effective["clientPortAddress"] = own_host
+        config = replace(config, hosts=(own_host,), host_is_default=False)
     config = _with_files(config, reader)
     # ZooKeeper's default is 3000. Without a zoo.cfg, the value of ZooKeeper's sample file is used.
     tick_ms = reader.integer("tickTime", 3000 if zoo_cfg else 2000, at_least=1)
@@ -218,22 +218,37 @@ def build(
         leader_serves = reader.flag("leaderServes", True)
         pipeline = replace(config.pipeline, server_id=members.my_id, leader_serves=leader_serves)
         config = replace(config, ensemble=ensemble, pipeline=pipeline)
-    return _with_options(_with_diagnostics(config, reader, merged, zoo_cfg, named, options), options)
+    return _with_options(_with_diagnostics(config, reader, merged, zoo_cfg, properties, options), options)
 
 
-def _with_clients(config: Config, reader: ConfigReader, options: Mapping[str, Any], default_host: str) -> Config:
+def _default_hosts(configuration: Configuration | None, my_id: int) -> tuple[str, ...]:
+    """Return where to listen if no address is set: a member's own address, unless that is a wildcard, and loopback."""
+    own_host = "" if configuration is None else configuration.members[my_id].quorum_address.host
+    if own_host in ("", ALL_ADDRESSES, ALL_ADDRESSES_IPV6, "localhost", LOOPBACK):
+        return (LOOPBACK,)
+    return own_host, LOOPBACK
+
+
+def _uses_ipv6(configuration: Configuration | None) -> bool:
+    return configuration is not None and any(":" in each.quorum_address.host for each in configuration.members.values())
+
+
+def _with_clients(
+    config: Config, reader: ConfigReader, options: Mapping[str, Any], default_hosts: tuple[str, ...]
+) -> Config:
     """Return `config` with the settings for client ports, connection limits and request throttling."""
     secure = reader.has("secureClientPort")
     only_secure = secure and not reader.has("clientPort")
     whitelist, given_words = reader.text("4lw.commands.whitelist", ""), options.get("words")
     read_only_mode = reader.flag("readonlymode.enabled", False)
     requests_max = reader.integer("request_throttle_max_requests", 0, at_least=0) or JAVA_INT_MAX
+    hosts = listen_hosts(reader, "clientPortAddress", default_hosts)
     return replace(
         config,
-        host=reader.host("clientPortAddress", default_host),
+        hosts=hosts,
         host_is_default=not reader.has("clientPortAddress"),
         port=None if only_secure else reader.port("clientPort", 2181),
-        secure_host=reader.host("secureClientPortAddress", reader.host("clientPortAddress", default_host)),
+        secure_hosts=listen_hosts(reader, "secureClientPortAddress", hosts),
         secure_port=reader.port("secureClientPort", 0) if secure else None,
         listen_backlog=reader.integer("clientPortListenBacklog", -1, at_least=-1),
         port_unification=reader.flag("client.portUnification", False),
@@ -351,18 +366,27 @@ def _with_diagnostics(
             warnings.append(f"peerType={merged['peerType']} has no effect: the line server.{own.id} says {role}")
         ensemble_keys = ignored_config_keys.of_members(merged)
     without_effect = filter(ignored_config_keys.has_no_effect, merged.keys() - ensemble_keys)
+    ignored = sorted(key for key in without_effect if not authentication.knows(key))
+    unused = {*unknown, *ignored}
+    named = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
     return replace(
         config,
+        text="".join(f"{key}={_masked(key, value, unused)}\n" for key, value in zoo_cfg.items()),
+        properties={key: _masked(key, value, unused) for key, value in properties.items()},
         unknown_keys=tuple(unknown),
         effective={key: value if key in _NO_SECRETS else _masked(key, value) for key, value in used.items()},
         did_you_mean={key: name for key, name in nearest.items() if name is not None},
-        keys_without_effect=tuple(sorted(key for key in without_effect if not authentication.knows(key))),
-        warnings=(*warnings, *_warnings(merged, ensemble_keys, zoo_cfg, properties)),
+        keys_without_effect=tuple(ignored),
+        warnings=(*warnings, *_warnings(merged, ensemble_keys, unused, zoo_cfg, named)),
     )
 
 
 def _warnings(
-    merged: Mapping[str, str], ensemble_keys: Container[str], zoo_cfg: Mapping[str, str], properties: Mapping[str, str]
+    merged: Mapping[str, str],
+    ensemble_keys: Container[str],
+    unused: Container[str],
+    zoo_cfg: Mapping[str, str],
+    properties: Mapping[str, str],
 ) -> Iterator[str]:
     """Yield a warning for each setting that does not have the effect that the user probably expects."""
     yield from ignored_config_keys.explanations({key: merged[key] for key in merged if key not in ensemble_keys})
@@ -371,7 +395,7 @@ def _warnings(
     if merged.get("skipACL", "no").lower() not in ("no", "false") and merged["skipACL"] != "yes":
         yield f"skipACL={merged['skipACL']} has no effect: as in Apache ZooKeeper, only skipACL=yes turns ACLs off"
     for key, value in zoo_cfg.items():
-        if _COMMENT.search(value) and not any(each in key.lower() for each in _SECRETS):
+        if _COMMENT.search(value) and _masked(key, value, unused) == value:
             yield f"{key}={value}: what follows the # belongs to the value. A comment needs a line of its own"
     for key in ("dataDir", "dataLogDir"):
         if zoo_cfg.get(key, "").startswith(("~", '"', "'", "$")):
@@ -400,9 +424,12 @@ def _remove_member_line(merged: dict[str, str], address: Address | None) -> None
 
 
 def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
-    overrides = {key: options[key] for key in ("host", "port") if options.get(key) is not None}
-    if "host" in overrides:
-        overrides["host"] = overrides["host"].removeprefix("[").removesuffix("]")
+    overrides: dict[str, Any] = {}
+    if options.get("port") is not None:
+        overrides["port"] = options["port"]
+    if options.get("host") is not None:
+        overrides["hosts"] = (options["host"].removeprefix("[").removesuffix("]"),)
+        overrides["host_is_default"] = False
     if options.get("data") is not None:
         overrides["data_dir"] = Path(options["data"])
         overrides["data_log_dir"] = None
@@ -410,7 +437,7 @@ def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
         overrides["data_dir"] = overrides["data_log_dir"] = None
     if options.get("log_file") is not None:
         overrides["log"] = replace(config.log, file=Path(options["log_file"]))
-    config = replace(config, host_is_default=config.host_is_default and "host" not in overrides, **overrides)
+    config = replace(config, **overrides)
     if config.data_dir is None and config.ensemble is not None:
         raise ConfigError("a member of an ensemble needs a data directory: acknowledged writes must be durable.")
     if config.data_dir is None and not options.get("in_memory"):
@@ -420,8 +447,10 @@ def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
     return config
 
 
-def _masked(key: str, value: str) -> str:
-    return "***" if any(each in key.lower() for each in _SECRETS) else value
+def _masked(key: str, value: str, unused: Container[str] = ()) -> str:
+    """Return a value for display. The names of our own secrets are known, but an `unused` key may hold anything."""
+    is_secret = any(each in key.lower() for each in _SECRETS)
+    return "***" if is_secret or key.removeprefix("zookeeper.") in unused else value
 
 
 def _words(text: str, *, read_only_mode: bool) -> frozenset[str]:

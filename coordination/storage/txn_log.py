@@ -109,7 +109,7 @@ class TxnLog:
         assert prealloc_bytes >= 0
         log = cls(log_dir / VERSION_DIRECTORY, prealloc_bytes, file_bytes_max, data_dir or log_dir)
         with _as_storage_error("open the transaction log in", log.directory):
-            log.directory.mkdir(parents=True, exist_ok=True)
+            log.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             (log.directory / _PREPARED_NAME).unlink(missing_ok=True)
             log._recover()
         return log

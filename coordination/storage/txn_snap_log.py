@@ -144,7 +144,7 @@ class TxnSnapLog:
             snap_directory = data_dir / VERSION_DIRECTORY
             try:
                 for directory in dict.fromkeys((data_dir, log_dir)):
-                    (directory / VERSION_DIRECTORY).mkdir(exist_ok=True)
+                    (directory / VERSION_DIRECTORY).mkdir(mode=0o700, exist_ok=True)
                     # Also if it existed: a killed server may have left names that are not durable yet.
                     sync_directory(directory / VERSION_DIRECTORY)
                     sync_directory(directory)

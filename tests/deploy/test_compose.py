@@ -85,7 +85,7 @@ def test_our_servers_take_the_place_of_apaches(tmp_path: Path) -> None:
     )
     assert config.ensemble is not None
     assert (config.ensemble.my_id, len(config.ensemble.configuration.voters)) == (2, 3)
-    assert (config.host, config.port) == ("0.0.0.0", 2181)
+    assert (*config.hosts, config.port) == ("0.0.0.0", 2181)
 
 
 @pytest.mark.processes

@@ -335,7 +335,7 @@ class TestTheManualsRollingRestartOnASharedCluster:
     def test_a_drill_from_another_machine_waits_and_the_next_one_names_what_a_killed_one_has_left(self, shared):
         (shared.directory / "drill.py").write_text(HOLDS_A_BROKER_DOWN.replace("(2)", f'("coordinator:{DRILL_GROUP}")'))
         command = [sys.executable, "-m", "brokerdemo", "scenario", "run", "drill.py", *as_words(shared.options)]
-        env = os.environ | {"BROKERDEMO_HOME": str(shared.directory / "home")}
+        env = os.environ | {"BROKERDEMO_HOME": str(shared.directory / "home"), "BROKERDEMO_SHOW_SECRETS": "1"}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         with subprocess.Popen(command, env=env, cwd=shared.directory, **pipes) as first:
             lines = read_until(first, "supervisor")

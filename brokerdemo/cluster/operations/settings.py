@@ -20,6 +20,7 @@ from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import JSON
 from brokerdemo.plurals import some
+from brokerdemo.redaction import shown_value
 from brokerdemo.settings.assignments import as_written, select, stored_name
 from brokerdemo.settings.definitions import (
     LEGACY_CONFIGS,
@@ -32,7 +33,6 @@ from brokerdemo.settings.definitions import (
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.legacy import check_legacy
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Values, as_text
-from brokerdemo.settings.names import without_secret
 from brokerdemo.settings.rejected import explain, shortened
 
 ANSWER_WITHIN_MS = 10_000
@@ -64,7 +64,7 @@ async def config_get(context: ClusterContext, request: Request) -> ConfigGetRepl
     }
     reply: ConfigGetReply = {
         "scope": scope, "znode": znode, "version": version,
-        "config": {name: text for name, text in config.config.items() if key in ("", name)},
+        "config": {name: SETTINGS.shown(name, text) for name, text in config.config.items() if key in ("", name)},
         "settings": [_value_in_force(setting, scope, of_znodes, by_broker) for setting in listed],
     }  # fmt: skip
     if rejected:
@@ -150,7 +150,7 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
         await checked(context, scope, given)
     config, note = context.options.select_settings(scope.partition(":")[0], given)
     # No valid setting has a secret. The brokers reject the others by name, so no znode or event needs their values.
-    texts = {name: text if name in SETTINGS else without_secret(name, text) for name, text in config.items()}
+    texts = {name: text if name in SETTINGS else shown_value(text) for name, text in config.items()}
     wanted = {name: None for name, value in asked.items() if value is None} | texts
     result = await _change(context, scope, wanted, timeout)
     if scope.partition(":")[0] in (CLUSTER, GROUP):

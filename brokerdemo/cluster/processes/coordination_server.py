@@ -21,6 +21,7 @@ from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.cluster.targets import COORDINATION, Coordination
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.listeners import LOOPBACK
 from brokerdemo.observe.event_types import ELECTION_EVENTS, CoordinationStarted, ElectionEvent
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
@@ -55,11 +56,12 @@ class Ensemble:
     def __init__(self, host: str, client_ports: list[int], *, observers: int = 0) -> None:
         """Assign the members' ports.
 
+        Only the client ports are on `host`. The members reach each other on loopback.
         A client port of 0 selects free ports. The last `observers` members have no vote.
         """
         self._host = "127.0.0.1" if host in ("0.0.0.0", "::") else host
         self._bind = host
-        free = unused_ports(self._host)
+        free = unused_ports(LOOPBACK)
         self._ports: dict[Coordination, _Ports] = {}
         for number, port in enumerate(client_ports, 1):
             ports = (port, port + QUORUM_PORTS, port + ELECTION_PORTS) if port else islice(free, 3)
@@ -106,7 +108,7 @@ class Ensemble:
         }
         for number, (_, quorum, election) in enumerate(self._ports.values(), 1):
             role = "" if number <= self._voters else ":observer"
-            settings[f"server.{number}"] = f"{host_and_port(self._host, quorum)}:{election}{role}"
+            settings[f"server.{number}"] = f"{host_and_port(LOOPBACK, quorum)}:{election}{role}"
         (data_dir / "myid").write_text(f"{self.names.index(name) + 1}\n")
         config = data_dir / "zoo.cfg"
         config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))

@@ -11,14 +11,22 @@ class Live {
     this.heard = heard;
     this.connected = connected;
     // The token arrives in the link that `brokerdemo dashboard` prints. Remove it from the address bar.
-    const token = new URLSearchParams(location.hash.slice(1)).get("t");
-    if (token) {
-      sessionStorage.setItem("token", token);
-      history.replaceState(null, "", location.pathname);
-    }
+    const link = new URLSearchParams(location.hash.slice(1));
+    if (link.has("t") || link.has("once")) history.replaceState(null, "", location.pathname);
+    if (link.get("t")) sessionStorage.setItem("token", link.get("t"));
+    if (link.get("once")) this.redeem(link.get("once"));
     this.token = sessionStorage.getItem("token");
     document.addEventListener("visibilitychange", () => this.open());
     this.open();
+  }
+
+  /** Exchange the ticket of a link that works only once for the token, and load the page again with its buttons. */
+  async redeem(ticket) {
+    const request = { method: "POST", headers: { "X-Brokerdemo-Ticket": ticket } };
+    const answer = await fetch("token", request).catch(() => null);
+    if (!answer?.ok) return;
+    sessionStorage.setItem("token", (await answer.json()).token);
+    location.reload();
   }
 
   /** Open the stream, unless the tab is hidden: all tabs share the browser's six connections to the server. */

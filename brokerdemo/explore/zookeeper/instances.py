@@ -1,6 +1,5 @@
 """Puts the instances of a program behind the ZooKeeper proxy, and ends their sessions as their timeouts would."""
 
-import os
 import time
 from collections.abc import Awaitable, Callable, Mapping
 
@@ -15,6 +14,7 @@ from brokerdemo.explore.zookeeper.server import LazyProxy, Server
 from brokerdemo.harness.programs.program import Program
 
 CONNECT_VARIABLE, INSTANCE_VARIABLE = "ZOOKEEPER_CONNECT", "BROKERDEMO_INSTANCE"
+CONNECT_VARIABLES = (CONNECT_VARIABLE, "COORDINATION_CONNECT")
 ABANDONED_NS = 5 * NS_PER_S
 """How long a session may be without a connection before we expire it.
 
@@ -53,12 +53,11 @@ class Instances:
     def access(self, name: str, number: int = 1) -> tuple[str, dict[str, str]]:
         """Return the connect string and the environment variables of an instance, or of another command of the run.
 
-        If the user has set `$ZOOKEEPER_CONNECT`, it keeps its value, and requests to that address are not explored.
+        An inherited `$ZOOKEEPER_CONNECT` is replaced, because it may name a server that other people use.
         """
         address = self._proxy.address_for(name)
-        variable = os.environ.get(CONNECT_VARIABLE) or address
         # The setup, the feed command and the check pass no `number`, and so share that of instance 1, and its port.
-        return address, {CONNECT_VARIABLE: variable, INSTANCE_VARIABLE: str(number)}
+        return address, dict.fromkeys(CONNECT_VARIABLES, address) | {INSTANCE_VARIABLE: str(number)}
 
     def _note_connections(self) -> None:
         """Tell the run which sessions have a connection. The proxy calls this after each change."""

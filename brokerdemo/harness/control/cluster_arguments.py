@@ -9,7 +9,8 @@ from typing import Any, Final
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions, up_options
 from brokerdemo.errors import ClusterError
-from brokerdemo.settings.names import is_secret
+from brokerdemo.redaction import HIDDEN_VALUE
+from brokerdemo.settings.assignments import shown_settings
 
 CHOSEN_BY_HARNESS: Final = ("name", "connect", "base_port", "data", "wait", "log_requests")
 """The options of `up` that say where and how a cluster runs. A temporary cluster must not collide with another."""
@@ -59,7 +60,8 @@ def options_of(arguments: Mapping[str, Any]) -> UpOptions:
 def describe(arguments: Mapping[str, Any]) -> str:
     """Format arguments as in a call, without the values of secret ones."""
     secret = {name for name, field in FIELDS.items() if _OPTIONS[field].secret}
-    if any(is_secret(str(name), str(value)) for name, value in dict(arguments.get("settings") or {}).items()):
+    settings = {str(name): value for name, value in dict(arguments.get("settings") or {}).items()}
+    if HIDDEN_VALUE in shown_settings(settings).values():
         secret.add("settings")
     return ", ".join(f"{name}={'...' if name in secret else repr(value)}" for name, value in arguments.items())
 

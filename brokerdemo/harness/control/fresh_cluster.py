@@ -45,12 +45,12 @@ def _check_addresses(options: UpOptions) -> None:
     if not host:
         return
     why = "brokers reach each other at the address that they advertise to clients"
-    listening, advertised = _resolve(options.host), _resolve(host)
+    listening, advertised = _resolve(options.plaintext_host), _resolve(host)
     if not advertised:
         do = f"advertise an IP address of this machine, or give containers a listener of their own: DOCKER://{host}"
         raise ClusterError(Code.USAGE, f"{host!r} cannot be resolved on this machine", why, do)
     if listening and not listening & (advertised | _EVERY_ADDRESS):
-        what = f"the brokers would advertise {host}, and listen on {options.host} only"
+        what = f"the brokers would advertise {host}, and listen on {options.plaintext_host} only"
         raise ClusterError(Code.USAGE, what, why, f"set the host to {host} or 0.0.0.0")
 
 

@@ -22,6 +22,7 @@ from brokerdemo.cluster.processes.host import group_members, is_zombie
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observation.observer import ClusterObserver
 from brokerdemo.harness.programs.program_output import error_lines, excerpt
+from brokerdemo.redaction import shown_command, shown_output
 from coordination.tools.process_group import Guard
 
 BOOTSTRAP = "{bootstrap}"
@@ -96,7 +97,8 @@ class Program:
                 )  # fmt: skip
             except OSError as error:
                 do = "check that the command runs in a shell in this directory"
-                raise ClusterError(Code.USAGE, f"{self._line!r} cannot be started", str(error), do) from None
+                what = f"{shown_command(self._line)!r} cannot be started"
+                raise ClusterError(Code.USAGE, what, str(error.strerror), do) from None
         self._group = self._process.pid
 
     async def wait(self) -> None:
@@ -138,7 +140,7 @@ class Program:
     def _tail(self, since: int) -> str:
         with suppress(OSError), self._output.open("rb") as file:
             file.seek(max(since, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
-            return file.read().decode(errors="replace")
+            return shown_output(file.read().decode(errors="replace"), self._line)
         return ""
 
     def send_signal(self, number: signal.Signals) -> None:
@@ -231,4 +233,4 @@ def parse_command(line: str) -> list[str]:
     except ValueError:
         why = "it is split into words as by a shell, and a quote or an apostrophe is not closed"
     do = """put a word with an apostrophe in double quotes: "python \\"bob's shop.py\\" {bootstrap}\""""
-    raise ClusterError(Code.USAGE, f"the command {line!r} cannot be run", why, do)
+    raise ClusterError(Code.USAGE, f"the command {shown_command(line)!r} cannot be run", why, do)

@@ -20,6 +20,7 @@ from brokerdemo.harness.observation.observer import ClusterObserver
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.programs.program import STOPPED, Program, client_access
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.redaction import shown_command
 
 _T = TypeVar("_T")
 
@@ -104,7 +105,10 @@ class Service:
         """Return the lines for a failure report: the state of the service, and the end of its output."""
         exit_code = self.exit_code
         state = "was running" if exit_code is None else f"had ended with exit code {exit_code}"
-        return [f"{self.command} {state}", *(f"| {line}" for line in self._program.excerpt().splitlines())]
+        return [
+            f"{shown_command(self.command)} {state}",
+            *(f"| {line}" for line in self._program.excerpt().splitlines()),
+        ]
 
     def _call(self, work: Callable[[], Awaitable[_T]]) -> _T:
         with self._lock, ThreadPoolExecutor(1) as thread:  # the caller may be inside an event loop

@@ -48,6 +48,8 @@ CLUSTER = {
     "--base-port 21000": {"base_port": 21000},
     "--data /data": {"data": "/data"},
     "--seed 7": {"seed": 7},
+    "--coordination-host 127.0.0.2": {"coordination_host": "127.0.0.2"},
+    "--open-plaintext": {"open_plaintext": True},
     "--racks a,b": {"racks": ("a", "b")},
     "--broker-ids 4-6": {"ids": (4, 5, 6)},
     "--unsafe no-fence": {"unsafe": "no-fence"},
@@ -97,6 +99,7 @@ EXPLORE = below("cluster.options", LISTENERS) | {
     "--jobs 3": {"jobs": 3, "are_jobs_chosen": True},
     "--id-field order": {"clean.id_field": "order"},
     "--host 127.0.0.3": {"subject.host": "127.0.0.3"},
+    "--proxy-host 127.0.0.3": {"subject.proxy_host": "127.0.0.3"},
 }
 
 

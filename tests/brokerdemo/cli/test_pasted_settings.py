@@ -123,7 +123,7 @@ def test_one_error_names_unreadable_lines_and_invalid_settings(cli: Cli) -> None
     bad = {
         "  <<: *common": "<<: *common",
         "KAFKA_SSL_KEY_PASSWORD: hunter2": "KAFKA_SSL_KEY_PASSWORD=***",
-        "colour.of.logs=red": "colour.of.logs=red",
+        "colour.of.logs=red": "colour.of.logs=***",
         "KAFKA_LOG_SEGMENT_BYTES: 1000": "KAFKA_LOG_SEGMENT_BYTES=1000: Kafka 4 requires",
         "- KAFKA_NUM_PARTITIONS": "KAFKA_NUM_PARTITIONS=${KAFKA_NUM_PARTITIONS}: its value comes from a variable",
         "{{- if .Values.jmx }}": "{{- if",

@@ -1,6 +1,8 @@
 """`up` prints only addresses that work, or says why they may not."""
 
 import json
+import socket
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -51,6 +53,36 @@ def test_unclean_elections_that_would_have_no_effect_are_explained(cli: Cli, hos
     up(cli, f"--base-port auto --host {host} --advertise 127.0.0.1,OTHER://kafka.test")
     ran = cli("config set cluster unclean.leader.election.enable=true --json")
     assert ("loopback" in json.loads(ran.out).get("warning", "")) is is_warned
+
+
+def listens(host: str, port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((host, port)) == 0
+
+
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS has only one loopback address")
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ("", {"plaintext"}),
+        ("--coordination 3", {"plaintext"}),
+        ("--coordination 3 --coordination-host 127.0.0.2", {"plaintext", "coordination"}),
+        ("--sasl ann:secret --advertise OTHER://127.0.0.2", {"secure"}),
+        ("--sasl ann:secret --advertise OTHER://127.0.0.2 --open-plaintext", {"secure", "plaintext", "added"}),
+    ],
+)
+def test_only_what_was_asked_for_listens_on_the_host(cli: Cli, options: str, expected: set[str]) -> None:
+    cluster = up(cli, f"--base-port auto --host 127.0.0.2 {options}")
+    broker = cluster["brokers"][0]
+    addresses = {"plaintext": f"{broker['host']}:{broker['port']}", "coordination": cluster["connect"]}
+    if cluster["client_settings"]:
+        addresses["secure"] = Path(cluster["client_settings"]).read_text().split()[0].partition("=")[2]
+        addresses["added"] = cluster["listeners"]["OTHER"]
+    ports = {name: int(address.rpartition(":")[2]) for name, address in addresses.items()}
+    assert {name for name, port in ports.items() if listens("127.0.0.2", port)} == expected
+    assert all(listens("127.0.0.1", ports[name]) for name in ports.keys() - expected)
+    assert any("--open-plaintext" in warning for warning in cluster["warnings"]) is (expected == {"secure"})
+    assert cli("topics create orders -r 1").code == 0
 
 
 @pytest.mark.parametrize(("given", "suggested"), [("4.3", 4), ("3.9.1", 3)])

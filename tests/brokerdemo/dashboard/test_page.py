@@ -2,7 +2,9 @@
 
 import http.client
 import json
+import os
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -64,6 +66,21 @@ def test_only_the_user_can_give_commands(
     assert response.getheader("Access-Control-Allow-Origin") is None
     connection.close()
     assert [broker["state"] for broker in dashboard.cluster.call("status")["brokers"]] == ["live"] * 3
+
+
+def test_the_browser_is_started_with_a_link_that_gives_control_once(dashboard: Dashboard, page: Any, tmp_path: Path):
+    (browser := tmp_path / "browser").write_text(f'#!/bin/sh\nprintf %s "$1" > {tmp_path}/link\n')
+    browser.chmod(0o700)
+    environment = {**os.environ, "BROWSER": str(browser), "DISPLAY": ":0"}
+    subprocess.run([sys.executable, "-m", "brokerdemo", "dashboard"], env=environment, check=True, capture_output=True)
+    link, token = (tmp_path / "link").read_text(), urlsplit(dashboard.url).fragment.removeprefix("t=")
+    assert token not in link
+    page.goto(link, wait_until="commit")
+    page.get_by_role("button", name="Kill broker 2").wait_for()
+    assert page.evaluate("live.token") == token
+    with closing(http.client.HTTPConnection(urlsplit(link).netloc, timeout=50)) as connection:
+        connection.request("POST", "/token", headers={"X-Brokerdemo-Ticket": link.partition("#once=")[2]})
+        assert connection.getresponse().status == 403
 
 
 @pytest.mark.parametrize("body", ["[]", '{"verb": ["kill"], "target": 1}', '{"verb": "kill", "target": {}}'])

@@ -30,7 +30,10 @@ def test_a_replica_out_of_sync_leads_only_if_that_is_allowed(unclean: bool, lead
     assert (found.leader, found.isr, found.leader_epoch) == (leader, isr, 6)
 
 
-@pytest.mark.parametrize("address", [{"host": "0.0.0.0"}, {"advertise": "example.com"}, {"connect": "zk1:2181"}])
+@pytest.mark.parametrize(
+    "address",
+    [{"host": "0.0.0.0"}, {"coordination_host": "0.0.0.0"}, {"advertise": "example.com"}, {"connect": "zk1:2181"}],
+)
 def test_an_unsafe_cluster_is_for_this_host_only(address: dict[str, str]) -> None:
     assert UpOptions(unsafe="no-fence").unsafe
     with pytest.raises(ClusterError, match="loopback only"):

@@ -107,6 +107,9 @@ async def test_a_program_that_fails_with_our_empty_tree_runs_without_the_variabl
     assert "$ZOOKEEPER_CONNECT" in exploration.notes[0]
     with pytest.raises(ClusterError, match="exit code 1"):
         await calibrated(needs_its_own_zookeeper, command="app {zookeeper}")
+    monkeypatch.setenv("ZOOKEEPER_CONNECT", "inherited")
+    with pytest.raises(ClusterError, match="exit code 1"):
+        await calibrated(needs_its_own_zookeeper)
 
 
 async def test_a_run_that_confirms_a_timeout_is_alone():

@@ -197,3 +197,17 @@ async def test_what_a_program_does_at_the_signal_that_ends_its_run_is_no_failure
         run, _ = await execute(healthy(once=True), "Produce:after:drop", IDLE, program)
     assert evidence_of(run, is_compared=True).failures == []
     assert notes_of(run) == ["the run is over, and its process group gets SIGTERM"]
+
+
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS has only one loopback address")
+@pytest.mark.parametrize(("chosen", "host"), [({}, "127.0.0.1"), ({"proxy_host": "127.0.0.2"}, "127.0.0.2")])
+async def test_the_proxy_of_the_destination_does_not_follow_the_brokers_to_their_host(tmp_path, nursery, chosen, host):
+    clean = CleanRuns(Plan(within_ns=NS_PER_S))
+    run = clean.new_run(None)
+    run.directory = tmp_path
+    subject = Subject(command="true", plan=clean.plan, destination=("127.0.0.1", 1), host="127.0.0.2", **chosen)
+    kafka = ScriptedKafka(run, lambda kafka: ())
+    kafka.access = lambda is_under_test=False: ("127.0.0.2:9092", {})
+    proxy = Execution(run, (), subject, kafka, Server(), trio.CapacityLimiter(1), nursery)._proxy
+    assert proxy.address.startswith(f"{host}:")
+    assert [listener.socket.getsockname()[0] for listener in proxy._listeners] == [host]

@@ -54,10 +54,9 @@ def test_the_bug_of_the_manual_is_found_and_drawn(monkeypatch):
     assert result["inputs_with_output"] == 12
     assert point["records"]["lost"][0]["value"][:4] == "1000"
     assert "explore empties the group" in completed.stderr
-    assert (
-        f"runs as: test -e {Path.cwd()}/billing.py; # PGPASSWORD=*** --token *** pg://me:***@db:5432"
-        in completed.stderr
-    )
+    assert "by their absolute paths: test [hidden]" in completed.stderr
+    assert result["command"].endswith(" [hidden]")
+    assert Path(result["directory"]).stat().st_mode & 0o777 == 0o700
 
 
 def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_nothing_running():

@@ -148,7 +148,7 @@ async def test_the_feed_command_gets_our_client_id_and_only_our_addresses(nurser
         pytest.param("localhost", "127.0.0.2", "127.0.0.2", "127.0.0.2", marks=ONLY_LINUX),
     ],
 )
-async def test_the_proxy_listens_where_the_brokers_do(nursery, name, host, advertised, told):
+async def test_the_proxy_listens_on_its_host(nursery, name, host, advertised, told):
     async def reply(stream):
         async for _ in stream:
             await stream.send_all(b"ok")

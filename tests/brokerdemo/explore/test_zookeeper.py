@@ -162,10 +162,10 @@ def explore(tmp_path):
 
 @pytest.mark.processes
 @pytest.mark.timeout(300)
-def test_the_bug_of_the_manual_is_found_and_a_users_own_address_is_kept(explore):
-    source = f"import os\nassert os.environ['ZOOKEEPER_CONNECT'] == 'mine'\n{MASTER}"
+def test_the_bug_of_the_manual_is_found_and_an_inherited_address_is_replaced(explore):
+    source = f"import os\nassert 'mine' not in os.environ.values()\n{MASTER}"
     options = ["--instances", "2", "--at", LOST_REPLY, "--within", "3s", "--jobs", "1"]
-    code, result, text = explore(source, *options, ZOOKEEPER_CONNECT="mine")
+    code, result, text = explore(source, *options, ZOOKEEPER_CONNECT="mine", COORDINATION_CONNECT="mine")
     assert code == Code.THRESHOLD, text
     assert result["points"][0]["stuck"] is True
     assert "was repeated after its reply was lost" in result["points"][0]["cause"]

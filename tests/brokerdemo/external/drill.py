@@ -47,7 +47,7 @@ class Drill:
 
         async def run(options, name, broker):
             options.need(name)
-            self.ran.append(options.command(name, broker))
+            self.ran.append(getattr(options, name).replace("{broker}", str(broker)))
             if self.ran[-1].startswith("false"):
                 raise ClusterError(Code.ENVIRONMENT, "it ended with exit code 1")
             if self.ran[-1].endswith("&"):

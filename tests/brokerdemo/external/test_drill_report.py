@@ -97,65 +97,6 @@ async def test_a_dry_run_names_a_broker_that_is_down_and_a_quorum_without_a_lead
     assert result["refused"].endswith("broker 1 is down")
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        "API_TOKEN=hunter22 ctl",
-        "AWS_SECRET_ACCESS_KEY='hunter22 x' aws",
-        "ctl --password hunter22",
-        "kubectl --token=hunter22",
-        "curl -u admin:hunter22",
-        "curl -H 'Authorization: Bearer hunter22'",
-        'curl -H "X-Api-Key: hunter22"',
-        """curl -d '{"password": "hunter22"}'""",
-        "curl https://admin:hunter22@example.com",
-        "curl 'https://example.com?token=hunter22&a=b'",
-        "sshpass -p hunter22 ssh",
-        "ipmitool -U root -P hunter22",
-        "echo hunter22 | sudo -S systemctl",
-        "ctl expanded-hunter22",
-        "curl -su admin:hunter22",
-        "curl -uadmin:hunter22",
-        "curl --user 'admin:a b hunter22'",
-        'ssh host "ctl --password \\"a hunter22\\" start"',
-        "ctl --password -hunter22",
-        "ctl --password \\\n hunter22",
-        "ctl --password '$hunter22'",
-        'ctl --token "$TOKEN" --key hunter22',
-        "ctl login token hunter22",
-        "ansible all -e ansible_become_pass=a\\ hunter22",
-        "mysql -uroot -phunter22",
-        "curl https://hunter22@example.com",
-        "sudo -S systemctl <<< hunter22",
-        "printf '%s' hunter22 | sudo -S systemctl",
-    ],
-)
-def test_a_secret_in_a_command_is_hidden(command, monkeypatch):
-    monkeypatch.setenv("DEPLOY_TOKEN", "expanded-hunter22")
-    shown = ExternalOptions(bootstrap="a:1", kill=command + " kafka-{broker}").command_to_type("kill", 2)
-    assert "hunter22" not in shown
-    assert shown.endswith("   # your --kill, with 2 for {broker}")
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        "ssh -p 2222 -i key.pem -o StrictHostKeyChecking=no",
-        'ctl --token "$TOKEN"',
-        'curl -su "admin:$PASSWORD" -H "Authorization: Bearer ${TOKEN}"',
-        "docker compose -p shop stop",
-        "sudo -u kafka systemctl start",
-        "sshpass -e ssh",
-        "sshpass -e ssh -p 2222",
-        "echo {broker} | xargs ctl",
-    ],
-)
-def test_other_commands_are_shown_as_they_were_typed(command):
-    assert ExternalOptions(bootstrap="a:1", kill=command + " {broker}").command(
-        "kill", 2
-    ) == f"{command} {{broker}}".replace("{broker}", "2")
-
-
 @pytest.mark.processes
 async def test_a_command_gets_its_secret_and_its_error_does_not():
     options = ExternalOptions(bootstrap="a:1", kill="TOKEN='a hunter'; echo bad $TOKEN ${#TOKEN} >&2; exit {broker}")

@@ -359,7 +359,7 @@ def drill_in_background(directory, options, **environment):
 @pytest.mark.parametrize("ending", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.long)])
 def test_a_signal_to_all_processes_of_a_drill_leaves_the_command_to_undo_it(elsewhere, tmp_path, capsys, ending):
     _, options = elsewhere
-    undo = options["restart"].format(broker=2)
+    undo = f"your --restart command ({sys.executable} [hidden]), with 2 for {{broker}}"
     with drill_in_background(tmp_path, options) as process:
         lines = read_until(process, "supervisor")
         os.kill(int(lines[-1].split()[1]), ending)
@@ -540,7 +540,7 @@ def test_the_tests_of_a_user(elsewhere: tuple[ControlClient, dict[str, str]], tm
 def test_the_error_names_a_command_that_hangs_or_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(commands, "COMMAND_WITHIN_S", 0.2)
     options = ExternalOptions(bootstrap="a:1", kill="sleep 100; echo {broker}", restart="echo no {broker} >&2; exit 3")
-    with pytest.raises(ClusterError, match=r"'sleep 100; echo 2' has not ended after 0.2 s"):
+    with pytest.raises(ClusterError, match=r"kill command for broker 2 .* has not ended after 0.2 s"):
         trio.run(options.run, "kill", 2)
     with pytest.raises(ClusterError, match=r"ended with exit code 3\n  no 2"):
         trio.run(options.run, "restart", 2)

@@ -194,7 +194,7 @@ def test_the_own_line_and_client_port_must_be_equal(text: str, address: tuple[st
             ours(text, my_id="1")
     else:
         config = ours(text, my_id="1")
-        assert (config.host, config.port) == address
+        assert (*config.hosts, config.port) == address
 
 
 @pytest.mark.peers

@@ -34,8 +34,8 @@ def test_a_mistyped_data_directory_is_named() -> None:
 
 def test_an_ipv6_ensemble_serves_ipv6_clients() -> None:
     zoo_cfg = REMOTE | {"server.3": "[2001:db8::3]:2888:3888"}
-    assert configure(zoo_cfg).host == "::"
-    assert configure(zoo_cfg | {"clientPortAddress": "[::1]"}).host == "::1"
+    assert configure(zoo_cfg | {"server.1": "zk1:2888:3888;0.0.0.0:2181"}).hosts == ("::",)
+    assert configure(zoo_cfg | {"clientPortAddress": "[::1]"}).hosts == ("::1",)
 
 
 def test_a_mistyped_tls_key_of_members_is_unknown() -> None:
@@ -44,7 +44,7 @@ def test_a_mistyped_tls_key_of_members_is_unknown() -> None:
 
 def test_the_client_address_of_the_own_line_leaves_the_secure_port_open() -> None:
     config = configure(REMOTE | {"server.1": "zk1:2888:3888;127.0.0.1:2181", "secureClientPort": "2281"})
-    assert (config.host, config.secure_host) == ("127.0.0.1", "0.0.0.0")
+    assert (config.hosts, config.secure_hosts) == (("127.0.0.1",), ("zk1", "127.0.0.1"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])

@@ -1,40 +1,73 @@
 """An existing Apache ZooKeeper zoo.cfg behaves as its operator expects, or causes a clear warning."""
 
 import socket
+import sys
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from coordination.cli import main
-from coordination.server.server_config import ConfigError
+from coordination.server.client_listeners import open_listeners
+from coordination.server.ensemble_config import write_dynamic_configuration
+from coordination.server.main import open_admin_ports
+from coordination.server.server_config import ConfigError, build, parse_properties
+from coordination.server.server_log import ServerLog
 from coordination.testing.raw_client import RawClient
 from coordination.testing.server import serve
+from coordination.zab.membership import parse_configuration
 from tests.coordination.server.configurations import ENSEMBLE, REMOTE, configure
 
 LOCAL = ENSEMBLE | {f"server.{n}": f"127.0.0.1:288{n}:388{n}" for n in (1, 2, 3)}
 PROMETHEUS = {"metricsProvider.className": "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider"}
+OWN_AND_LOOPBACK = ("zk1.example.org", "127.0.0.1")
 
 
 @pytest.mark.parametrize(
-    ("zoo_cfg", "options", "host"),
+    ("zoo_cfg", "options", "hosts"),
     [
-        ({"dataDir": "/x"}, {}, "127.0.0.1"),
-        (LOCAL, {}, "127.0.0.1"),
-        (REMOTE, {}, "0.0.0.0"),
-        (REMOTE | {"clientPortAddress": "10.0.0.1"}, {}, "10.0.0.1"),
-        (REMOTE, {"host": "127.0.0.1"}, "127.0.0.1"),
+        ({"dataDir": "/x"}, {}, ("127.0.0.1",)),
+        (LOCAL, {}, ("127.0.0.1",)),
+        (REMOTE, {}, OWN_AND_LOOPBACK),
+        (REMOTE | {"server.1": "zk1.example.org:2888:3888;2181"}, {}, OWN_AND_LOOPBACK),
+        (REMOTE | {"quorumListenOnAllIPs": "true"}, {}, OWN_AND_LOOPBACK),
+        (REMOTE | {"server.1": "0.0.0.0:2888:3888"}, {}, ("127.0.0.1",)),
+        (REMOTE | {"server.1": "zk1.example.org:2888:3888;0.0.0.0:2181"}, {}, ("0.0.0.0",)),
+        (REMOTE | {"clientPortAddress": "10.0.0.1"}, {}, ("10.0.0.1",)),
+        (REMOTE, {"host": "127.0.0.1"}, ("127.0.0.1",)),
     ],
 )
-def test_a_multi_host_ensemble_listens_on_all_addresses_by_default(
-    zoo_cfg: dict[str, str], options: Any, host: str
-) -> None:
-    config = configure(zoo_cfg | PROMETHEUS, **options)
-    assert config.host == host
-    if not options and "clientPortAddress" not in zoo_cfg:
-        assert config.metrics is not None
-        assert (config.metrics.host, config.metrics.allowed_hosts) == (host, None if host == "0.0.0.0" else ())
+def test_a_member_listens_on_its_own_address_and_on_loopback_by_default(zoo_cfg, options, hosts) -> None:
+    assert configure(zoo_cfg, **options).hosts == hosts
+
+
+def test_metrics_check_the_host_header_only_on_loopback() -> None:
+    metrics = configure(REMOTE | PROMETHEUS).metrics
+    assert metrics is not None
+    assert metrics.hosts == OWN_AND_LOOPBACK
+    assert (metrics.allowed_hosts_on("192.0.2.1"), metrics.allowed_hosts_on("127.0.0.1")) == (None, ())
+
+
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS has only one loopback address")
+def test_the_ports_of_a_member_are_bound_to_both_of_its_addresses() -> None:
+    free_ports = {"clientPort": "0", "metricsProvider.httpPort": "0"}
+    config = configure(REMOTE | PROMETHEUS | free_ports | {"server.1": "127.0.0.2:2888:3888"})
+    with ExitStack() as ports:
+        clients = [listener.sock.getsockname() for listener in open_listeners(config, ServerLog("off"), ports)]
+        metrics = [sock.getsockname() for _, sock in open_admin_ports(config, ports)]
+    for own, loopback in (clients, metrics):
+        assert (own[0], loopback) == ("127.0.0.2", ("127.0.0.1", own[1]))
+
+
+@pytest.mark.parametrize(
+    ("client_host", "hosts"), [("", OWN_AND_LOOPBACK), ("0.0.0.0", ("0.0.0.0",)), ("127.0.0.1", ("127.0.0.1",))]
+)
+def test_a_reconfig_does_not_change_where_a_member_listens(tmp_path: Path, client_host: str, hosts) -> None:
+    (file := tmp_path / "zoo.cfg").write_text("dataDir=/x\nclientPort=2181\ninitLimit=10\nsyncLimit=5\n")
+    members = parse_configuration("\n".join(f"server.{n}=zk{n}.example.org:2888:3888;2181" for n in (1, 2, 3)))
+    dynamic = parse_properties(write_dynamic_configuration(file, 1, members, client_host).read_text())
+    assert build(parse_properties(file.read_text()), {}, {}, dynamic=dynamic, my_id="1").hosts == hosts
 
 
 @pytest.mark.parametrize("key", ["enableSasl", "serverRequireSasl", "learnerRequireSasl"])
@@ -53,6 +86,12 @@ def test_only_keys_without_effect_are_listed_as_such() -> None:
     config = configure(REMOTE | groups | {"java.security.auth.login.config": "/jaas", "flushDelay": "5"})
     assert config.keys_without_effect == ("flushDelay",)
     assert not config.pipeline.leader_serves
+
+
+def test_the_value_of_an_unknown_key_is_never_shown() -> None:
+    config = build({"dataDir": "/x", "hook": "swordfish # a"}, {"-Dzookeeper.repo": "swordfish"}, {})
+    assert (config.text, config.properties) == ("dataDir=/x\nhook=***\n", {"zookeeper.repo": "***"})
+    assert "swordfish" not in str(config.warnings)
 
 
 def test_a_trailing_comment_is_reported() -> None:

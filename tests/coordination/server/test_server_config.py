@@ -161,7 +161,7 @@ def test_zookeepers_own_zoo_cfg_works_unchanged() -> None:
     assert config.unknown_keys == ()
     assert config.warnings == ()
     assert config.admin == AdminSettings(port=8081)
-    assert config.metrics == MetricsSettings(host="0.0.0.0", port=7000, allowed_hosts=None)
+    assert config.metrics == MetricsSettings(hosts=("0.0.0.0",), port=7000, allowed_hosts=None)
     assert (config.purge_interval_h, config.snap_retain_count) == (1, 3)
 
 
@@ -171,7 +171,7 @@ def test_admin_ports_are_off_by_default_and_on_loopback() -> None:
     config = build({"admin.enableServer": "true", "metricsProvider.className": PROMETHEUS}, {}, IN_MEMORY)
     assert config.admin is not None
     assert config.metrics is not None
-    assert {config.admin.host, config.metrics.host} == {"127.0.0.1"}
+    assert {config.admin.host, *config.metrics.hosts} == {"127.0.0.1"}
 
 
 def test_log_settings_have_logbacks_names() -> None:
@@ -252,7 +252,7 @@ def test_an_error_names_file_and_line() -> None:
 def test_the_client_port_can_come_from_the_dynamic_file() -> None:
     dynamic = parse_properties("server.1=localhost:2888:3888:participant;127.0.0.1:2190\n")
     config = build({"dynamicConfigFile": "/d"}, {}, IN_MEMORY, dynamic=dynamic)
-    assert (config.host, config.port, config.unknown_keys) == ("127.0.0.1", 2190, ())
+    assert (*config.hosts, config.port, config.unknown_keys) == ("127.0.0.1", 2190, ())
     assert build({"clientPort": "2191"}, {}, IN_MEMORY, dynamic=dynamic).port == 2191
     with pytest.raises(ConfigError, match="ensemble"):
         build({}, {}, IN_MEMORY, dynamic={**dynamic, "server.2": "h:1:2"})

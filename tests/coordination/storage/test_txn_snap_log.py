@@ -320,3 +320,11 @@ def test_only_a_snapshot_that_was_being_installed_replaces_the_old_files(
     names = {path.name for path in store.store.directory.iterdir()}
     assert {"snapshot.0", f"log.{old_zxid:x}"}.isdisjoint(names) == is_finished
     assert store.reopen().restored() == (new_zxid, [])
+
+
+def test_new_directories_are_private_and_existing_ones_keep_their_mode(tmp_path: Path) -> None:
+    (existing := tmp_path / "log").mkdir()
+    existing.chmod(0o755)
+    TxnSnapLog.open(tmp_path / "data", existing).close()
+    modes = {str(path.relative_to(tmp_path)): path.stat().st_mode & 0o777 for path in tmp_path.glob("*/**/")}
+    assert modes == {"data": 0o700, "data/version-2": 0o700, "log": 0o755, "log/version-2": 0o700}

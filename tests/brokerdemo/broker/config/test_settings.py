@@ -210,7 +210,8 @@ def test_good_values(scope: str, key: str, text: str, value: object) -> None:
 @pytest.mark.parametrize(("scope", "key", "text", "reason", "hint"), BAD)
 def test_bad_values(scope: str, key: str, text: str, reason: str, hint: str) -> None:
     _, (rejected,) = SETTINGS.check(scope, {key: text})
-    assert (rejected.name, rejected.value, rejected.hint) == (key, "***" if "jaas" in key else text, hint)
+    is_shown = key in SETTINGS and SETTINGS[key].scopes and "\n" not in text
+    assert (rejected.name, rejected.value, rejected.hint) == (key, text if is_shown else "***", hint)
     assert reason in rejected.reason
 
 
