@@ -28,6 +28,7 @@ from brokerdemo.certify.placement import kept_off, separate_output_leader
 from brokerdemo.certify.second_instance import scale_out_and_in
 from brokerdemo.certify.targets import reason_to_skip, topics_that_must_flow
 from brokerdemo.client import real_time as time
+from brokerdemo.external.supervisor import until_aborted
 from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
 from brokerdemo.kafka.errors import KafkaError
 
@@ -47,6 +48,11 @@ class Run:
 
     async def run(self, notify: Callable[[Outcome], None]) -> None:
         """Report the outcome of each fault and then of `--check`. A program that fails to start ends the series."""
+        is_external = self._options.cluster.external is not None
+        async with until_aborted(self._cluster._client) if is_external else nullcontext():
+            await self._try_all(notify)
+
+    async def _try_all(self, notify: Callable[[Outcome], None]) -> None:
         awaits_control = False
         for index, name in enumerate(self._options.faults):
             self._deployment.is_in_last_fault = index == len(self._options.faults) - 1

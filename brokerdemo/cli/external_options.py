@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
 
 
-def _option(name: str, does: str, metavar: str | None = "CMD") -> Any:
+def _option(name: str, does: str, metavar: str = "CMD") -> Any:
     return typer.Option(f"--{name}", metavar=metavar, help=f"With --bootstrap: {does}.")
 
 
@@ -33,15 +33,23 @@ class ExternalFlags(NamedTuple):
     client_config: Annotated[
         str, _option("client-config", "client.properties file with TLS and SASL settings", "FILE")
     ] = ""
-    shared: Annotated[bool, _option("shared", "refuse a stop that would block other people's topics", None)] = False
+    shared: Annotated[
+        bool | None,
+        typer.Option(
+            "--shared/--dedicated",
+            show_default=False,
+            help="With --bootstrap: whether other people use the cluster, which is the default. With --dedicated, a "
+            "stop may block any topic, and settings apply to the whole cluster.",
+        ),
+    ] = None
 
     def parse(self) -> "ExternalOptions | None":
         """Return the external cluster, or None without `--bootstrap`. Raises ClusterError (usage)."""
         from brokerdemo.external.commands import ExternalOptions
 
         if self.bootstrap:
-            return ExternalOptions(**self._asdict())
-        for name, value in {"shared": self.shared, **self._asdict()}.items():
+            return ExternalOptions(**self._replace(shared=self.shared is not False)._asdict())
+        for name, value in {"dedicated": self.shared is False, **self._asdict()}.items():
             if value:
                 raise opt.usage(f"--{name.replace('_', '-')} requires --bootstrap", "--bootstrap HOST:PORT")
         return None

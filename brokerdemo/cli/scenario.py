@@ -34,7 +34,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo scenario run ./my_scenario.py --json --junit junit.xml",
             "brokerdemo scenario run kill_master --self-test   # verify that it can fail",
             "brokerdemo scenario run kill_leader_under_load --bootstrap localhost:9092 \\",
-            "    --shared --kill 'docker kill kafka-{broker}' \\",
+            "    --kill 'docker kill kafka-{broker}' \\",
             "    --restart 'docker restart kafka-{broker}'",
         )
     )(run)
@@ -176,7 +176,10 @@ def run(
         NAME|FILE: A name selects the scenario with that name, or else all scenarios in the file with that name.
             Scenarios in `./scenarios` come before the built-in ones. `FILE::NAME` selects one scenario of a file.
         --out: The run replaces earlier results there, and refuses to replace any other file.
-        --on: The cluster keeps the topics that the scenario has created.
+        --on: The cluster keeps the topics that the scenario has created. If a topic has records already, the scenario
+            is refused at a step that could destroy them: a lost disk, a power cut, a clean restart, the removal of a
+            broker without a drain, the topic's deletion, or a setting for retention, compaction or unclean elections.
+            `--dedicated` allows those steps.
         --like-kafka: A `session_timeout` or `certificates` that the scenario declares still applies.
         --dry-run: Exits with 11 if the real run certainly would, because the cluster is unfit, an ACL is missing, a
             declared topic or setting is invalid, or a stop would be refused. If the scenario names its brokers by id,
@@ -201,7 +204,8 @@ def run(
         out=Path(out) if out else None,
         junit=Path(junit) if junit else None,
         cluster=state_dir.select(on).name if on else None,
-        external=external_flags.parse(),
+        dedicated=external_flags.shared is False,
+        external=(external_flags._replace(shared=None) if on else external_flags).parse(),
         self_test=self_test,
     )
     scenarios = [scenario for name in names for scenario in declare.find(name)]
@@ -219,7 +223,7 @@ def run(
         _write_junit(Path(junit), results)  # fail on an unwritable path before running anything
     try:
         # Only a run can say in which state it has left an external cluster.
-        left = "" if bootstrap else f"; the scenario's cluster is {'as it was' if on else 'gone'}"
+        left = "" if bootstrap else f"; the scenario's cluster {'keeps running' if on else 'is gone'}"
         with cleaning_up_first(f"\nStopped{left}."):
             for scenario in scenarios:
                 if len(scenarios) > 1 and wanted.out:
@@ -345,7 +349,7 @@ def _rerun_command(scenario: "Scenario", wanted: "RunOptions", result: "Result",
     for threshold in wanted.thresholds:
         words += ["--threshold", threshold]
     if wanted.cluster is not None:
-        return opt.command("scenario", "run", *words, "--on", wanted.cluster)
+        return opt.command("scenario", "run", *words, "--on", wanted.cluster, *["--dedicated"] * wanted.dedicated)
     if scenario.kafka_version:
         words += ["--kafka-version", scenario.kafka_version]
     if scenario.like_kafka:

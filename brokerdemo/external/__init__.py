@@ -13,7 +13,9 @@ reconciler.py        keeps one state for each broker, and decides which command 
 brokers.py           runs those commands, and lets requests wait for their effects
 stop_log.py          measures each stop, and the outages of all visible topics
 resources.py         the run's topics and settings, which are removed after the run
+topic_defaults.py    confines a run's cluster settings to its own topics, on a shared cluster
 journal.py           writes down what must be undone, and says what a run has left
+pending_stops.py     waits for the stops that a killed run has begun
 drill_lock.py        allows one drill at a time on a cluster, by membership of a group
 machine_lock.py      does the same for the drills of one machine, with file locks
 load.py              runs the prober

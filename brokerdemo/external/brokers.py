@@ -24,6 +24,7 @@ from brokerdemo.external.inspector import Inspector
 from brokerdemo.external.journal import StoppedBroker, WriteJournal
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
+from brokerdemo.external.pending_stops import PendingStops
 from brokerdemo.external.reconciler import (
     DEFAULT_SESSION_S,
     PAUSED_AFTER_S,
@@ -42,6 +43,8 @@ from brokerdemo.observe.model.cluster_model import roles_of
 from brokerdemo.observe.model.fault import Fault, healed_event
 
 POLL_S = 0.025
+CHECK_ABSENCE_S = 0.25
+_STOPPED_BY_RUN = (Phase.STOPPING, Phase.STOPPED, Phase.PAUSED, Phase.STARTING)
 _FAULTS = {"kill": ("kill", "KILL"), "stop": ("kill", "TERM"), "pause": ("pause", "STOP")}
 """The kind and the signal of the fault that each command stands for."""
 
@@ -59,6 +62,7 @@ class BrokerControl:
         warnings: notices.Warnings,
         lock: DrillLock,
         write_journal: WriteJournal,
+        pending_stops: PendingStops,
     ) -> None:
         self.session_timeout_ms = 0
         """A broker's setting for how long the controller waits for a heartbeat, or 0 if that is unknown."""
@@ -69,6 +73,10 @@ class BrokerControl:
         self.states = self._core.brokers
         self.inspector = Inspector(observer, self._probe, admin, self._core)
         self.stops = StopLog()
+        self.aborted: ClusterError | None = None
+        """Why the run has begun to bring its brokers back unasked. The scenario or test must then end."""
+        self._admitted: guards.Reading | None = None
+        """The reading with which the latest stop has passed the guards."""
         self._pauses: dict[int, FaultInjected] = {}
         self._absent: set[int] = set()
         """The brokers whose return the model has not been told yet."""
@@ -85,6 +93,7 @@ class BrokerControl:
         self._warnings = warnings
         self._lock = lock
         self._write_journal = write_journal
+        self._pending_stops = pending_stops
         self._journalled: list[Phase] = []
         """The phases of the brokers when the journal was last written."""
 
@@ -127,6 +136,8 @@ class BrokerControl:
         self._probe.on_refusal = self._step
         self._observer.on_all_topics = partial(self.stops.note_partitions, brokers=self.states)
         self._step()
+        if self._options.shared:
+            self._nursery.start_soon(self._guard_absences)
         task_status.started()
         while True:
             await trio.sleep(POLL_S)
@@ -148,6 +159,26 @@ class BrokerControl:
         self._stepped.set()
         self._stepped = trio.Event()
 
+    async def _guard_absences(self) -> None:
+        """Abort the run if a further failure makes its stops block other people."""
+        harmless_s = trio.current_time()
+        while True:
+            await trio.sleep(CHECK_ABSENCE_S)
+            stopped = {broker.id for broker in self.states.values() if broker.phase in _STOPPED_BY_RUN}
+            refusal = None
+            if stopped and self._admitted is not None and self.aborted is None:
+                refusal = guards.check_absence(self.inspector.updated(self._admitted), stopped)
+            if refusal is None:
+                harmless_s = trio.current_time()
+            elif trio.current_time() >= harmless_s + refusal.wait_s:
+                self._abort(refusal.error, stopped)
+
+    def _abort(self, error: ClusterError, stopped: Iterable[int]) -> None:
+        self.aborted = error
+        notices.say(f"error: {error.what}")
+        for broker in stopped:
+            self._want_back(broker)
+
     async def _run_command(self, command: Command) -> None:
         background = None
         try:
@@ -166,7 +197,7 @@ class BrokerControl:
         self.stops.note_start(broker.id)
         await self._run_command(command)
         if command.error is not None:
-            self._warnings.add(f"broker {broker.id} was not restored by this command, which has failed: {text}")
+            self._warnings.add(f"an attempt to bring broker {broker.id} back has failed: {text}")
             return
         await trio.sleep(SLOW_START_S - POLL_S)  # before a repetition, which this explains
         if not command.has_worked and broker.patience_s is not None and broker.repairs[:1] == [command]:
@@ -225,10 +256,11 @@ class BrokerControl:
     # --- stopping
 
     async def hold_lock(self) -> None:
-        """Wait for any other drill to end, and make sure that none begins."""
+        """Wait for any other drill to end, and for the stops that a killed one has begun. Let no drill begin."""
         # While a broker is down, the guards of other drills refuse every stop, and the lock may have no coordinator.
         if not any(not broker.is_up and broker.phase is not Phase.FOREIGN for broker in self.states.values()):
             await self._lock.acquire(joins=True)
+            await self._pending_stops.wait(self._serving)
 
     async def check_each(self, brokers: Iterable[int]) -> None:
         """Raise ClusterError if the guards refuse the stop of any one of these brokers."""
@@ -243,6 +275,8 @@ class BrokerControl:
         """Pass the guards with a fresh reading, and start a command for each broker. Raise ClusterError if refused."""
 
         def check(reading: guards.Reading) -> guards.Refusal | None:
+            if self.aborted is not None:
+                raise self.aborted
             if self._core.unexpected_effects:
                 effect = self._core.unexpected_effects[0]
                 what = f"no further broker is stopped, because {effect.what}"
@@ -254,7 +288,7 @@ class BrokerControl:
 
         async with self._admitting:
             await self.hold_lock()
-            reading = await self.inspector.read_until_safe(check)
+            reading = self._admitted = await self.inspector.read_until_safe(check)
             for sentence, harm in guards.blocked_by(reading, set(brokers)).warnings(brokers):
                 self._warnings.add(sentence, harm)
             if self._lock.why_only_here is not None and not self.stops.rows():
@@ -324,10 +358,13 @@ class BrokerControl:
             if broker.phase is Phase.RETURNED:
                 self._want_back(broker.id)
 
+    async def _serving(self) -> set[int]:
+        return await self._probe.serving(self.running) & self.running
+
     async def not_serving(self) -> set[int]:
         """Ask the brokers now, and return those that do not serve."""
-        serving = await self._probe.serving(self.running)
-        return self.states.keys() - (serving & self.running)
+        serving = await self._serving()
+        return self.states.keys() - serving
 
     async def adopt(self, brokers: Iterable[int]) -> None:
         """Let the run start those of these brokers that do not serve, whoever has stopped them."""

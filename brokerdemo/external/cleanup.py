@@ -47,6 +47,7 @@ class Cleanup:
         self._not_back: dict[int, str] = {}
         """Why each broker could not be restored."""
         self._command = partial(own_command, options.bootstrap, options.client_config)
+        self._is_shared = options.shared
         self._observer = observer
         self._admin = admin
         self._brokers = brokers
@@ -92,14 +93,19 @@ class Cleanup:
             tried |= absent
             await for_all(absent, restore)
 
+    def _stopped_brokers(self) -> set[int]:
+        """Return the brokers that a command of the run has stopped, or may have."""
+        targets = {stop["broker"] for stop in self._brokers.stops.rows()}
+        return targets | {broker.id for broker in self._brokers.states.values() if broker.stop is not None}
+
     def _broker_problems(self) -> list[str]:
         """Name each broker that a command has stopped or may have stopped, unless it was just seen serving."""
         serving = () if self.reading is None else self.reading.serving
-        targets = {stop["broker"] for stop in self._brokers.stops.rows()}
+        stopped = self._stopped_brokers()
         problems = []
         for number, broker in sorted(self._brokers.states.items()):
             repair = self._brokers.undo_command(broker)
-            if number not in serving and (number in targets or broker.stop is not None):
+            if number not in serving and number in stopped:
                 what = f"broker {number} is {'paused' if broker.is_paused else 'not back'}"
                 problems.append(
                     _problem(what, self._not_back.get(number, "it was not seen serving at the end"), repair)
@@ -110,14 +116,18 @@ class Cleanup:
         return problems
 
     async def _restore_leaders(self) -> None:
-        """Elect the preferred leader in new partitions, and in partitions that it led before the run."""
-        partitions = self._observer.metadata.state.partitions
+        """Elect the preferred leader in new partitions, and in partitions that it led before the run.
+
+        On a shared cluster, only a broker that the run has stopped gets its leaderships back.
+        """
+        partitions, stopped = self._observer.metadata.state.partitions, self._stopped_brokers()
 
         def is_due(key: TopicPartition) -> bool:
             preferred = partitions[key].replicas[0]
             led_before = self.leaders.get(key, preferred) == preferred
             can_lead = preferred in partitions[key].isr and preferred in self._brokers.running
-            return led_before and can_lead and partitions[key].leader != preferred
+            is_runs_doing = preferred in stopped or not self._is_shared
+            return is_runs_doing and led_before and can_lead and partitions[key].leader != preferred
 
         if due := [key for key in partitions if is_due(key)]:
             for error in (await self._admin.elect(due)).values():

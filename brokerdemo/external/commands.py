@@ -41,8 +41,8 @@ class ExternalOptions:
     """An external cluster: its bootstrap addresses, and shell commands in which `{broker}` stands for a broker id.
 
     `restart` must start a broker. Unless there is a `stop`, which asks for a controlled shutdown, it must also stop a
-    running one first. `client_config` is the path of a client.properties file for TLS and SASL. `shared` refuses a
-    stop that would block other people's topics.
+    running one first. `client_config` is the path of a client.properties file for TLS and SASL. `shared=False` says
+    that nobody else uses the cluster, as `--dedicated` does.
     """
 
     bootstrap: str
@@ -52,7 +52,7 @@ class ExternalOptions:
     resume: str = ""
     client_config: str = ""
     stop: str = ""
-    shared: bool = False
+    shared: bool = True
 
     def __post_init__(self) -> None:
         _ = self.addresses, self.login

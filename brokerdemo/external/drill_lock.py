@@ -44,7 +44,6 @@ from brokerdemo.kafka.api.groups import (
     DescribedGroup,
     DescribeGroupsRequest,
 )
-from brokerdemo.kafka.api.metadata import NOT_ASKED, READ
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 SESSION_MS = 20_000
@@ -166,15 +165,14 @@ class DrillLock:
 
     async def foresee(self) -> str | None:
         """Return who holds the lock in the cluster, and find out `reach`, without taking the lock."""
+        holder = None
         try:
             if await self._may_use_group():
-                group = await self._describe()
-                if group.authorized_operations != NOT_ASKED and not group.authorized_operations & READ:
-                    self.why_only_here = _DENIED
-                return self._other_member(group)
+                holder = self._other_member(await self._describe())
+                await self._check_may_join()
         except KafkaError as error:
             self._note_failure(error)
-        return None
+        return holder
 
     async def release(self) -> None:
         """Give up the lock. If the coordinator cannot be told, the session expires."""
@@ -217,10 +215,19 @@ class DrillLock:
         return next((member.client_id for member in group.members if member.client_id != self._holder), None)
 
     async def _describe(self) -> DescribedGroup:
-        request = DescribeGroupsRequest(groups=[DRILL_GROUP], include_authorized_operations=True)
+        request = DescribeGroupsRequest(groups=[DRILL_GROUP])
         group: DescribedGroup = (await self._ask(DESCRIBE_GROUPS, request)).groups[0]
         _check(group.error_code, ErrorCode.GROUP_ID_NOT_FOUND)
         return group
+
+    async def _check_may_join(self) -> None:
+        """Send the heartbeat of an unknown member, which needs the same ACL as a join and changes nothing.
+
+        DescribeGroups lists the authorized operations only for a group that exists.
+        """
+        request = HeartbeatRequest(group_id=DRILL_GROUP, generation_id=-1, member_id=self._protocol)
+        error = (await self._ask(HEARTBEAT, request)).error_code
+        _check(error, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.GROUP_ID_NOT_FOUND)
 
     async def _confirm(self, member: _Member) -> bool:
         request = HeartbeatRequest(group_id=DRILL_GROUP, generation_id=member.generation, member_id=member.id)

@@ -12,6 +12,7 @@ from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.plurals import plural, some
 
 _SHARED = "a stop that would block other people's topics is refused; a kill or pause still stalls them"
+_DEDICATED = "a stop may block any topic, and settings apply to the whole cluster"
 THROTTLED = "a quota of the cluster has throttled the run's client, so the measured times may be too long"
 
 
@@ -107,7 +108,7 @@ def setup_lines(setup: Setup, ended: str | None = None) -> list[str]:
         ("date", setup["began"]),
         *([("ended", ended)] if ended else []),
         *((f"--{name}", command) for name, command in setup["commands"].items()),
-        *([("--shared", _SHARED)] if setup["shared"] else []),
+        ("shared", _SHARED) if setup["shared"] else ("dedicated", _DEDICATED),
         ("lock", setup["lock"]),
         *(("limit", sentence) for sentence in setup["unseen"]),
         *(("warning", sentence) for sentence in setup["left_by_earlier_runs"]),
@@ -175,6 +176,21 @@ def _others_first(stop: DatedStop, run_topics: Sequence[str]) -> DatedStop:
     """Order a stop's outages so that a short row names other people's topics."""
     named_last = {*run_topics, *INTERNAL_TOPICS}
     return {**stop, "outages": sorted(stop["outages"], key=lambda outage: outage["topic"] in named_last)}
+
+
+def state_in_words(after: FinalState | None) -> str:
+    """Return what was read back after a cleanup whose steps have all succeeded, for the last line of the output."""
+    if after is None:
+        return "the cluster could not be read, so its state is not verified"
+    states: dict[str, Sequence[object]] = {
+        "brokers that are down": after["down"],
+        "partitions that are not in sync": after["under_replicated"],
+        "partitions with other leaders": after["other_leaders"],
+    }
+    differences = [f"there are {state}: {some(names, 3)}" for state, names in states.items() if names]
+    if differences := [*after["may_still_stop"], *differences]:
+        return f"the run's changes are undone, but {differences[0]}"
+    return "the cluster is as it was"
 
 
 def final_lines(after: FinalState | None) -> list[str]:

@@ -20,8 +20,9 @@ from brokerdemo.external.external_cluster import ExternalCluster, unfit
 from brokerdemo.external.guards import Reading
 from brokerdemo.external.requirements import Stops
 from brokerdemo.external.supervisor import Needs
+from brokerdemo.external.topic_defaults import TopicDefaults
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.kafka.api.metadata import DELETE, NOT_ASKED, READ, WRITE
+from brokerdemo.kafka.api.metadata import ALTER_CONFIGS, DELETE, NOT_ASKED, READ, WRITE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.settings import MIN_ISR
@@ -32,6 +33,7 @@ SCHEMA = "brokerdemo.dry_run/1"
 MOST_COMBINATIONS = 500
 """How many sets of brokers are checked. That covers all pairs of 32 brokers."""
 _SHOWN_COMBINATIONS = 10
+_NOT_APPLICABLE = "the scenario's settings cannot be applied"
 _NO_HARM = "no visible topic is blocked"
 
 
@@ -53,7 +55,7 @@ class Effect(TypedDict):
     rejecting: list[str]
     unknown: list[str]
     stalled: list[str]
-    """The further topics whose writes wait for the session timeout, if the scenario may kill or pause."""
+    """The further topics whose clients wait for the failover, or for the end of a pause."""
     refused: str | None
     """Why the guards would refuse this stop."""
 
@@ -146,6 +148,7 @@ async def _foresee(cluster: ExternalCluster, needs: Needs, declared: Declared) -
     together = list(islice(all_sets, MOST_COMBINATIONS + 1))
     unforeseen = list(_unforeseen(declared.stops, has_all_combinations=len(together) <= MOST_COMBINATIONS))
     unforeseen += _missing_partitions(declared.stops, reading, plan)
+    unforeseen += checks.unchecked
     if cluster.lock.why_only_here is not None:
         unforeseen.append("whether another drill is in progress, for which the run would wait")
     return {
@@ -175,7 +178,7 @@ def _plan(setup: Setup, reading: Reading, needs: Needs, declared: Declared, hold
         down_at_once=min(len(brokers), max(needs.away, stops.at_once)),
         certainly_down_at_once=min(len(brokers), max(needs.away, stops.certainly_at_once)),
         topics=[
-            PlannedTopic(name=t.name, partitions=t.partitions, rf=t.rf, exists=t.name in reading.earlier_topics)
+            PlannedTopic(name=t.name, partitions=t.partitions, rf=t.rf, exists=t.name in reading.other_topics)
             for t in topics
         ],
         settings=dict(declared.settings),
@@ -218,6 +221,8 @@ class _Checks:
     """The steps of a run that can be tried without a change. Each raises an error where the run would."""
 
     def __init__(self, cluster: ExternalCluster, reading: Reading, plan: Plan) -> None:
+        self.unchecked: list[str] = []
+        """A sentence for each permission that the cluster has neither confirmed nor denied."""
         self._cluster = cluster
         self._reading = reading
         self._plan = plan
@@ -240,34 +245,52 @@ class _Checks:
         if denied:
             what = f"the run's topics cannot be created: {some(sorted(denied))}"
             raise unfit(what, "the client lacks Create on them")
+        operations = {topic["name"]: {} if topic["exists"] else {"Delete": DELETE} for topic in topics}
+        if PROBER_TOPIC in operations:
+            operations[PROBER_TOPIC] |= {"Read": READ, "Write": WRITE}
+        await self._check_acls(operations, "the run's topics cannot be used or deleted")
+
+    async def _check_acls(self, operations: Mapping[str, Mapping[str, int]], consequence: str) -> None:
+        """Raise ClusterError unless the client may do these operations, which are given by topic and by name."""
         missing = []
-        for described in await admin.described_topics([topic["name"] for topic in topics]):
-            needed = {} if described.name in self._reading.earlier_topics else {"Delete": DELETE}
-            needed |= {"Read": READ, "Write": WRITE} if described.name == PROBER_TOPIC else {}
-            allowed = described.topic_authorized_operations
+        for described in await self._cluster.admin.described_topics(list(operations)):
+            needed, allowed = operations[str(described.name)], described.topic_authorized_operations
             if described.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
                 missing.append(f"{', '.join(needed) or 'Describe'} on {described.name}")
-            elif allowed != NOT_ASKED and (lacking := [name for name, bit in needed.items() if not allowed & bit]):
+            elif allowed == NOT_ASKED and needed:
+                self.unchecked.append(f"whether the client has {', '.join(needed)} on {described.name}")
+            elif lacking := [name for name, bit in needed.items() if not allowed & bit]:
                 missing.append(f"{', '.join(lacking)} on {described.name}")
         if missing:
-            raise unfit("the run's topics cannot be used or deleted", f"the client lacks {'; '.join(missing)}")
+            raise unfit(consequence, f"the client lacks {'; '.join(missing)}")
 
     async def settings(self) -> None:
-        """Validate the declared settings, and give the reading the `min.insync.replicas` that they would cause."""
         if not (declared := self._plan["settings"]):
             return
-        admin, reading = self._cluster.admin, self._reading
         applied = await self._cluster.resources.applicable("cluster", declared)
         self._plan["settings"] = {key: value for key, value in declared.items() if key in applied}
         self._plan["ignored_settings"] = [key for key in declared if key not in applied]
+        validate = self._settings_of_new_topics if self._cluster.options.shared else self._settings_of_cluster
         try:
             if applied:
-                await admin.validate_settings("cluster", applied)
+                await validate(self._plan["settings"])
         except KafkaError as error:
             is_denied = error.code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED
             why = "the client lacks AlterConfigs on the cluster" if is_denied else str(error)
-            raise unfit("the scenario's settings cannot be applied", why) from None
-        if (min_isr := declared.get(MIN_ISR, "")).isdecimal() and reading.min_isr:
+            raise unfit(_NOT_APPLICABLE, why) from None
+
+    async def _settings_of_new_topics(self, settings: Mapping[str, str]) -> None:
+        new = [topic for topic in self._plan["topics"] if not topic["exists"]]
+        await self._check_acls({topic["name"]: {"AlterConfigs": ALTER_CONFIGS} for topic in new}, _NOT_APPLICABLE)
+        for topic in new:
+            name, config = topic["name"], TopicDefaults({"cluster": settings}).of_topic(topic["name"])
+            await self._cluster.admin.create_topic(name, topic["partitions"], topic["rf"], config, validate_only=True)
+
+    async def _settings_of_cluster(self, settings: Mapping[str, str]) -> None:
+        """Validate settings, and give the reading the `min.insync.replicas` that they would cause."""
+        admin, reading = self._cluster.admin, self._reading
+        await admin.validate_settings("cluster", settings)
+        if (min_isr := settings.get(MIN_ISR, "")).isdecimal() and reading.min_isr:
             inheriting = reading.min_isr.keys() - await admin.topic_setting(reading.min_isr, MIN_ISR, only_own=True)
             self._reading = replace(reading, min_isr={**reading.min_isr, **dict.fromkeys(inheriting, int(min_isr))})
 
@@ -327,17 +350,17 @@ def lines(result: DryRun) -> Iterator[str]:
         yield f"  the client may read all that the guards need, including every topic's {MIN_ISR}"
     yield "PLAN"
     yield from (f"  {label:<11}{text}" for label, text in _plan_rows(result))
+    actions = result["plan"]["actions"]
     if stops := _planned_stops(result):
         yield "IF ONE BROKER STOPS"
-        yield from (f"  broker {stop['broker']:<3} {_effect_text(stop)}" for stop in stops)
+        yield from (f"  broker {stop['broker']:<3} {_effect_text(stop, actions)}" for stop in stops)
     if refused := [stop["broker"] for stop in stops if stop["refused"]]:
         yield f"  the guards would not stop {processes_name(refused)}"
     for size, rows in groupby(result["stops_together"], key=lambda row: len(row["brokers"])):
         together = sorted(rows, key=lambda row: not (row["offline"] or row["rejecting"]))
         yield f"IF {size} BROKERS ARE DOWN AT ONCE"
-        yield from (
-            f"  {processes_name(row['brokers'])}   {_effect_text(row)}" for row in together[:_SHOWN_COMBINATIONS]
-        )
+        for row in together[:_SHOWN_COMBINATIONS]:
+            yield f"  {processes_name(row['brokers'])}   {_effect_text(row, actions)}"
         if len(together) > _SHOWN_COMBINATIONS:
             yield f"  --json has {len(together) - _SHOWN_COMBINATIONS} more"
     yield "NOT FORESEEN"
@@ -358,27 +381,31 @@ def _plan_rows(result: DryRun) -> Iterator[tuple[str, str]]:
         yield "faults", f"{actions}: {processes_name(plan['brokers'])}, with up to {at_once} down at once"
     else:
         yield "faults", "no broker is stopped"
-    if plan["brokers"] and {"kill", "pause"} & {*plan["actions"]}:
+    if plan["brokers"] and "kill" in plan["actions"]:
         timeout_ms = result["session_timeout_ms"]
         length = "" if timeout_ms is None else f" of {timeout_ms / 1000:g} s"
-        yield "warning", f"a kill or pause stalls all partitions of its broker for the session timeout{length}"
+        yield "warning", f"a kill stalls all partitions of its broker for the session timeout{length}"
+    if plan["brokers"] and "pause" in plan["actions"]:
+        yield "warning", "a pause can stall its broker's clients for its whole length, not only for the session timeout"
     for topic in plan["topics"]:
         size = f"{plural(topic['partitions'], 'partition')} of {plural(topic['rf'], 'replica')}"
         new = f"is created with {size}, and deleted"
         yield "topic", f"{topic['name']} {'exists, and is used and kept' if topic['exists'] else new}"
     if plan["load_per_s"]:
         yield "load", f"{plan['load_per_s']} writes/s to {PROBER_TOPIC}"
+    reach = "only for the topics that the run creates" if result["shared"] else "for the whole cluster"
     for key, value in plan["settings"].items():
-        yield "setting", f"{key}={value} for the whole cluster, until the run ends"
+        yield "setting", f"{key}={value} {reach}, until the run ends"
     for key in plan["ignored_settings"]:
         yield "setting", f"{key} is not applied, because this cluster has no such setting"
 
 
-def _effect_text(effect: Effect) -> str:
+def _effect_text(effect: Effect, actions: Sequence[str]) -> str:
+    stall_ends = "the failover or the end of the pause" if "pause" in actions else "the failover"
     kinds = {
         "offline": effect["offline"],
         "rejecting writes with acks=all": effect["rejecting"],
         f"unknown without their {MIN_ISR}": effect["unknown"],
-        "stalled or offline until the failover": effect["stalled"],
+        f"stalled or offline until {stall_ends}": effect["stalled"],
     }
     return "; ".join(f"{kind}: {', '.join(topics)}" for kind, topics in kinds.items() if topics) or _NO_HARM

@@ -30,6 +30,7 @@ from brokerdemo.external.journal import Evidence, JournalFile, Record
 from brokerdemo.external.load import Load
 from brokerdemo.external.machine_lock import MachineLock
 from brokerdemo.external.observer import Observer, StickyConnections
+from brokerdemo.external.pending_stops import PendingStops, pending_in
 from brokerdemo.external.resources import RunResources
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -75,11 +76,14 @@ class ExternalCluster:
         holder = f"{operator()} ({owner.name if owner else 'dry run'}, since {datetime.now():%H:%M:%S})"
         machine_lock = None if owner is None else MachineLock(owner.lock_directory, holder, owner.pid)
         self.lock = DrillLock(options, self.metadata, nursery, holder, machine_lock)
+        pending = PendingStops(self._earlier_journals, self.warnings)
         self.brokers = BrokerControl(
-            options, self.observer, self.admin, log, nursery, self.warnings, self.lock, self._write_journal
+            options, self.observer, self.admin, log, nursery, self.warnings, self.lock, self._write_journal, pending
         )
         self.resources = RunResources(options, self.admin, self.observer, log, self._write_journal)
         self.inspector = self.brokers.inspector
+        if options.shared:
+            self.inspector.created_topics = self.resources.created_topics
         self.load = Load(log, options.login, nursery)
         self.checks = PartitionChecks(log, self.observer, self.load)
         self.options = options
@@ -124,7 +128,7 @@ class ExternalCluster:
         """
         await self.observer.begin(self.options.bootstrap)
         if locks_per_test and not self.options.shared:
-            self.lock.never_join("without --brokers-shared, a test may expect only its own groups")
+            self.lock.never_join("with --brokers-dedicated, a test may expect only its own groups")
         await self.lock.acquire(joins=not locks_per_test)
         self.setup["began"] = _now()
         ON_THROTTLE.set(self._note_throttle)
@@ -192,7 +196,7 @@ class ExternalCluster:
             self.setup["session_timeout_ms"] = self.brokers.confirmed_timeout_ms = timeout_ms
         if ibp := settings.get("inter.broker.protocol.version"):
             self.setup["kafka_version"] = self.setup["kafka_version"] or f"inter.broker.protocol.version {ibp}"
-        return replace(reading, hidden=inspector.hidden)
+        return replace(reading, hidden=inspector.hidden, may_hide_more=inspector.may_hide_more)
 
     def check_fit(self, brokers: int, away: int, controller: bool) -> None:
         """Raise ClusterError if the cluster is unhealthy, or does not meet the run's `Needs`."""
@@ -284,6 +288,13 @@ class ExternalCluster:
         topic_ids = {name: journal.id_text(topic_id) for name, topic_id in self.metadata.topic_ids.items()}
         return Evidence(reading=reading, topic_ids=topic_ids, settings=settings)
 
+    def _earlier_journals(self) -> list[tuple[JournalFile, Record]]:
+        if self._owner is None:
+            return []
+        own, metadata = self._owner.journal.path, self.metadata
+        ended = journal.of_ended_runs(own.parent, metadata.cluster_id, metadata.named_addresses())
+        return [(file, record) for file, record in ended if file.path != own]
+
     async def read_earlier_journals(self, directory: Path, *, removes: bool) -> None:
         """Add to `setup` what ended runs have left on this cluster. `removes` deletes journals that leave nothing."""
         for file, record in journal.of_ended_runs(directory, self.metadata.cluster_id, self.metadata.named_addresses()):
@@ -292,9 +303,9 @@ class ExternalCluster:
                 with suppress(ClusterError, KafkaError):
                     evidence = await self.read_evidence(record)
                 left = list(journal.leftovers(record, evidence))
-            who = f"the drill of {record['drill']['operator']} at {record['drill']['began']}"
-            for leftover in left:
-                self.setup["left_by_earlier_runs"].append(f"{who} has not cleaned up: {leftover.sentence()}")
+            if evidence is not None:
+                left += [stop.leftover for stop in pending_in(record) if stop.broker in evidence.reading.serving]
+            self.setup["left_by_earlier_runs"] += [journal.left_by(record, leftover) for leftover in left]
             if removes and not left:
                 file.remove()
 

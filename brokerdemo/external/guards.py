@@ -1,6 +1,7 @@
 """The checks that every stop of an external broker passes first: a kill, a pause, a shutdown and a restart.
 
-They are functions of one fresh `Reading`. What the reading could not show does not count as healthy.
+They are functions of one fresh `Reading`. What the reading could not show does not count as healthy. On a shared
+cluster, `check_absence` goes on to check the stop for as long as it lasts.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -20,6 +21,9 @@ RECOVERS_WITHIN_S: Final = 15
 """How long a stop waits for a broker, a replica or a voter that is behind."""
 QUORUM_WITHIN_S: Final = 60
 """How long it waits for the quorum. After a controller hangs, the brokers find its successor 30 s later."""
+METADATA_WITHIN_S: Final = 3
+"""How long one broker's metadata may lag behind another's."""
+IF_DEDICATED: Final = "--dedicated (in pytest, --brokers-dedicated), if nobody else uses this cluster"
 _SMALLEST_REDUNDANT_QUORUM: Final = 3
 
 
@@ -56,9 +60,12 @@ class Reading:
     min_isr: Mapping[str, int]
     """The setting of each topic for which the client may read it."""
     own_topics: AbstractSet[str]
-    earlier_topics: AbstractSet[str]
+    other_topics: AbstractSet[str]
+    """The topics that are somebody else's."""
     hidden: Mapping[TopicPartition, AbstractSet[int]]
     """The brokers that store each partition that the client may not describe. Its ISR is unknown."""
+    may_hide_more: bool
+    """True if the brokers have not listed their replicas, so that `hidden` may be incomplete."""
 
 
 class Refusal(NamedTuple):
@@ -92,12 +99,13 @@ def blocked_by(reading: Reading, brokers: AbstractSet[int]) -> Blocked:
     remaining = reading.serving - brokers
     left_in_sync: dict[str, int] = {}
     for (topic, _), partition in reading.partitions.items():
-        if topic not in reading.own_topics and not brokers.isdisjoint(partition.isr):
+        if topic not in reading.own_topics and not brokers.isdisjoint(partition.replicas):
             left = sum(broker in remaining for broker in partition.isr)
             left_in_sync[topic] = min(left, left_in_sync.get(topic, left))
     for (topic, _), replicas in reading.hidden.items():
-        if remaining.isdisjoint(replicas) and not brokers.isdisjoint(replicas):
-            left_in_sync[topic] = 0
+        if not brokers.isdisjoint(replicas):
+            left = len(replicas & remaining)
+            left_in_sync[topic] = min(left, left_in_sync.get(topic, left))
     blocked = Blocked([], [], [])
     for topic, left in sorted(left_in_sync.items()):
         if not left:
@@ -113,11 +121,32 @@ def check_stop(reading: Reading, brokers: AbstractSet[int], *, is_shared: bool) 
     """Return why these brokers must not be stopped now, or None if they may."""
     if refusal := check_quorum(reading, brokers) or check_health(reading):
         return refusal
-    if is_shared and (harms := [sentence for sentence, _ in blocked_by(reading, brokers).warnings(brokers)]):
+    if not is_shared:
+        return None
+    harms = [sentence for sentence, _ in blocked_by(reading, brokers).warnings(brokers)]
+    if reading.may_hide_more:
+        harms.append("a stop may block topics that ACLs hide: only a client with Describe on the cluster can find them")
+    if harms:
         what = f"the cluster is shared, and {harms[0]}"
-        do = "add --dry-run to `scenario run` to list these topics, or leave out --shared to accept their outage"
-        return Refusal(ClusterError(Code.SCENARIO_BROKEN, what, "; ".join(harms[1:]), do))
+        return Refusal(ClusterError(Code.SCENARIO_BROKEN, what, "; ".join(harms[1:]), IF_DEDICATED))
     return None
+
+
+def check_absence(reading: Reading, brokers: AbstractSet[int]) -> Refusal | None:
+    """Return why the run must bring back these brokers, whose stops have passed `check_stop` on a shared cluster.
+
+    Brokers learn of a new ISR at different times. So unless a further broker is down, the refusal must last a while.
+    """
+    blocked, failed = blocked_by(reading, brokers), sorted(reading.brokers - reading.serving - brokers)
+    if topics := [*blocked.offline, *blocked.rejecting]:
+        harm = f"other people's writes were blocked: {some(topics)}"
+    elif failed and check_quorum(reading, brokers):
+        harm = "the controllers may have lost their majority"
+    else:
+        return None
+    cause = f"{processes_name(failed)} went down" if failed else "further replicas fell behind"
+    what = f"the drill has ended early, because {cause} during its stop of {processes_name(sorted(brokers))}"
+    return Refusal(ClusterError(Code.UNHEALTHY, f"{what}, and {harm}"), 0 if failed else METADATA_WITHIN_S)
 
 
 def check_health(reading: Reading) -> Refusal | None:
@@ -129,7 +158,7 @@ def check_health(reading: Reading) -> Refusal | None:
     behind = [
         key
         for key, partition in reading.partitions.items()
-        if key.topic in reading.earlier_topics
+        if key.topic in reading.other_topics
         and partition.leader in reading.serving  # without a leader, no replica can catch up
         and set(partition.replicas).difference(partition.isr, reading.stopped_by_run)
     ]

@@ -47,12 +47,17 @@ async def down(cluster: ExternalCluster, request: Request) -> JSON:
 
 
 async def drill_lock(cluster: ExternalCluster, request: Request) -> JSON:
-    await (cluster.lock.acquire(joins=False) if request.flag("held") else cluster.lock.release())
+    if request.flag("held"):
+        await cluster.lock.acquire(joins=False)
+        cluster.brokers.aborted = None  # each test is a drill of its own
+    else:
+        await cluster.lock.release()
     return await ping(cluster, request)
 
 
 async def ping(cluster: ExternalCluster, request: Request) -> JSON:
-    return {"pid": os.getpid(), "external": True}
+    aborted = cluster.brokers.aborted
+    return {"pid": os.getpid(), "external": True, "aborted": None if aborted is None else aborted.to_json()}
 
 
 # --- status
@@ -100,10 +105,7 @@ async def _prepare_fault(cluster: ExternalCluster, request: Request) -> None:
         if separate := cluster.observer.voters.intersection(part.ids) - cluster.metadata.addresses.keys():
             raise not_a_broker(min(separate))
         named = INTERNAL_TOPICS if part.kind == "coordinator" else [part.topic]
-        existing = cluster.metadata.topic_ids.keys() & named
-        if cluster.options.shared:  # somebody else may have created one since the start
-            cluster.inspector.earlier_topics |= existing - cluster.metadata.followed
-        await cluster.resources.follow(existing)
+        await cluster.resources.follow(cluster.metadata.topic_ids.keys() & named)
 
 
 async def _find_live(cluster: ExternalCluster, request: Request) -> list[int]:
@@ -246,7 +248,7 @@ async def config_get(cluster: ExternalCluster, request: Request) -> JSON:
     if key := request.text("key", ""):
         value = (await cluster.resources.in_force(scope)).get(key)
         return {"scope": scope, "settings": [{"name": key, "value": value}]}
-    own = await cluster.admin.own_settings(scope)
+    own = await cluster.resources.own_settings(scope)
     return {"scope": scope, "config": {name: value for name, value in own.items() if value is not None}}
 
 
@@ -256,6 +258,9 @@ async def config_set(cluster: ExternalCluster, request: Request) -> JSON:
     if only_ours := await cluster.resources.apply_settings(scope, settings):
         reply["warning"] = warning = f"this cluster has no such setting: {some(only_ours)} (not applied)"
         cluster.warnings.add(warning)
+    is_confined = cluster.options.shared and scope == "cluster" and settings.keys() - only_ours
+    if is_confined and (others := cluster.resources.borrowed_topics()):
+        cluster.warnings.add(f"the cluster is shared, so the run's settings do not apply to {some(others)}")
     return reply
 
 

@@ -2,8 +2,9 @@
 
 import secrets
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
+from dataclasses import replace
 
 import trio
 
@@ -41,8 +42,11 @@ class Inspector:
     def __init__(self, observer: Observer, probe: LivenessProbe, admin: AdminClient, reconciler: Reconciler) -> None:
         self.earlier_topics: AbstractSet[str] = frozenset()
         """The topics that existed before the run. They are somebody else's, even if a target names them."""
+        self.created_topics: Callable[[], Iterable[str]] | None = None
+        """On a shared cluster, returns the run's own topics. Any other topic is somebody else's, however new."""
         self.hidden: Mapping[TopicPartition, AbstractSet[int]] = {}
         """The brokers that stored each partition of a hidden topic when `limits` was called."""
+        self.may_hide_more = True
         self.may_elect = True
         self._api_keys: AbstractSet[int] = frozenset()
         self._observer = observer
@@ -60,6 +64,9 @@ class Inspector:
         # Ask the brokers last, so that no time passes between their responses and the command.
         serving = await self._probe.serving(metadata.addresses.keys() - self._absent())
         foreign = {broker.id for broker in self._reconciler.brokers.values() if broker.phase is Phase.FOREIGN}
+        others = self.earlier_topics
+        if self.created_topics is not None:
+            others = metadata.topic_ids.keys() - self.created_topics()
         return Reading(
             # A broker that was down before the run is known only by its replicas.
             brokers=set(metadata.addresses).union(
@@ -70,10 +77,20 @@ class Inspector:
             controllers=controllers,
             partitions=dict(metadata.state.partitions),
             min_isr={topic: int(value) for topic, value in min_isr.items()},
-            own_topics=metadata.followed - self.earlier_topics,
-            earlier_topics=self.earlier_topics,
+            own_topics=metadata.followed - others,
+            other_topics=others,
             hidden={key: brokers for key, brokers in self.hidden.items() if key.topic not in metadata.topic_ids},
+            may_hide_more=self.may_hide_more,
         )
+
+    def updated(self, reading: Reading) -> Reading:
+        """Return a reading with the latest state of its brokers and partitions.
+
+        This sends no request, because a cluster that has lost several brokers may not respond.
+        """
+        latest = self._metadata.state.partitions
+        partitions = {key: latest[key] for key in reading.partitions.keys() & latest.keys()}
+        return replace(reading, serving=self._reconciler.brokers.keys() - self._absent(), partitions=partitions)
 
     def _absent(self) -> set[int]:
         return {broker.id for broker in self._reconciler.brokers.values() if not broker.is_up}
@@ -111,7 +128,7 @@ class Inspector:
         """Return a sentence for each thing that the guards or the cleanup need, and the client may not see or do."""
         limits = []
         hidden = await self._read_hidden(serving)
-        self.hidden = hidden or {}
+        self.hidden, self.may_hide_more = hidden or {}, hidden is None
         if topics := sorted({key.topic for key in self.hidden}):
             limits.append(
                 f"a stop may block topics that the client cannot see: {some(topics)} (it lacks Describe on them)"

@@ -7,7 +7,7 @@ ends, and the next run on the same cluster. The journal says only what may be le
 import fcntl
 import json
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -18,7 +18,7 @@ from brokerdemo.client.undo import Settings
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import own_command
-from brokerdemo.external.drill_report import DrillReport, FinalState, health_of
+from brokerdemo.external.drill_report import DrillReport, FinalState, health_of, state_in_words
 from brokerdemo.external.guards import Reading
 from brokerdemo.plurals import some
 from coordination.durable_file import make_directory, replace_file
@@ -103,6 +103,18 @@ def leftovers(record: Record, evidence: Evidence | None) -> Iterator[Leftover]:
     yield from _leaders_left(record, evidence, command)
 
 
+def left_by(record: Record, leftover: Leftover) -> str:
+    """Return the sentence with which a later run names a leftover."""
+    drill = record["drill"]
+    return f"the drill of {drill['operator']} at {drill['began']} has not cleaned up: {leftover.sentence()}"
+
+
+def may_still_stop(stopped: StoppedBroker) -> Leftover:
+    """Return the leftover for a broker that serves, although a command was run to stop it."""
+    why = "a command to stop it has shown no effect so far"
+    return Leftover(f"broker {stopped['broker']} may still stop, because {why}", [stopped["undo"]])
+
+
 def _brokers_left(record: Record, evidence: Evidence | None) -> Iterator[Leftover]:
     for stopped in record["brokers"]:
         broker, state = stopped["broker"], "paused" if stopped["is_paused"] else "down"
@@ -144,14 +156,13 @@ def _differs(now: Settings, key: str, earlier: str | None) -> bool:
 
 def final_state(record: Record, reading: Reading, undone: list[str]) -> FinalState:
     """Compare a reading after the run with its journal."""
-    why = "a command to stop it has shown no effect so far"
-    may_still_stop = [
-        Leftover(f"broker {stopped['broker']} may still stop, because {why}", [stopped["undo"]]).sentence()
+    doubts = [
+        may_still_stop(stopped).sentence()
         for stopped in record["brokers"]
         if stopped["may_still_stop"] and stopped["broker"] in reading.serving
     ]
     moved = _moved_leaders(record, reading)
-    return {**health_of(reading), "other_leaders": moved, "undone": undone, "may_still_stop": may_still_stop}
+    return {**health_of(reading), "other_leaders": moved, "undone": undone, "may_still_stop": doubts}
 
 
 def _moved_leaders(record: Record, reading: Reading, was_led_by: Callable[[int], bool] = lambda _: True) -> list[str]:
@@ -187,17 +198,7 @@ def conclusion(record: Record) -> str:
     """Return the last words on a run whose cleanup has ended. They claim only what was read back."""
     if record["problems"]:
         return str(NotRestored(record["problems"]))
-    if (after := record["drill"]["after"]) is None:
-        return "the cluster could not be read, so its state is not verified"
-    states: dict[str, Sequence[object]] = {
-        "brokers that are down": after["down"],
-        "partitions that are not in sync": after["under_replicated"],
-        "partitions with other leaders": after["other_leaders"],
-    }
-    differences = [f"there are {state}: {some(names, 3)}" for state, names in states.items() if names]
-    if differences := [*after["may_still_stop"], *differences]:
-        return f"the run's changes are undone, but {differences[0]}"
-    return "the cluster is as it was"
+    return state_in_words(record["drill"]["after"])
 
 
 # --- the files

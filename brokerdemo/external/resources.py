@@ -18,6 +18,7 @@ from brokerdemo.external.commands import ExternalOptions, only_here, own_command
 from brokerdemo.external.journal import WriteJournal, id_text, settings_repairs
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
+from brokerdemo.external.topic_defaults import TOPIC_SETTING, TopicDefaults, check_reach
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import ConfigApplied
 from brokerdemo.observe.model.settings import MIN_ISR, TOPIC_CONFIGS
@@ -41,7 +42,9 @@ class RunResources:
         self.journal = Journal()
         self.measured: set[str] = set()
         """The topics that have counted among the run's, including those that it has deleted since."""
-        self.topic_ids, self.own_settings = admin.topic_ids, admin.own_settings
+        self.topic_ids = admin.topic_ids
+        self._is_shared = options.shared
+        self._defaults = TopicDefaults()
         self._admin = admin
         self._observer = observer
         self._metadata = observer.metadata
@@ -59,6 +62,10 @@ class RunResources:
     def created_topics(self) -> list[str]:
         """Return the topics that the run has created, except those that were deleted or replaced since."""
         return self.journal.topics_among(self._metadata.topic_ids)
+
+    def borrowed_topics(self) -> list[str]:
+        """Return the topics that count among the run's, although somebody else has created them."""
+        return sorted((self._metadata.followed & self._metadata.topic_ids.keys()) - set(self.created_topics()))
 
     async def follow(self, topics: Collection[str]) -> None:
         """Count these existing topics among the run's, so that faults are measured on them."""
@@ -81,13 +88,15 @@ class RunResources:
         self.measured.add(name)
         await self._observer.refresh()  # an earlier topic of this name may have just been deleted
         is_new = True
+        defaults = TopicDefaults({**self._defaults.by_scope, f"topic:{name}": config})
         if name not in self._metadata.topic_ids:
             self._creating.add(name)
             self._write_journal(sync=True)
         with trio.CancelScope(shield=True):  # an interruption must not leave a topic that nobody remembers
             try:
-                await self._admin.create_topic(name, partitions, rf, config)
+                await self._admin.create_topic(name, partitions, rf, defaults.of_topic(name))
                 self.journal.topics[name] = None
+                self._defaults.by_scope[f"topic:{name}"] = config
             except KafkaError as error:
                 if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise
@@ -114,6 +123,7 @@ class RunResources:
         if name in topic_ids:
             await self._admin.delete_topic(name)
         self.journal.note_deletion(name)
+        self._defaults.by_scope.pop(f"topic:{name}", None)
         self._write_journal(sync=False)
         await self._observer.refresh()
         deleted = name, topic_ids.get(name)
@@ -123,7 +133,12 @@ class RunResources:
     async def in_force(self, scope: str) -> dict[str, str]:
         """Return the effective settings of a scope, without secret ones."""
         settings = await self._admin.settings(scope)
-        return {setting.name: setting.value or "" for setting in settings if not setting.is_sensitive}
+        in_force = {setting.name: setting.value or "" for setting in settings if not setting.is_sensitive}
+        return in_force | self._defaults.own(scope) if scope == "cluster" else in_force
+
+    async def own_settings(self, scope: str) -> Settings:
+        """Return the settings of a scope as the run has made them, without inherited ones."""
+        return self._defaults.as_seen(scope, await self._admin.own_settings(scope))
 
     async def read_broker_settings(self, broker: int) -> Mapping[str, str]:
         """Read and return `broker_settings`, which stay empty if the client may not describe them."""
@@ -135,16 +150,20 @@ class RunResources:
         return self.broker_settings
 
     async def applicable(self, scope: str, settings: Settings) -> Settings:
-        """Return these settings without those that only brokerdemo has. Raise ClusterError if one could not be undone.
+        """Return these settings without those that only brokerdemo has. Raise ClusterError if one must not change.
 
-        Kafka would store an unknown broker setting without a complaint, and never apply it.
+        Kafka would store an unknown broker setting without a complaint, and never apply it. A setting must not change
+        if that could not be undone, or would reach other people on a shared cluster.
         """
         is_for_brokers = scope.partition(":")[0] in ("cluster", "broker")
         known = self.broker_settings if is_for_brokers else await self.in_force(scope)
         if is_for_brokers and not known:
-            what = f"the settings of {scope} could not be restored after the run"
+            what = f"the settings of {scope} cannot be read, and so are not changed"
             raise ClusterError(Code.SCENARIO_BROKEN, what, "the client lacks DescribeConfigs on the cluster")
         wanted = {key: value for key, value in settings.items() if key in known or key not in SETTINGS}
+        if self._is_shared:
+            check_reach(scope, wanted, self.journal.topics_among(await self.topic_ids()))
+            return wanted
         before = await self.own_settings(scope) if wanted else {}
         for key in (wanted.keys() & before.keys()) - self.journal.settings.get(scope, {}).keys():
             if before[key] is None:
@@ -153,20 +172,35 @@ class RunResources:
         return wanted
 
     async def apply_settings(self, scope: str, settings: Settings) -> list[str]:
-        """Note and change the `applicable` settings. Return the names of the others."""
+        """Change the `applicable` settings. Return the names of the others."""
         if wanted := await self.applicable(scope, settings):
-            before = await self.own_settings(scope)
-            newly_changed = wanted.keys() - self.journal.settings.get(scope, {}).keys()
-            self.journal.note_settings(scope, wanted, before)
-            self._write_journal(sync=True)
-            if newly_changed and scope.removeprefix("topic:") not in self.journal.topics:
-                undo = settings_repairs(scope, {key: before.get(key) for key in sorted(newly_changed)}, self._command)
-                notices.say(f"if this run is killed, restore the settings of {scope} with: {' && '.join(undo)}")
-            await self.change_settings(scope, wanted)
-            # Forget the settings that have their earlier values again. Somebody else may change them later.
-            self.journal.settings[scope] = dict(self.journal.settings[scope].items() - wanted.items())
-            self._write_journal(sync=False)
+            await (self._change_own_topics if self._is_shared else self._note_and_change)(scope, wanted)
         return [key for key in settings if key not in wanted]
+
+    async def _change_own_topics(self, scope: str, settings: Settings) -> None:
+        """Give settings to the run's topics. They need no undo, because the run deletes these topics."""
+        defaults = self._defaults.changed(scope, settings)
+        if scope == "cluster":
+            topics, keys = self.journal.topics_among(await self.topic_ids()), [TOPIC_SETTING[key] for key in settings]
+        else:
+            topics, keys = [scope.removeprefix("topic:")], list(settings)
+        for topic in topics:
+            values = defaults.of_topic(topic)
+            await self.change_settings(f"topic:{topic}", {key: values.get(key) for key in keys})
+        self._defaults.by_scope[scope] = defaults.own(scope)
+
+    async def _note_and_change(self, scope: str, settings: Settings) -> None:
+        before = await self.own_settings(scope)
+        newly_changed = settings.keys() - self.journal.settings.get(scope, {}).keys()
+        self.journal.note_settings(scope, settings, before)
+        self._write_journal(sync=True)
+        if newly_changed and scope.removeprefix("topic:") not in self.journal.topics:
+            undo = settings_repairs(scope, {key: before.get(key) for key in sorted(newly_changed)}, self._command)
+            notices.say(f"if this run is killed, restore the settings of {scope} with: {' && '.join(undo)}")
+        await self.change_settings(scope, settings)
+        # Forget the settings that have their earlier values again. Somebody else may change them later.
+        self.journal.settings[scope] = dict(self.journal.settings[scope].items() - settings.items())
+        self._write_journal(sync=False)
 
     async def change_settings(self, scope: str, settings: Settings) -> None:
         """Change settings. Raise ClusterError if that could keep a partition of somebody else's topic offline for good.

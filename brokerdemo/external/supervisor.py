@@ -15,8 +15,8 @@ import secrets
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, cast
@@ -25,7 +25,7 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import client, verbs
-from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.control_socket.server import ControlServer, listen
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.state_dir import StateDir
@@ -38,7 +38,9 @@ from brokerdemo.external.handlers import HANDLERS
 from brokerdemo.external.journal import Evidence, JournalFile, Record
 from brokerdemo.external.journal import NotRestored as NotRestored
 from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.observe.events import JSON
 
+ASK_IF_ABORTED_S = 0.25
 READ_WITHIN_S = 20.0
 READ_IN_A_HURRY_S = 1.5
 """How long the cluster is read after a second interruption. GitHub Actions sends SIGKILL 2.5 s after that one."""
@@ -100,6 +102,30 @@ def supervised(
         _finish(options, place, process, file, on_report, is_interrupted=is_interruption(error))
         if error is not None:
             raise error
+
+
+async def why_aborted(control: AsyncControlClient) -> ClusterError | None:
+    """Return why the supervisor has brought its brokers back early, if it has. Raise ClusterError if it has ended."""
+    aborted = cast("JSON", await control.call(verbs.ping()))["aborted"]
+    return None if aborted is None else ClusterError.from_json(aborted)
+
+
+@asynccontextmanager
+async def until_aborted(control: AsyncControlClient) -> AsyncIterator[None]:
+    """Cancel a block and raise ClusterError if the supervisor aborts the run. The block's result then means nothing."""
+
+    async def watch(block: trio.CancelScope) -> None:
+        with suppress(ClusterError):
+            while await why_aborted(control) is None:  # noqa: ASYNC110 - the supervisor is another process
+                await trio.sleep(ASK_IF_ABORTED_S)
+        block.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch, nursery.cancel_scope)
+        yield
+        nursery.cancel_scope.cancel()
+    if error := await why_aborted(control):
+        raise error
 
 
 def _start(place: StateDir, request: dict[str, Any]) -> "subprocess.Popen[bytes]":

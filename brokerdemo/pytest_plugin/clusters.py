@@ -15,6 +15,7 @@ import pytest
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import UpOptions, by_precedence
 from brokerdemo.errors import ClusterError
+from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.environment import stable_home
 
@@ -255,7 +256,7 @@ class ExternalClusters(Clusters):
             self._warn(
                 f"the external cluster has other {' and '.join(others)}\n"
                 "  topics and groups that any client creates during a test are deleted, and settings are reverted\n"
-                "  try: pytest --brokers-shared if others use it; -o brokers_isolate=false only limits the cleanup"
+                "  try: leave out --brokers-dedicated if others use it"
             )
 
     def for_session(self, **shape: Any) -> "Lifecycle":
@@ -280,11 +281,16 @@ class ExternalClusters(Clusters):
             spec = ClusterSpec(UpOptions(name=name, seed=seed), self._options)
             brokers = _open(self._stack, spec, needs=needs, on_report=report)
         if topics := cast("list[str]", brokers.view().status.get("unreplicated_topics")):
-            self._warn(f"these topics have one replica, and are offline while its broker is down: {some(topics)}")
+            effect = "a test that stops its broker is skipped" if self._options.shared else "a stop takes it offline"
+            self._warn(f"these topics have one replica, so {effect}: {some(topics)}")
         return ExternalLifecycle(brokers, self._options)
 
     def clean_up(self, cluster: "Lifecycle") -> str:
-        return cluster.clean_up()
+        assert cluster is self._cluster
+        trouble = cluster.clean_up()
+        if cluster.aborted:  # the test has not had the fault that it asked for, so it must not pass
+            self.fail_teardown(visible_lines(f"{cluster.aborted}\n{trouble}".strip()))
+        return trouble
 
     def fail_teardown(self, text: str) -> None:
         summary.fail_teardown(self._config, text)

@@ -119,8 +119,11 @@ def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]
     except Exception as error:
         if item.config.getoption("--brokers-bootstrap") or item.config.getoption("--zookeeper"):
             from brokerdemo.errors import Code, cause
+            from brokerdemo.external.guards import IF_DEDICATED
 
             if (reason := cause(error)) is not None and reason.code == Code.SCENARIO_BROKEN:
+                if reason.do == IF_DEDICATED:  # pytest shows the reason for a skip only with -rs
+                    summary.add(item.config, f"warning: a test was skipped, because {reason}")
                 pytest.skip(reason.what)
         raise
 

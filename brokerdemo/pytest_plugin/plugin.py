@@ -80,8 +80,17 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
     group.addoption(
         "--brokers-shared",
         action="store_true",
-        help="Refuse a stop that would block other people's topics on the external cluster, and undo only the changes "
-        "of the marker and of the methods of `brokers`",
+        default=True,
+        help="Other people use the external cluster, which is the default: refuse what would block or change their "
+        "topics, and undo only the changes of the marker and of the methods of `brokers`",
+    )
+    group.addoption(
+        "--brokers-dedicated",
+        action="store_false",
+        dest="brokers_shared",
+        default=True,
+        help="Nobody else uses the external cluster: a stop may block any topic, settings apply to the whole cluster, "
+        "and every topic and group that appears during a test is deleted",
     )
     group.addoption(
         "--zookeeper",

@@ -437,7 +437,8 @@ def verdict_line(result: Result, paint: Paint) -> str:
         if result.skipped:
             checked += f", {paint(skipped, 'warn')}"
         caveat = "" if result.verdicts else paint("NO THRESHOLD WAS JUDGED; ", "warn")
-        return f"{caveat}{paint('PASSED', 'good')}  {name}: {checked}{paint(_worst_warning(result, 'but'), 'warn')}"
+        checked += paint(_worst_warning(result, "but"), "warn") + _read_back(result)
+        return f"{caveat}{paint('PASSED', 'good')}  {name}: {checked}"
     if trouble.kind == "threshold":
         why = f"threshold {trouble.message}"
     else:
@@ -451,7 +452,14 @@ def verdict_line(result: Result, paint: Paint) -> str:
         why += "; the cluster is not restored"
     if not idle_calls or any(run.harm for run in result.runs):
         why += paint(_worst_warning(result, "and"), "warn")
-    return f"{paint(_END[trouble.kind], 'bad')}  {name}: {why}"
+    return f"{paint(_END[trouble.kind], 'bad')}  {name}: {why}{_read_back(result)}"
+
+
+def _read_back(result: Result) -> str:
+    """Return the end of a drill's verdict: the state after the cleanup, which may have repaired what a warning says."""
+    if result.not_restored or not (drills := result.drills()):
+        return ""
+    return f"; {drill_report.state_in_words(drills[-1]['after'])}"
 
 
 def _worst_warning(result: Result, conjunction: str) -> str:

@@ -3,7 +3,7 @@
 `run` blocks, and starts one trio event loop per run. Both the CLI and the pytest plugin use it.
 
 * Each run gets a new cluster on free ports, unless the options name a running cluster. That cluster gets its
-  settings and its load back afterwards.
+  settings and its load back afterwards, and keeps its records.
 * The cluster must reach the steady state before the function is called. Otherwise the result is "could not run".
 * The cluster is always healed afterwards, shielded from cancellation up to a timeout. If that fails, the run fails.
 * An AssertionError means that the system under test failed (exit code 10). Any other exception means that the scenario
@@ -18,7 +18,7 @@ import random
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -32,12 +32,13 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code, is_interruption
 from brokerdemo.external import drill_report, notices
 from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.external.supervisor import until_aborted
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.observe.visible_text import displayed
-from brokerdemo.scenario import external_run, mistakes
+from brokerdemo.scenario import earlier_records, external_run, mistakes
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, environment_of, html, junit
@@ -61,6 +62,8 @@ class RunOptions:
     out: Path | None = None
     junit: Path | None = None
     cluster: str | None = None
+    dedicated: bool = False
+    """Whether the scenario may destroy the records that the running `cluster` has."""
     external: ExternalOptions | None = None
     """An external cluster to run on. The scenario's `external_thresholds` replace its limits on times."""
     self_test: bool = False
@@ -108,7 +111,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
             current = Run(number, seed)
             result.runs.append(current)
             unfinished = current
-            _run_once(result, current, spec)
+            _run_once(result, current, spec, dedicated=options.dedicated)
             unfinished = None
             progress(current)
             result.write()
@@ -141,13 +144,15 @@ def _spec_of(scenario: Scenario, options: RunOptions) -> ClusterSpec:
     return replace(spec, is_running=True).changed(name=options.cluster)
 
 
-def _run_once(result: Result, run: Run, spec: ClusterSpec) -> None:
+def _run_once(result: Result, run: Run, spec: ClusterSpec, *, dedicated: bool) -> None:
     began = time.monotonic()
     # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
     arguments = {"rng": random.Random(f"{run.seed}/{run.number}"), "record": partial(_record, result.scenario, run)}
     try:
         with _opened(result, run, spec, arguments) as cluster:
             run.up_ms = round((time.monotonic() - began) * 1000, 1)
+            if spec.is_running and not dedicated:
+                cluster._protected_topics = trio.run(earlier_records.topics_with_records, cluster)
             trio.run(_run_and_restore if spec.is_running else _run_story, result, run, cluster)
     except ClusterError as error:
         phase = "heal" if run.story_ms else "setup"
@@ -176,14 +181,18 @@ async def _run_story(result: Result, run: Run, cluster: ScenarioCluster) -> None
     await cluster.emit({"event": "scenario_started", "seed": run.seed, **fields})
     began = trio.current_time()
     timeout_ms = scenario.timeout_ms + cluster._patience_ms * len(cluster.brokers)  # allow for a rolling restart
+    aborted: Trouble | None = None
     try:
-        with mistakes.noting_idle_calls(run.idle_calls):
-            run.trouble = await _call(scenario, cluster, timeout_ms)
+        async with until_aborted(cluster._client) if cluster.external else nullcontext():
+            with mistakes.noting_idle_calls(run.idle_calls):
+                run.trouble = await _call(scenario, cluster, timeout_ms)
+    except ClusterError as error:
+        aborted = Trouble("could_not_run", "story", str(error))
     finally:
         run.story_ms = round((trio.current_time() - began) * 1000, 1)
-        if cluster.external and sys.exception() is not None:
+        if cluster.external and (aborted or sys.exception() is not None):
             # Its supervisor restores the cluster, and a measurement could take minutes.
-            run.trouble = Trouble("could_not_run", "story", "interrupted")
+            run.trouble = aborted or Trouble("could_not_run", "story", "interrupted")
         else:
             await measurement.finish()
         with _shielded(), suppress(ClusterError, AssertionError):

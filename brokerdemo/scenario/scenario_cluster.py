@@ -13,6 +13,7 @@ import trio
 from brokerdemo.client.admin import connected
 from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.errors import ClusterError, Code
@@ -25,6 +26,7 @@ from brokerdemo.harness.observation.waiting import Event
 from brokerdemo.kafka.api.list_offsets import EARLIEST
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.scenario import earlier_records
 
 LAST_CHECK_WITHIN_MS = 1_000
 READ_WITHIN_S = 10.0
@@ -63,6 +65,12 @@ class ScenarioCluster(Cluster):
         self._restarts: list[Restarted] = []
         self._replicated_calls_ns: dict[str, int] = {}
         """When each fault was first passed to `replicated`."""
+        self._protected_topics: Sequence[str] = ()
+        """The topics of a running cluster whose records the scenario must not destroy."""
+
+    async def _ask(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
+        earlier_records.check(call, self._protected_topics)
+        return await super()._ask(call)
 
     async def heal(self, *, within: str = "20s") -> None:
         self._heals_ns.append(time.monotonic_ns())

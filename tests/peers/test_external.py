@@ -78,6 +78,16 @@ async def settings(cluster):
     assert await cluster.config.get("topic:scratch") == {}, "inherited settings are not the topic's own"
 """
 
+OWN_SETTINGS = """
+from brokerdemo.scenario import scenario
+
+@scenario(settings={"log.segment.bytes": "2000000", "min.insync.replicas": "3"})
+async def own_settings(cluster):
+    await cluster.create_topic("later")
+    for topic, is_own in (("demo", True), ("later", True), ("payments", False)):
+        assert (await cluster.config.in_force(f"topic:{topic}", "segment.bytes") == "2000000") == is_own
+"""
+
 MIN_ISR_WHILE_OFFLINE = """
 from brokerdemo.scenario import scenario
 
@@ -89,11 +99,15 @@ async def min_isr(cluster):
 
 
 class Staging:
-    """A Kafka cluster with somebody else's topics and group. Each run checks that it is left as it was."""
+    """A Kafka cluster with somebody else's topics and group. Each run checks that it is left as it was.
+
+    Every stop takes a partition of `scratch` offline, so a cluster with that topic is used as a dedicated one.
+    """
 
     def __init__(self, kafka, options, *, has_scratch=True):
         self.kafka, self.options = kafka, options
         self.directory = kafka.directory
+        self._is_dedicated = has_scratch
         self._client = {"bootstrap.servers": kafka.bootstrap, "log_level": 0}
         admin = AdminClient(self._client)
         payments = {"retention.ms": "3600000", "min.insync.replicas": "2"}
@@ -139,6 +153,7 @@ class Staging:
         if source:
             (self.directory / name).write_text(source)
         flags = [f"--{option}={value}" for option, value in (self.options | options).items()]
+        flags += ["--dedicated"] * self._is_dedicated
         return json.loads(self._python("brokerdemo", "scenario", "run", name, "--repeat=1", "--json", *flags).stdout)
 
     @contextmanager
@@ -179,6 +194,7 @@ class Staging:
     def pytest(self, source):
         (self.directory / "test_it.py").write_text(source)
         flags = [f"--brokers-{option}={value}" for option, value in self.options.items()]
+        flags += ["--brokers-dedicated"] * self._is_dedicated
         done = self._python("pytest", "-s", "test_it.py", *flags)
         print(done.stdout)
         assert done.returncode == 0
@@ -309,7 +325,7 @@ class TestTheManualsRollingRestartOnASharedCluster:
     def drill(self, shared, *flags, on_line=lambda line: None):
         """Run it with a stop that returns early, beside another client, which must lose nothing."""
         stop, start = (shared.options["stop"].replace(" stop ", f" {action} ") for action in ("term", "start"))
-        command = [sys.executable, "-m", "brokerdemo", "scenario", "run", "rolling_restart", "--shared", "--json"]
+        command = [sys.executable, "-m", "brokerdemo", "scenario", "run", "rolling_restart", "--json"]
         command += ["--bootstrap", shared.kafka.bootstrap, "--stop", stop, "--restart", start, *flags]
         env, output = os.environ | {"BROKERDEMO_HOME": str(shared.directory / "home")}, shared.directory / "out.json"
         with (
@@ -331,6 +347,12 @@ class TestTheManualsRollingRestartOnASharedCluster:
         assert [(stop["broker"], stop["outages"]) for stop in drill["stops"]] == [(1, []), (2, []), (3, [])]
         assert drill["after"]["caught_up_voters"] == [1, 2, 3]
         shared.check_unchanged()
+
+    def test_settings_reach_only_the_scenarios_topics(self, shared):
+        shared.passes("own_settings.py", OWN_SETTINGS)
+
+    def test_example_of_the_manual(self, shared):
+        shared.pytest(example("docs/testing.md", "test_orders"))
 
     def test_a_drill_from_another_machine_waits_and_the_next_one_names_what_a_killed_one_has_left(self, shared):
         (shared.directory / "drill.py").write_text(HOLDS_A_BROKER_DOWN.replace("(2)", f'("coordinator:{DRILL_GROUP}")'))
@@ -373,7 +395,8 @@ class TestTheManualsRollingRestartOnASharedCluster:
         assert "cannot be created: __prober, demo" in self.drill(shared, *login, "--dry-run")[0]["refused"]
         for topic in ("demo", "__prober"):
             allow("TOPIC", topic, "CREATE", "DELETE", "READ", "WRITE", "DESCRIBE_CONFIGS")
-        result, waited_s = self.drill(shared, *login)
+        assert "topics that ACLs hide" in self.drill(shared, *login)[0]["trouble"]["message"]
+        result, waited_s = self.drill(shared, *login, "--dedicated")
         assert result["status"] == "passed", result["trouble"]
         assert waited_s < 15
         assert any("quorum cannot be checked" in warning for warning in result["warnings"])
@@ -382,6 +405,7 @@ class TestTheManualsRollingRestartOnASharedCluster:
 
         allow("TOPIC", "*", "DESCRIBE", "DESCRIBE_CONFIGS")
         allow("BROKER", "kafka-cluster", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER")
+        assert self.drill(shared, *login, "--dry-run")[0]["lock"].endswith(f"lacks Read on the group {DRILL_GROUP}")
         result, _ = self.drill(shared, *login)
         assert (result["status"], result["runs"][0]["drill"]["unseen"]) == ("passed", []), result["trouble"]
         assert result["runs"][0]["drill"]["lock"].endswith(f"lacks Read on the group {DRILL_GROUP}")

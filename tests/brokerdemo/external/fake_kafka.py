@@ -18,7 +18,12 @@ from brokerdemo.kafka.api.configs import ConfigResource, ConfigSource
 from brokerdemo.kafka.errors import ErrorCode
 
 SESSION_S, START_S = 4, 2
-DEFAULTS = {"broker.session.timeout.ms": f"{SESSION_S}000", "min.insync.replicas": "1", "retention.ms": "604800000"}
+DEFAULTS = {
+    "broker.session.timeout.ms": f"{SESSION_S}000",
+    "min.insync.replicas": "1",
+    "log.retention.ms": "604800000",
+    "retention.ms": "604800000",
+}
 PROPAGATION_S = 0.3
 """How long a deleted topic or a replaced setting remains visible."""
 _OF_CONTROLLER = {
@@ -315,8 +320,7 @@ class FakeKafka:
     def _describe_group(self, broker, request):
         (name,) = request.groups
         error = 0 if broker == self._coordinator() else ErrorCode.NOT_COORDINATOR
-        operations = 0 if "join" in self.denied else metadata.ON_GROUP
-        described = groups.DescribedGroup(error_code=error, group_id=name, authorized_operations=operations)
+        described = groups.DescribedGroup(error_code=error, group_id=name)
         if not error and (member := self._member_of(name)):
             described.members, described.group_state = [member], "Stable"
         return Message(groups=[described])
@@ -350,6 +354,8 @@ class FakeKafka:
         return self._heartbeat(broker, request) if is_complete else _result(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
 
     def _heartbeat(self, broker, request):
+        if "join" in self.denied:
+            return _result(ErrorCode.GROUP_AUTHORIZATION_FAILED)
         if broker != self._coordinator():
             return _result(ErrorCode.NOT_COORDINATOR)
         if (member := self._member_of(request.group_id)) is None or member.member_id != request.member_id:
@@ -427,6 +433,7 @@ class FakeKafka:
             return Message(topics=[_result()])
         rf = topic.replication_factor
         self.add_topic(topic.name, *([(p + r) % 3 + 1 for r in range(rf)] for p in range(topic.num_partitions)))
+        self.settings[f"topic:{topic.name}"] = {config.name: config.value for config in topic.configs}
         return Message(topics=[_result()])
 
     def _add_partitions(self, request):

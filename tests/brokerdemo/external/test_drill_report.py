@@ -17,7 +17,7 @@ async def test_each_stop_has_the_outages_of_all_topics(drill, autojump_clock, mo
         monkeypatch.setattr(observer, "OTHER_PARTITIONS_PER_S", 0.01)
     drill.kafka.add_topic("audit", [1, 2], min_insync_replicas="2")
     drill.kafka.add_topic("logs", [1], [2])
-    await drill.begin()
+    await drill.begin(shared=False)
     await drill("topics_create", name="mine", partitions=1, rf=1)
     await drill("kill", 2)
     await trio.sleep(10)
@@ -48,7 +48,7 @@ async def test_each_stop_has_the_outages_of_all_topics(drill, autojump_clock, mo
 
 async def test_a_broker_that_stays_down_has_no_time_of_return(drill, autojump_clock):
     drill.kafka.add_topic("logs", [2])
-    await drill.begin(restart="false {broker}")
+    await drill.begin(shared=False, restart="false {broker}")
     await drill("kill", 2)
     report = (await drill("down"))["drill"]
     (stop,) = report["stops"]
@@ -72,7 +72,7 @@ async def test_a_dry_run_names_what_is_hidden_and_what_each_stop_would_block(dri
     kafka.add_topic("logs", [2])
     kafka.add_topic("secret", [2, 3])
     kafka.hidden_topics, kafka.denied = {"secret"}, {"quorum", "topics", "settings"}
-    result = await dry_run.inspect(ExternalOptions(bootstrap=kafka.bootstrap, shared=True), Needs(away=2))
+    result = await dry_run.inspect(ExternalOptions(bootstrap=kafka.bootstrap), Needs(away=2))
     assert [sentence.rpartition("lacks ")[2] for sentence in result["unseen"]] == [
         "Describe on all topics)",
         "Describe on the cluster)",
@@ -80,10 +80,11 @@ async def test_a_dry_run_names_what_is_hidden_and_what_each_stop_would_block(dri
         "DescribeConfigs on the cluster)",
     ]
     assert [(row["offline"], row["rejecting"], row["unknown"], bool(row["refused"])) for row in result["stops"]] == [
-        ([], [], [], False),
+        ([], [], [], True),
         (["logs"], ["audit"], ["secret"], True),
         ([], ["audit"], ["secret"], True),
     ]
+    assert "may block topics that ACLs hide" in result["stops"][0]["refused"]
     assert "with 2 of 3 brokers down" in result["refused"]
 
 

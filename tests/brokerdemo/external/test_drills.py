@@ -80,7 +80,7 @@ async def test_a_start_that_stops_another_broker_is_not_repeated(drill, autojump
     ],
 )
 async def test_the_broker_that_is_really_down_is_named_and_restored(drill, autojump_clock, verb, command, repairs):
-    await drill.begin(**{verb: command})
+    await drill.begin(shared=False, **{verb: command})
     began_s = trio.current_time()
     error = await drill.fails(verb, 2)
     assert error.what == f"the {verb} command was run for broker 2, and broker 3 has stopped meanwhile"
@@ -215,7 +215,7 @@ async def test_each_stop_warns_of_the_harm_to_other_topics(drill, autojump_clock
     drill.kafka.add_topic("scratch", [2])
     drill.kafka.add_topic("secret", [2, 3])
     drill.kafka.hidden_topics.add("secret")
-    await drill.begin(stop="stop {broker}")
+    await drill.begin(shared=False, stop="stop {broker}")
     await drill("topics_create", name="mine", partitions=3, rf=1)
     await drill(verb, 2, **arguments)
     offline, rejecting, unknown = await drill.warnings()
@@ -227,7 +227,7 @@ async def test_each_stop_warns_of_the_harm_to_other_topics(drill, autojump_clock
 async def test_the_worst_warning_comes_first_and_covers_a_topic_that_a_target_names(drill, autojump_clock):
     drill.kafka.add_topic("audit", [1, 2], min_insync_replicas="2")
     drill.kafka.add_topic("scratch", [3])
-    await drill.begin()
+    await drill.begin(shared=False)
     await drill("restart", "leader:audit/0")
     await drill("restart", 3)
     assert [sentence.rpartition(" ")[2] for sentence in (await drill("status"))["harm"]] == ["scratch", "audit"]
@@ -295,7 +295,7 @@ async def test_an_unfit_cluster_is_refused(drill, autojump_clock, needs, voters,
 async def test_an_impossible_request_is_refused_and_changes_nothing(drill, autojump_clock, verb, arguments, says):
     drill.kafka.voters, drill.kafka.controller = (101,), 101
     drill.kafka.settings["cluster"] = {"a.password": "old"}
-    await drill.begin()
+    await drill.begin(shared=False)
     error = await drill.fails(verb, **arguments)
     assert says in error.what
     assert error.code == Code.SCENARIO_BROKEN
@@ -312,7 +312,7 @@ async def test_a_kill_needs_a_command_that_undoes_it(drill, autojump_clock):
 
 async def test_min_isr_is_left_alone_while_another_topic_is_offline(drill, autojump_clock):
     drill.kafka.add_topic("scratch", [2])
-    await drill.begin(restart="false {broker}")
+    await drill.begin(shared=False, restart="false {broker}")
     await drill("config_set", scope="cluster", settings={"min.insync.replicas": "2"})
     await drill("kill", 2)
     await trio.sleep(SESSION_S + 1)
@@ -331,7 +331,7 @@ async def test_min_isr_is_left_alone_while_another_topic_is_offline(drill, autoj
 async def test_the_cleanup_undoes_the_runs_changes_and_no_others(drill, autojump_clock, voters):
     kafka = drill.kafka
     kafka.voters, kafka.settings["topic:payments"] = voters, {"retention.ms": "1"}
-    await drill.begin()
+    await drill.begin(shared=False)
     for name in ("mine", "replaced"):
         await drill("topics_create", name=name, partitions=1, rf=3)
     await drill("config_set", scope="topic:payments", settings={"retention.ms": "2"})

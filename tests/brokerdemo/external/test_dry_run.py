@@ -8,7 +8,7 @@ import trio.testing
 
 from brokerdemo.client.connection import ON_THROTTLE, Connection
 from brokerdemo.cluster.up_options import TopicSpec
-from brokerdemo.external import drill_report, dry_run
+from brokerdemo.external import drill_lock, drill_report, dry_run
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.requirements import stops_of
 from brokerdemo.external.supervisor import Needs
@@ -128,12 +128,12 @@ def test_the_stops_that_a_function_shows(function, needs, brokers, at_once):
 
 @pytest.fixture
 def foresee(drill, autojump_clock, tmp_path, monkeypatch):
-    """Return a function for a dry run with `--shared`, beside a topic that needs two replicas."""
+    """Return a function for a dry run beside a topic that needs two replicas."""
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
     drill.kafka.settings["topic:payments"]["min.insync.replicas"] = "2"
 
-    async def foresee(function, away=1, **declared):
-        options = ExternalOptions(bootstrap=drill.kafka.bootstrap, shared=True, **BY_DEFAULT)
+    async def foresee(function, away=1, shared=True, **declared):
+        options = ExternalOptions(bootstrap=drill.kafka.bootstrap, shared=shared, **BY_DEFAULT)
         return await dry_run.inspect(options, Needs(away=away), dry_run.Declared(stops=stops_of(function), **declared))
 
     return foresee
@@ -182,24 +182,55 @@ async def test_each_number_of_brokers_that_are_down_has_a_heading(foresee):
 
 async def test_the_plan_lists_what_is_declared_and_changes_nothing(drill, foresee):
     topics = [TopicSpec(name="demo", partitions=6, rf=3), TopicSpec(name="payments")]
-    settings = {"retention.ms": "1", "reassign.delay.ms": "0"}
+    settings = {"log.retention.ms": "1", "reassign.delay.ms": "0"}
     lines = list(dry_run.lines(await foresee(kills_one, runs=3, topics=topics, settings=settings, load_per_s=50)))
     assert lines[lines.index("PLAN") + 1 : lines.index("NOT FORESEEN")] == [
         "  repeat     3 runs",
         "  faults     kill, restart: broker 1, with up to 1 down at once",
-        "  warning    a kill or pause stalls all partitions of its broker for the session timeout of 4 s",
+        "  warning    a kill stalls all partitions of its broker for the session timeout of 4 s",
         "  topic      demo is created with 6 partitions of 3 replicas, and deleted",
         "  topic      payments exists, and is used and kept",
         "  topic      __prober is created with 3 partitions of 3 replicas, and deleted",
         "  load       50 writes/s to __prober",
-        "  setting    retention.ms=1 for the whole cluster, until the run ends",
+        "  setting    log.retention.ms=1 only for the topics that the run creates, until the run ends",
         "  setting    reassign.delay.ms is not applied, because this cluster has no such setting",
         "IF ONE BROKER STOPS",
         "  broker 1   stalled or offline until the failover: payments",
     ]
-    assert not any("stall" in line for line in dry_run.lines(await foresee(rolls)) if "--shared" not in line)
+    assert not any("stall" in line for line in dry_run.lines(await foresee(rolls)) if not line.startswith("  shared"))
     await trio.sleep(1)
     assert (list(drill.kafka.topics), drill.kafka.settings.get("cluster"), drill.ran) == (["payments"], None, [])
+
+
+async def test_the_plan_says_that_a_pause_can_stall_clients_until_it_ends(foresee):
+    async def pauses(cluster):
+        await cluster.pause(1)
+
+    text = "\n".join(dry_run.lines(await foresee(pauses)))
+    assert "a pause can stall its broker's clients for its whole length" in text
+    assert "stalled or offline until the failover or the end of the pause: payments" in text
+    assert "a kill stalls" not in text
+
+
+@pytest.mark.parametrize("shared", [True, False])
+async def test_a_setting_that_no_topic_has_needs_a_dedicated_cluster(foresee, shared):
+    result = await foresee(kills_one, shared=shared, settings={"a.plugin.setting": "1"})
+    assert ("a.plugin.setting of cluster would reach other people" in (result["refused"] or "")) == shared
+
+
+async def test_an_acl_that_the_cluster_does_not_report_is_not_promised(drill, foresee):
+    drill.kafka.topic_operations = metadata.NOT_ASKED
+    result = await foresee(kills_one, topics=[TopicSpec(name="demo")])
+    assert result["refused"] is None
+    assert "whether the client has Delete on demo" in result["unforeseen"]
+
+
+@pytest.mark.parametrize("may_join", [True, False])
+async def test_the_lock_is_promised_only_if_the_client_may_join_its_absent_group(drill, foresee, may_join):
+    drill.kafka.add_topic(OFFSETS_TOPIC, [1, 2, 3])
+    drill.kafka.denied = set() if may_join else {"join"}
+    assert ((await foresee(kills_one))["lock"] == drill_lock.IN_CLUSTER) == may_join
+    assert drill.kafka.groups == {}
 
 
 async def test_a_misspelt_target_is_named(foresee):
@@ -213,8 +244,9 @@ async def test_a_misspelt_target_is_named(foresee):
 
 async def test_a_declared_min_isr_counts_for_the_topics_that_inherit_it(drill, foresee):
     drill.kafka.add_topic("inherits", [1, 2, 3])
-    result = await foresee(kills_one, settings={"min.insync.replicas": "3"})
-    assert dry_run.refusal_of(result).endswith("acks=all: inherits")
+    for shared, rejecting in ((False, ["inherits"]), (True, [])):
+        result = await foresee(kills_one, shared=shared, settings={"min.insync.replicas": "3"})
+        assert result["stops"][0]["rejecting"] == rejecting
 
 
 @pytest.mark.parametrize(
@@ -222,7 +254,7 @@ async def test_a_declared_min_isr_counts_for_the_topics_that_inherit_it(drill, f
     [
         (metadata.DELETE, "Delete on __prober"),
         (metadata.WRITE, "Write on __prober"),
-        ("alter", "AlterConfigs on the cluster"),
+        (metadata.ALTER_CONFIGS, "AlterConfigs on __prober"),
         ("settings", "DescribeConfigs on the cluster"),
         ("elect", "Alter on the cluster"),
         (OFFSETS_TOPIC, f"Describe on {OFFSETS_TOPIC}"),
@@ -232,13 +264,13 @@ async def test_an_acl_that_the_run_would_miss_is_named(drill, foresee, lacks, sa
     drill.kafka.topic_operations &= ~lacks if isinstance(lacks, int) else -1
     drill.kafka.add_topic(OFFSETS_TOPIC, [1, 2, 3])
     (drill.kafka.unlisted_topics if lacks == OFFSETS_TOPIC else drill.kafka.denied).add(lacks)
-    result = await foresee(kills_a_coordinator, load_per_s=1, settings={"retention.ms": "1"})
+    result = await foresee(kills_a_coordinator, load_per_s=1, settings={"log.retention.ms": "1"})
     assert f"the client lacks {says}" in result["refused"]
 
 
 async def test_several_missing_acls_are_listed_at_once(drill, foresee):
     drill.kafka.denied |= {"alter", "elect"}
-    text = "\n".join(dry_run.lines(await foresee(rolls, settings={"retention.ms": "1"})))
+    text = "\n".join(dry_run.lines(await foresee(rolls, shared=False, settings={"retention.ms": "1"})))
     assert [refusal.split()[-4] for refusal in text.split("WOULD BE REFUSED")[1:]] == ["AlterConfigs", "Alter"]
 
 
@@ -251,19 +283,22 @@ async def test_a_dry_run_names_the_holder_of_the_lock_and_does_not_wait(drill, f
     assert result["lock"].endswith("the client lacks Read on the group brokerdemo-drill")
 
 
-async def test_a_topic_that_only_its_own_acl_hides_is_named_and_kept_online(drill, autojump_clock):
+async def test_a_topic_that_only_its_own_acl_hides_is_named_and_kept_writable(drill, autojump_clock):
     drill.kafka.add_topic("single", [3])
-    drill.kafka.unlisted_topics = {"payments", "single"}
-    await drill.begin(shared=True)
-    assert "cannot see: payments, single" in (await drill.warnings())[0]
+    drill.kafka.add_topic("pair", [2, 3])
+    drill.kafka.unlisted_topics = {"pair", "single"}
+    await drill.begin()
+    assert "cannot see: pair, single" in (await drill.warnings())[0]
     assert (await drill.fails("kill", 3)).what.endswith("offline: single")
+    assert "may block writes to pair" in (await drill.fails("kill", 2)).what
     await drill("kill", 1)
 
 
-async def test_a_run_warns_if_it_cannot_look_for_hidden_topics(drill, autojump_clock):
+async def test_a_run_stops_nothing_if_it_cannot_look_for_hidden_topics(drill, autojump_clock):
     drill.kafka.denied.add("quorum")
     await drill.begin()
     assert "topics that their ACLs keep hidden" in (await drill.warnings())[0]
+    assert "only a client with Describe on the cluster can find them" in (await drill.fails("kill", 1)).what
 
 
 @pytest.mark.parametrize(("controller", "timeout_ms"), [(2, 7000), (101, None)])

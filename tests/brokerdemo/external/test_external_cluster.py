@@ -135,9 +135,9 @@ def test_a_dry_run_foresees_what_a_shared_run_refuses(elsewhere, capsys):
     client, options = elsewhere
     options = options | {"restart": "TOKEN=hunter22 false {broker}"}
     client.call("topics_create", name="scratch", partitions=3, rf=1)
-    assert main(["scenario", "run", "rolling_restart", *as_words(options), "--dry-run"]) == 0
+    assert main(["scenario", "run", "rolling_restart", *as_words(options), "--dedicated", "--dry-run"]) == 0
     assert "broker 1   offline: scratch" in capsys.readouterr().out
-    dry_code, foreseen = run(capsys, options, "rolling_restart", "--shared", "--dry-run")
+    dry_code, foreseen = run(capsys, options, "rolling_restart", "--dry-run")
     assert client.call("status")["internal_topics"] == []
     code, result = run(capsys, options, "rolling_restart", "--shared")
     client.call("topics_delete", name="scratch")
@@ -164,10 +164,65 @@ def test_pytest_on_a_shared_cluster_neither_blocks_nor_deletes_other_topics(else
     (tmp_path / "pyproject.toml").write_text("")
     (tmp_path / "test_shop.py").write_text(ON_A_SHARED_CLUSTER)
     where = [f"--brokers-{name}={value}" for name, value in options.items()]
-    _, out = run_pytest(tmp_path, *PLAIN, "-rs", "--brokers-shared", *where)
+    _, out = run_pytest(tmp_path, *PLAIN, *where)
     assert [topic["name"] for topic in client.call("status")["topics"]] == ["demo", "theirs"], out
     client.call("topics_delete", name="theirs")
     assert "the cluster is shared, and stopping broker 1 takes partitions of other topics offline: theirs" in out
+    assert "--brokers-dedicated" in out
+
+
+BESIDE_A_CRASH = """
+import subprocess, pytest, trio
+from brokerdemo.scenario import scenario
+
+def crash():
+    subprocess.run({kill!r}.format(broker=1) + " --no-wait", shell=True, check=True)
+
+@scenario(brokers=3, topics={{}})
+async def drill(cluster):
+    await cluster.kill(2)
+    crash()
+    await trio.sleep_forever()
+
+@pytest.mark.brokers(topics={{}})
+def test_it(brokers):
+    brokers.kill(2)
+    crash()
+    brokers.until(lambda: 2 in brokers.live)
+    subprocess.run({restart!r}.format(broker=1), shell=True, check=True)
+"""
+ENDED_EARLY = "broker 1 went down during its stop of broker 2, and other people's writes were blocked: demo"
+
+
+@pytest.mark.long
+def test_a_scenario_ends_if_a_crash_beside_its_stop_blocks_other_people(elsewhere, tmp_path, capsys):
+    client, options = elsewhere
+    client.call("config_set", scope="topic:demo", settings={"min.insync.replicas": "2"})
+    (tmp_path / "drill.py").write_text(BESIDE_A_CRASH.format(**options))
+    code, result = run(capsys, options | {"kill": options["kill"] + " --no-wait"}, str(tmp_path / "drill.py"))
+    assert (code, result["runs"][0]["drill"]["after"]["down"]) == (11, [1])
+    assert result["trouble"]["message"].endswith(ENDED_EARLY)
+
+
+@pytest.mark.processes
+def test_a_test_does_not_pass_if_its_broker_was_brought_back_early(elsewhere, tmp_path):
+    client, options = elsewhere
+    client.call("config_set", scope="topic:demo", settings={"min.insync.replicas": "2"})
+    (tmp_path / "pyproject.toml").write_text("")
+    (tmp_path / "test_shop.py").write_text(BESIDE_A_CRASH.format(**options))
+    code, out = run_pytest(tmp_path, *PLAIN, *(f"--brokers-{name}={value}" for name, value in options.items()))
+    assert (code, "1 passed, 1 error" in out) == (1, True), out
+    assert ENDED_EARLY in out.partition("ERROR at teardown")[2]
+
+
+@pytest.mark.long
+def test_the_verdict_says_that_the_cleanup_has_brought_a_broker_back(elsewhere, tmp_path):
+    _, options = elsewhere
+    fails_once = f"! mkdir {tmp_path}/tried && {options['restart']}"
+    done = drill(tmp_path, options | {"restart": fails_once}, 'await cluster.restart("dead")')
+    verdict = done.stdout.splitlines()[-1]
+    assert (done.returncode, "not restored" in verdict) == (11, False), done.stdout
+    assert verdict.endswith("; the cluster is as it was")
 
 
 INTERRUPTED_IN_A_PAUSE = """
@@ -242,7 +297,8 @@ def test_a_test_starts_the_broker_that_it_has_stopped_by_other_means(elsewhere, 
     _, options = elsewhere
     (tmp_path / "pyproject.toml").write_text("")
     (tmp_path / "test_shop.py").write_text(STOPPED_BY_THE_TEST.format(**options))
-    code, out = run_pytest(tmp_path, *PLAIN, *(f"--brokers-{name}={value}" for name, value in options.items()))
+    where = [f"--brokers-{name}={value}" for name, value in options.items()]
+    code, out = run_pytest(tmp_path, *PLAIN, "--brokers-dedicated", *where)
     assert (code, "2 passed" in out) == (0, True), out
 
 
@@ -300,9 +356,9 @@ async def drill(cluster):
 """
 
 
-def drill(tmp_path, options, ending):
+def drill(tmp_path, options, ending, *flags):
     (tmp_path / "drill.py").write_text(DRILL.format(ending=ending))
-    command = [sys.executable, "-m", "brokerdemo", "scenario", "run", f"{tmp_path}/drill.py::drill"]
+    command = [sys.executable, "-m", "brokerdemo", "scenario", "run", f"{tmp_path}/drill.py::drill", *flags]
     command += [f"--{name}={value}" for name, value in options.items()]
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
@@ -311,7 +367,7 @@ def drill(tmp_path, options, ending):
 def test_a_run_is_judged_on_its_own_topics_with_their_own_min_isr(elsewhere, tmp_path):
     client, options = elsewhere
     client.call("topics_create", name="scratch", partitions=3, rf=1)
-    done = drill(tmp_path, options, 'await cluster.event("first_ack", topic="pair")')
+    done = drill(tmp_path, options, 'await cluster.event("first_ack", topic="pair")', "--dedicated")
     client.call("topics_delete", name="scratch")
     assert done.returncode == 0, done.stdout
     assert done.stdout.splitlines()[1].endswith("takes partitions of other topics offline: scratch")
@@ -440,7 +496,7 @@ def test_neither_xdist_nor_a_drill_inside_a_test_waits_for_ever(elsewhere, tmp_p
 @pytest.mark.processes
 def test_commands_during_a_run_and_the_settings_of_others(elsewhere, capsys):
     client, options = elsewhere
-    with supervised(ExternalOptions(**options), Needs(), "outside", 0):
+    with supervised(ExternalOptions(**options, shared=False), Needs(), "outside", 0):
         for command, code, text in (
             ("status --wide --check", 0, "demo/5"),
             ("config set topic:demo segment.ms=7200000", 0, "segment.ms=7200000"),
@@ -583,3 +639,18 @@ def test_a_cancelled_certify_says_what_it_has_read_back(elsewhere, is_restored):
     assert process.returncode == 130
     assert last_words.endswith("Stopped; the cluster is as it was\n") == is_restored, last_words
     assert (f"try: false {broker}" in last_words) != is_restored
+
+
+@pytest.mark.long
+def test_certify_ends_without_a_verdict_if_a_crash_beside_its_stop_blocks_other_people(elsewhere):
+    client, options = elsewhere
+    client.call("config_set", scope="topic:demo", settings={"min.insync.replicas": "2"})
+    command = [sys.executable, "-m", "brokerdemo", "certify", SHOP, "--reads=orders", "--writes=invoices"]
+    command += ["--fault=output_outage", *as_words(options | {"kill": options["kill"] + " --no-wait"})]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        other = int(read_until(process, "running the kill command")[-1].split()[-1]) % 3 + 1
+        read_until(process, "the cluster may take its session timeout")
+        client.call("kill", targets=[other], wait=False)
+        last_words = process.stdout.read()
+    assert (process.returncode, "verdict" in last_words) == (6, False), last_words
+    assert f"2 of 3 brokers serving; down: broker {other}" in last_words

@@ -1,7 +1,8 @@
 """Random drills with unreliable commands keep the invariants of `reconciler.py` and `guards.py`.
 
 The supervisor's real code runs against the fake cluster, whose true state judges each command when it begins.
-The run's process may be killed at any moment, and a second drill may start on another machine.
+The run's process may be killed at any moment, and the next drill may then begin at once. A second drill may also start
+on another machine. On a shared cluster, other people's topics keep their settings, and no stop goes on blocking them.
 """
 
 import re
@@ -33,6 +34,8 @@ BROKER = st.integers(1, 3)
 MOMENT_S = st.sampled_from([0, 0.3, 0.7, 1.5, 4, 12])
 UNSEEN_S = 0.7
 """No client can notice what happens between its last request and its command. Polls are ten times slower here."""
+BLOCKS_FOR_S = 2
+"""How long a run may leave its broker alone after the crash of another one has blocked `payments`."""
 
 
 @dataclass
@@ -56,10 +59,13 @@ class Plan:
     steps: list
     killed_after_s: float | None = None
     rival_after_s: float | None = None
+    has_successor: bool = False
+    """Whether the next drill on this machine begins as soon as the run is killed."""
 
 
 MISHAPS = st.tuples(st.sampled_from(["kill", "term", "deny", "Ctrl-C"]), BROKER, MOMENT_S)
-STEPS = st.builds(Step, st.sampled_from(["restart", "kill", "pause", "resume"]), BROKER, st.none() | MISHAPS)
+VERBS = st.sampled_from(["restart", "kill", "pause", "resume", "wait", "configure"])
+STEPS = st.builds(Step, VERBS, BROKER, st.none() | MISHAPS)
 PLANS = st.builds(
     Plan,
     voters=st.sampled_from([(1, 2, 3), (101,), ()]),
@@ -69,6 +75,7 @@ PLANS = st.builds(
     steps=st.lists(STEPS, min_size=1, max_size=4),
     killed_after_s=st.none() | MOMENT_S | st.floats(0, 30),
     rival_after_s=st.none() | MOMENT_S,
+    has_successor=st.booleans(),
 )
 
 
@@ -177,7 +184,8 @@ class RandomDrill(Drill):
 
     async def run_rivals_command(self, name, broker):
         seen_s = trio.current_time() - UNSEEN_S
-        assert all(self.kafka.nodes[other].lost_s > seen_s for other in self.kafka.down()), "it stops a second broker"
+        lost_s = [self.kafka.nodes[other].lost_s for other in self.kafka.down()]
+        assert name != "kill" or min(lost_s, default=inf) > seen_s, "it stops a second broker"
         await self.kafka.execute(f"{name} {broker}")
 
     async def play(self):
@@ -189,12 +197,19 @@ class RandomDrill(Drill):
                 rivals.start_soon(self.rival)
             problems = None
             async with trio.open_nursery() as mishaps:
+                if plan.shared:
+                    mishaps.start_soon(self.watch_other_people)
                 with trio.move_on_after(inf if plan.killed_after_s is None else plan.killed_after_s):
                     await self.take_steps(mishaps)
                     problems = await self.cluster.leave()
                 self.has_ended = True
                 mishaps.cancel_scope.cancel()
-            await (self.check_journal() if problems is None else self.check_cleanup(problems))
+            if problems is not None:
+                await self.check_cleanup(problems)
+            elif plan.has_successor and plan.rival_after_s is None:
+                await self.check_successor()
+            else:
+                await self.check_journal()
             self.is_judged.set()
 
     async def take_steps(self, mishaps):
@@ -205,7 +220,45 @@ class RandomDrill(Drill):
                 if step.verb == "restart" and not self.plan.shared:
                     self.named.add(step.broker)
                 with suppress(ClusterError):
-                    await self(step.verb, step.broker)
+                    await self.take(step)
+
+    async def take(self, step):
+        if step.verb == "wait":
+            await trio.sleep(20)
+        elif step.verb == "configure":
+            scope = ["cluster", "topic:payments", "topic:mine"][step.broker - 1]
+            await self("config_set", scope=scope, settings={"min.insync.replicas": "1"})
+        else:
+            await self(step.verb, step.broker)
+
+    async def watch_other_people(self):
+        """Check that the settings of `payments` stay, and that the run ends a stop which blocks that topic."""
+        blocked_s = 0
+        while True:
+            await trio.sleep(0.5)
+            assert self.kafka.settings["topic:payments"] == {"min.insync.replicas": "2"}
+            assert not self.kafka.settings.get("cluster")
+            dead = {broker for broker, node in self.kafka.nodes.items() if node.state == "dead"}
+            held = {
+                broker.id
+                for broker in self.cluster.brokers.states.values()
+                if broker.phase in (brokers.Phase.STOPPED, brokers.Phase.PAUSED) and broker.id in self.kafka.down()
+                if broker.patience_s is None and broker.failure is None
+            }
+            blocked_s = blocked_s + 0.5 if held and dead - held else 0
+            assert blocked_s <= BLOCKS_FOR_S, "it keeps its broker down beside a dead one"
+
+    async def check_successor(self):
+        """Kill the run's process. No command that it has begun may take effect beside the next run's stop."""
+        self.kill_process()
+        note(f"{trio.current_time():.1f} killed")
+        successor = self.another()
+        with suppress(ClusterError):
+            await successor.begin(machine=self.directory, kill="kill {broker} # rival")
+            await successor("kill", self.plan.steps[0].broker % 3 + 1)
+            await trio.sleep(150)
+            if not self.has_crashed and not self.has_broken_command:
+                assert self.kafka.most_down == 1 or not self.plan.shared
 
     async def check_journal(self):
         """Kill the run's process. The next run must name what it has left, and nothing else."""
@@ -256,6 +309,21 @@ def check(plan):
 @pytest.mark.parametrize("examples", [at_most(15), pytest.param(600, marks=pytest.mark.long)])
 def test_a_drill_keeps_its_invariants(examples):
     settings(max_examples=examples, deadline=None)(given(PLANS)(check))()
+
+
+def shared_plan(**fields):
+    usual = {"voters": (101,), "has_stop": True, "start_bounces": False, "start_s": 2, "linger_s": 0, "behaviours": []}
+    return Plan(shared=True, **usual | fields)
+
+
+@given(st.sampled_from(["kill", "pause", "restart"]))
+def test_a_late_command_of_a_killed_run_does_not_meet_the_next_runs_stop(verb):
+    check(shared_plan(behaviours=["late"], steps=[Step(verb, 1, None)], killed_after_s=1.5, has_successor=True))
+
+
+@given(st.sampled_from(["kill", "pause"]))
+def test_a_crash_during_a_stop_ends_it(verb):
+    check(shared_plan(steps=[Step(verb, 1, ("kill", 2, 12)), Step("wait", 1, None)]))
 
 
 @given(st.sampled_from([2, 40]))

@@ -2,19 +2,21 @@
 
 import json
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import trio
 
 from brokerdemo.errors import ClusterError
 from brokerdemo.external import journal
+from brokerdemo.external.pending_stops import PENDING_S
 from tests.brokerdemo.external.fake_kafka import SESSION_S
 
 
 async def test_the_next_run_names_what_a_killed_run_has_left_until_it_is_undone(
     drill, autojump_clock, tmp_path, capsys
 ):
-    await drill.begin(machine=tmp_path)
+    await drill.begin(shared=False, machine=tmp_path)
     for name in ("mine", "replaced"):
         await drill("topics_create", name=name, partitions=1, rf=3)
     await drill("config_set", scope="topic:payments", settings={"retention.ms": "2"})
@@ -51,6 +53,62 @@ async def test_the_next_run_names_what_a_killed_run_has_left_until_it_is_undone(
     await (run := drill.another()).begin(machine=tmp_path)
     assert await run.warnings() == []
     assert list(tmp_path.glob("*.json")) == [run.owner.journal.path]
+
+
+async def killed_during_its_stop(drill, machine, command):
+    """Kill a run whose command for broker 1 has not acted yet, and return the next run."""
+    await drill.begin(machine=machine, stop=command)
+    with trio.move_on_after(1):
+        await drill("restart", 1)
+    drill.kill_process()
+    await (run := drill.another()).begin(machine=machine)
+    return run
+
+
+async def test_the_next_run_waits_for_the_stop_that_a_killed_run_has_begun(drill, autojump_clock, tmp_path):
+    run = await killed_during_its_stop(drill, tmp_path, "sleep 100; stop {broker} &")
+    (warning,) = await run.warnings()
+    assert "broker 1 may still stop" in warning
+    assert warning.endswith("try: restart 1")
+    await run.fails("kill", 2)
+    await trio.sleep(10)
+    assert (drill.kafka.down(), drill.kafka.most_down) == ([1], 1)
+
+    await drill.kafka.start(1)
+    await trio.sleep(10)
+    with trio.fail_after(5):
+        await run("kill", 2)
+
+
+async def test_a_stop_without_an_effect_delays_the_next_run_once(drill, autojump_clock, tmp_path):
+    run = await killed_during_its_stop(drill, tmp_path, "nothing {broker}")
+    began_s = trio.current_time()
+    await run("restart", "all", rolling=True)
+    assert PENDING_S - 30 < drill.kafka.nodes[1].lost_s - began_s
+    assert trio.current_time() - began_s < PENDING_S + 30
+
+
+async def test_an_old_stop_delays_no_run(drill, autojump_clock, tmp_path):
+    await drill.begin(machine=tmp_path, kill="nothing {broker}")
+    with trio.move_on_after(1):
+        await drill("kill", 1)
+    drill.kill_process()
+    record = drill.owner.journal.read()
+    record["drill"]["stops"][0]["at"] = (datetime.now(UTC) - timedelta(seconds=PENDING_S)).isoformat()
+    drill.owner.journal.write(record, sync=False)
+    await (run := drill.another()).begin(machine=tmp_path)
+    with trio.fail_after(5):
+        await run("kill", 2)
+    assert await run.warnings() == []
+
+
+async def test_a_command_that_a_run_has_seen_fail_does_not_delay_the_next_one(drill, autojump_clock, tmp_path):
+    await drill.begin(machine=tmp_path, kill="false {broker}")
+    await drill.fails("kill", 1)
+    await drill.cluster.leave()
+    await (run := drill.another()).begin(machine=tmp_path)
+    with trio.fail_after(5):
+        await run("kill", 2)
 
 
 async def test_a_topic_is_written_down_before_it_is_created(drill, autojump_clock, tmp_path):

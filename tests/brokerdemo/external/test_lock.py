@@ -117,7 +117,7 @@ async def test_a_test_waits_for_a_drill_and_has_a_group_only_after_a_stop(
     with_groups, autojump_clock, nursery, tmp_path
 ):
     tests, other = with_groups, with_groups.another()
-    await tests.begin(machine=tmp_path / "a", locks_per_test=True, shared=True)
+    await tests.begin(machine=tmp_path / "a", locks_per_test=True)
     await other.begin(machine=tmp_path / "b")
     has_begun = in_background(nursery, tests, "drill_lock", held=True)
     await trio.sleep(30)
@@ -134,11 +134,11 @@ async def test_a_test_waits_for_a_drill_and_has_a_group_only_after_a_stop(
 
 
 async def test_a_test_on_a_dedicated_cluster_sees_no_group_of_ours(with_groups, autojump_clock, tmp_path, capsys):
-    await with_groups.begin(machine=tmp_path, locks_per_test=True)
+    await with_groups.begin(shared=False, machine=tmp_path, locks_per_test=True)
     await with_groups("drill_lock", held=True)
     await with_groups("restart", 2)
     assert with_groups.kafka.groups == {}
-    assert "only on this machine, because without --brokers-shared" in capsys.readouterr().err
+    assert "only on this machine, because with --brokers-dedicated" in capsys.readouterr().err
 
 
 async def test_a_run_in_the_background_does_not_wait_for_its_test(tmp_path):

@@ -172,7 +172,7 @@ async def test_a_broker_that_has_returned_by_itself_is_not_the_runs_to_start_aga
 
 
 async def test_a_broker_that_somebody_else_restarts_is_awaited(drill, autojump_clock):
-    await drill.begin()
+    await drill.begin(shared=False)
     await drill.kafka.restart(3)
     await drill.leaves_it_healthy()
     assert drill.ran == []
@@ -185,7 +185,7 @@ async def test_a_restart_starts_the_broker_that_it_names_whoever_has_stopped_it(
     drill, autojump_clock, how, stopped_s_ago, voters
 ):
     drill.kafka.voters = voters
-    await drill.begin()
+    await drill.begin(shared=False)
     await drill.kafka.execute(f"{how} 3")
     await trio.sleep(stopped_s_ago)
     await drill("restart", 3)
@@ -195,7 +195,7 @@ async def test_a_restart_starts_the_broker_that_it_names_whoever_has_stopped_it(
 
 async def test_a_restart_waits_for_a_broker_that_somebody_else_is_starting(drill, autojump_clock):
     drill.kafka.start_s = 45
-    await drill.begin()
+    await drill.begin(shared=False)
     await drill.kafka.bounce(3)
     await drill("restart", 3)
     assert (drill.ran, drill.kafka.down()) == ([], [])
@@ -232,7 +232,7 @@ async def test_a_restarted_broker_that_stops_again_is_named_and_not_started(dril
 async def test_on_a_shared_cluster_another_broker_is_started_only_if_the_command_has_missed(
     drill, autojump_clock, command, down
 ):
-    await drill.begin(kill=command, shared=True)
+    await drill.begin(kill=command)
     await drill.fails("kill", 2)
     problems = await drill.cluster.leave()
     assert drill.kafka.down() == down
@@ -334,7 +334,7 @@ async def test_no_broker_is_stopped_while_the_quorum_has_no_leader(drill, autoju
 @pytest.mark.parametrize("is_denied_at_first", [True, False])
 async def test_any_broker_may_be_a_controller_if_the_quorum_is_hidden(drill, autojump_clock, is_denied_at_first):
     drill.kafka.voters, drill.kafka.denied = (101,), {"quorum", "settings"} if is_denied_at_first else set()
-    await drill.begin()
+    await drill.begin(shared=False)
     drill.kafka.denied.add("quorum")
     await drill("kill", 1)
     assert "any broker may be a controller" in (await drill.fails("restart", 2)).why
@@ -351,7 +351,7 @@ async def test_one_of_two_brokers_is_not_stopped_if_the_quorum_is_hidden(drill, 
 
 @pytest.mark.parametrize("harm", ["offline", "reject writes", "may block"])
 async def test_a_shared_cluster_refuses_foreseen_harm_before_the_first_stop(drill, autojump_clock, harm):
-    await drill.begin(shared=True)
+    await drill.begin()
     await drill("topics_create", name="mine", partitions=3, rf=1)
     drill.kafka.add_topic("audit", [3] if harm == "offline" else [2, 3], min_insync_replicas="2")
     if harm == "may block":
@@ -363,6 +363,6 @@ async def test_a_shared_cluster_refuses_foreseen_harm_before_the_first_stop(dril
 
 
 async def test_min_isr_is_read_again_before_each_stop_of_a_rolling_restart(drill, autojump_clock):
-    await drill.begin(shared=True)
+    await drill.begin()
     drill.kafka._later(3, lambda: drill.kafka.settings["topic:payments"].update({"min.insync.replicas": "3"}))
     assert "stopping broker 2 leaves other topics below" in (await drill.fails("restart", "all", rolling=True)).what

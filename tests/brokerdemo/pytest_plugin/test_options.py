@@ -197,15 +197,25 @@ runner.run = lambda _, options: stop("the scenario", options.external)
 
 
 @pytest.mark.processes
-def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios(project: Path) -> None:
+@pytest.mark.parametrize(
+    ("in_ini", "on_command_line", "is_shared"),
+    [
+        ("", [], True),
+        ("--brokers-shared", ["--brokers-dedicated"], False),
+        ("--brokers-dedicated", ["--brokers-shared"], True),
+    ],
+)
+def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios(
+    project: Path, in_ini: str, on_command_line: list[str], is_shared: bool
+) -> None:
     """The project's conftest.py replaces the code that would connect to the cluster."""
-    (project / "pyproject.toml").write_text("")
+    (project / "pyproject.toml").write_text(f"[tool.pytest.ini_options]\naddopts = {in_ini!r}\n")
     (project / "conftest.py").write_text(EXTERNAL_CONFTEST)
     (project / "client.properties").write_text("security.protocol=PLAINTEXT")
     (project / "scenarios").mkdir()
     (project / "scenarios" / "too_slow.py").write_text(SCENARIOS)
     (project / "test_shop.py").write_text("def test_shop(brokers): pass")
-    words, expected = ["--brokers-client-config=client.properties", "--brokers-shared"], []
+    words, expected = ["--brokers-client-config=client.properties", *on_command_line], []
     for prefix, user, address in (
         ("brokers", "the fixture", "127.0.0.1:1"),
         ("scenario", "the scenario", "127.0.0.1:2"),
@@ -213,7 +223,7 @@ def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios
         commands = {verb: f"{prefix}-{verb} {{broker}}" for verb in ("kill", "restart", "pause", "resume", "stop")}
         words += [f"--{prefix}-{name}={value}" for name, value in {"bootstrap": address, **commands}.items()]
         *released, stop = commands.values()
-        expected.append(f"{user} got {(address, *released, 'client.properties', stop, True)}")
+        expected.append(f"{user} got {(address, *released, 'client.properties', stop, is_shared)}")
     _, out = run(project, *PLAIN, *words)
     assert [line for line in expected if line not in out] == [], out
 

@@ -1,4 +1,4 @@
-"""On an external cluster, the fixture says what it deletes, and with `isolate=False` spares other people's changes."""
+"""On an external cluster, the fixture says what it deletes, and spares other people's changes unless it is told."""
 
 import pytest
 import trio
@@ -43,7 +43,7 @@ def test_a_new_broker(brokers):
 def test_only_a_dedicated_cluster_loses_the_changes_of_other_clients(brokers, project):
     (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")
     (project / "test_shop.py").write_text(TESTS)
-    code, out = run(project, *PLAIN, "-rs", f"--brokers-bootstrap={brokers.bootstrap}")
+    code, out = run(project, *PLAIN, "-rs", "--brokers-dedicated", f"--brokers-bootstrap={brokers.bootstrap}")
     assert (code, "2 passed, 2 skipped" in out) == (0, True), out
     assert {topic["name"] for topic in brokers.view().status["topics"]} == {"payments", "refunds"}
     assert [line.partition(": ")[2] for line in out.splitlines() if line.startswith("external cluster: ")] == [
@@ -57,3 +57,45 @@ def test_only_a_dedicated_cluster_loses_the_changes_of_other_clients(brokers, pr
     assert "session_timeout='1s', sasl=... cannot be applied" in out
     assert "this test needs racks='a,b'" in out
     assert trio.run(brokers.aio.config.get, "topic:payments") == {"retention.ms": "9000000"}
+
+
+BY_DEFAULT = (
+    TESTS.partition("def test_shared")[0]
+    + """
+@pytest.fixture(scope="session")
+def ledger(session_brokers):
+    return session_brokers.topic("ledger", exact=True)
+
+
+def retention(brokers, topic):
+    admin, resource = AdminClient({"bootstrap.servers": brokers.bootstrap}), ConfigResource("topic", topic)
+    return admin.describe_configs([resource])[resource].result(20)["retention.ms"].value
+
+
+@pytest.mark.brokers(settings={"log.retention.ms": "1234567"})
+def test_first(session_brokers, request):
+    request.getfixturevalue("ledger")
+    assert [retention(session_brokers, topic) == "1234567" for topic in ("demo", "ledger", "payments")] == [1, 1, 0]
+    session_brokers.topic("mine", exact=True)
+    act_as_a_colleague(session_brokers, "refunds", "retention.bytes")
+
+
+def test_second(session_brokers, ledger):
+    assert retention(session_brokers, ledger) != "1234567"
+
+
+def test_a_colleagues_topic(session_brokers):
+    session_brokers.configure("topic:payments", {"retention.ms": "1"})
+"""
+)
+
+
+@pytest.mark.brokers(n=3, session_timeout="8s", topics={"payments": (1, 3)}, settings={"message.max.bytes": "50000"})
+def test_by_default_only_the_tests_own_changes_are_made_and_undone(brokers, project):
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(BY_DEFAULT)
+    code, out = run(project, *PLAIN, f"--brokers-bootstrap={brokers.bootstrap}")
+    assert (code, "2 passed, 1 skipped" in out) == (0, True), out
+    assert "retention.ms of topic:payments would reach other people" in out
+    assert {topic["name"] for topic in brokers.view().status["topics"]} == {"payments", "refunds"}
+    assert trio.run(brokers.aio.config.get, "topic:payments") == {"retention.bytes": "9000000"}

@@ -263,7 +263,7 @@ await cluster.configure('topic:t', {'retention.ms': '999999', 'segment': '1h'})
 assert False, 'as planned'"""
     declared = SMALL + ", load='30/s', settings={'num.partitions': '5', 'log.level': 'error'}"
     try:
-        assert call(*shared, str(write(home, "guest", body, declared)))[1].endswith("as planned\n")
+        assert call(*shared, str(write(home, "guest", body, declared)), "--dedicated")[1].endswith("as planned\n")
         settings = [client.call("config_get", scope=scope)["config"] for scope in ("cluster", "topic:t")]
         assert settings == [{"num.partitions": "4"}, {}]
         prober = client.call("status")["prober"]
@@ -271,6 +271,28 @@ assert False, 'as planned'"""
     finally:
         client.call("load", rate_per_s=0)
         client.call("config_set", scope="cluster", settings={"num.partitions": None})
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("body", "settings"),
+    [
+        ("await cluster.restart('all', clean=True)", {}),
+        ("await cluster.kill(1, lose_disk=True)", {}),
+        ("await cluster.remove_broker(1, drain=False)", {}),
+        ("await cluster.delete_topic('t')", {}),
+        ("await cluster.configure('topic:t', {'retention': '1s'})", {}),
+        ("pass", {"log.retention.ms": "1"}),
+    ],
+)
+def test_a_running_cluster_keeps_its_records(
+    body: str, settings: dict[str, str], home: Path, call: Call, shared: Shared
+) -> None:
+    client = ControlClient.find(SHARED)
+    client.call("load", rate_per_s=10, topic="t")
+    client.call("load", rate_per_s=0)
+    code, out, _ = call(*shared, str(write(home, "guest", body, f"{SMALL}, settings={settings}")))
+    assert (code, "could destroy the records that the cluster had before the scenario, in t" in out) == (11, True), out
 
 
 @pytest.mark.processes
