@@ -84,7 +84,7 @@ async def test_a_stop_without_an_effect_delays_the_next_run_once(drill, autojump
     run = await killed_during_its_stop(drill, tmp_path, "nothing {broker}")
     began_s = trio.current_time()
     await run("restart", "all", rolling=True)
-    assert PENDING_S - 30 < drill.kafka.nodes[1].lost_s - began_s
+    assert drill.kafka.nodes[1].lost_s - began_s > PENDING_S - 30
     assert trio.current_time() - began_s < PENDING_S + 30
 
 
