@@ -21,8 +21,8 @@ from typing import TypeVar
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.znode_value import VALUE_VERSION
-from brokerdemo.znodes import ClusterId, Config, MasterEpoch, ZnodeValueError
+from brokerdemo.znode_value import VALUE_VERSION, ZnodeValueError
+from brokerdemo.znodes import ClusterId, Config, MasterEpoch
 from coordination.durable_file import replace_file
 from coordination.storage.errors import StorageError, check_version
 

@@ -42,9 +42,7 @@ from brokerdemo.listeners import (
     is_loopback,
     parse_endpoints,
 )
-from brokerdemo.znode_value import VALUE_VERSION as VALUE_VERSION
-from brokerdemo.znode_value import Reader, cached_by_value, to_json
-from brokerdemo.znode_value import ZnodeValueError as ZnodeValueError
+from brokerdemo.znode_value import Reader, ZnodeValueError, cached_by_value, to_json
 
 MASTER = "/master"
 MASTER_EPOCH = "/master_epoch"

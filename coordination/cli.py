@@ -78,9 +78,9 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _serve(options: argparse.Namespace) -> int:
-    from coordination.properties import lines_of, parse_properties
+    from coordination.properties import ConfigError, lines_of, parse_properties
     from coordination.server.ensemble_config import version_of
-    from coordination.server.server_config import ConfigError, build
+    from coordination.server.server_config import build
 
     given: dict[str, Any] = vars(options)
     places: dict[str, str] = {}

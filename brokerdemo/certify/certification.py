@@ -12,13 +12,10 @@ from brokerdemo.certify.check import has_seen_outputs, save
 from brokerdemo.certify.control import Controls, opened
 from brokerdemo.certify.counting_judge import CountingJudge
 from brokerdemo.certify.decision import decide, leave_undecided
-from brokerdemo.certify.deployment import OUTPUT as OUTPUT
 from brokerdemo.certify.deployment import Deployment, deployed
-from brokerdemo.certify.faults import TITLES as TITLES
 from brokerdemo.certify.judge import Judge
-from brokerdemo.certify.options import CertifyOptions as CertifyOptions
-from brokerdemo.certify.outcome import CHECK
-from brokerdemo.certify.outcome import Outcome as Outcome
+from brokerdemo.certify.options import CertifyOptions
+from brokerdemo.certify.outcome import CHECK, Outcome
 from brokerdemo.certify.report import DRILL_FILE, LOST_FILE
 from brokerdemo.certify.request_judge import RequestJudge
 from brokerdemo.certify.run import Run
@@ -29,7 +26,6 @@ from brokerdemo.external import drill_report, notices
 from brokerdemo.external.requirements import START_OPTIONS
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.waiting import run_in_real_time
-from brokerdemo.harness.programs.program import Program as Program
 from brokerdemo.harness.programs.run_variables import RunVariables
 from brokerdemo.judge.matching import UnknownFieldError
 from coordination.exception_groups import first_leaf

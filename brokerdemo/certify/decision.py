@@ -18,10 +18,10 @@ from brokerdemo.certify.identifiers import Identifiers
 from brokerdemo.certify.ledger import Ledger
 from brokerdemo.certify.outcome import Missing, Outcome
 from brokerdemo.certify.stages import Control, Observed, Plan, Stage
-from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Records
+from brokerdemo.judge.suggestion import Advice
 from brokerdemo.plurals import plural
 
 SPEEDS = (10, inf, 1)

@@ -10,7 +10,8 @@ from brokerdemo.certify.faults import FAULTS, OUTAGES, Used
 from brokerdemo.certify.outcome import Outcome
 from brokerdemo.client import real_time as time
 from brokerdemo.errors import ClusterError
-from brokerdemo.judge.advice import Event, advise, portability_warnings
+from brokerdemo.judge.advice import advise, portability_warnings
+from brokerdemo.judge.advice_on_waits import Event
 from brokerdemo.judge.known_bugs import stalled_transaction
 from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, advise_on_full_buffer, advise_on_outage
 from brokerdemo.kafka.api.produce import ACKS_ALL

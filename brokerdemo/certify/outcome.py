@@ -7,10 +7,10 @@ from typing import Any, Literal, NamedTuple
 
 from brokerdemo.certify.identifiers import name_records
 from brokerdemo.certify.ledger import Count
-from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.findings import RECORDS_SHOWN, Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.outages import OutageWarning, headline
+from brokerdemo.judge.suggestion import Advice
 from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.observe.junit import Case
 from brokerdemo.plurals import plural

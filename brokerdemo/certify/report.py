@@ -14,7 +14,7 @@ from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import CHECK, Outcome, on_failures, on_outages, verdict_on
 from brokerdemo.external.drill_report import THROTTLED, DrillReport
 from brokerdemo.external.requirements import REQUEST_LOGS
-from brokerdemo.judge.advice import Advice
+from brokerdemo.judge.suggestion import Advice
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.plurals import plural
 from brokerdemo.redaction import shown_command

@@ -14,7 +14,7 @@ from brokerdemo.client import real_time as time
 from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.programs.program import BOOTSTRAP
-from brokerdemo.judge.advice import Event
+from brokerdemo.judge.advice_on_waits import Event
 
 WARM_UP_S_MIN, WARM_UP_S_MAX = 1.0, 15.0
 """Bounds of the warm-up, which lasts until a producer has written three times and a consumer has committed once."""

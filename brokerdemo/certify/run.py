@@ -28,7 +28,6 @@ from brokerdemo.certify.placement import kept_off, separate_output_leader
 from brokerdemo.certify.second_instance import scale_out_and_in
 from brokerdemo.certify.targets import reason_to_skip, topics_that_must_flow
 from brokerdemo.client import real_time as time
-from brokerdemo.external.supervisor import until_aborted
 from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
 from brokerdemo.kafka.errors import KafkaError
 
@@ -48,8 +47,7 @@ class Run:
 
     async def run(self, notify: Callable[[Outcome], None]) -> None:
         """Report the outcome of each fault and then of `--check`. A program that fails to start ends the series."""
-        is_external = self._options.cluster.external is not None
-        async with until_aborted(self._cluster._client) if is_external else nullcontext():
+        async with self._cluster._until_aborted():
             await self._try_all(notify)
 
     async def _try_all(self, notify: Callable[[Outcome], None]) -> None:

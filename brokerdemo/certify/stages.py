@@ -8,10 +8,10 @@ from brokerdemo.certify.identifiers import Identifiers
 from brokerdemo.certify.ledger import Ledger
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import Outcome
-from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Records
+from brokerdemo.judge.suggestion import Advice
 
 
 @dataclass(slots=True)

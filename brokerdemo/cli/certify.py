@@ -123,8 +123,9 @@ def certify(
     Otherwise it tries all faults, with quick failovers.
     """
     from brokerdemo.certify import certification
+    from brokerdemo.certify.faults import TITLES
     from brokerdemo.certify.identifiers import IdPlaces
-    from brokerdemo.certify.options import short_form
+    from brokerdemo.certify.options import CertifyOptions, short_form
     from brokerdemo.certify.report import Report
     from brokerdemo.harness.clients.watch import expectations, parse_expect
     from brokerdemo.harness.control.cluster_spec import ClusterSpec
@@ -141,7 +142,7 @@ def certify(
     headers = tuple(map(_header, header or ()))
     feeds = [replace(program_options.feed(path, key_delimiter), headers=headers) for path in paths]
     stop_within_ms = opt.duration_ms(stop_within, "--stop-within")
-    options = certification.CertifyOptions(
+    options = CertifyOptions(
         command=command,
         brokers=opt.whole(brokers, "--brokers", 3),
         topics=tuple(TopicSpec.parse(text) for text in topic or ()),
@@ -174,7 +175,7 @@ def certify(
         raise opt.usage("--feed needs a topic to write to", opt.with_arguments("--topic", "orders"))
     else:
         expected = expectations([parse_expect(text) for text in expect or ()], id_field, group)
-        options = replace(options, faults=options.faults or tuple(certification.TITLES), expect=tuple(expected))
+        options = replace(options, faults=options.faults or tuple(TITLES), expect=tuple(expected))
     directory = state_dir.home() / "runs" / f"certify-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
     report = Report(options, directory, screen.look().paint)
     _run_and_print(report, junit, screen.say if as_json else screen.out)

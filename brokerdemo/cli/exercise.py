@@ -20,6 +20,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.exercise import texts
+from brokerdemo.exercise.markdown import wrapped
 from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, ProgressFile, class_report
 from brokerdemo.exercise.texts import Exercise
 from brokerdemo.observe import sequence_diagram
@@ -398,5 +399,5 @@ def _seed(text: str) -> int:
 def _show(text: str, *, mark: str = "") -> None:
     """Print a blank line and then `text`, wrapped to the terminal width. `mark` is an 8-column prefix."""
     indent = " " * 8 if mark else ""
-    lines = texts.wrapped(text, min(screen.look().width, WIDTH_MAX) - len(indent))
+    lines = wrapped(text, min(screen.look().width, WIDTH_MAX) - len(indent))
     screen.document("\n" + mark + screen.typeable(f"\n{indent}".join(lines)))

@@ -49,10 +49,8 @@ def reset(
     if bootstrap and not heal_only and not os.environ.get("BROKERDEMO_CLUSTER"):
         _check_is_cluster_of_tests(place, bootstrap)
     started = state_dir.read_cluster_json(place)
-    if not heal_only and "topics" not in started:
+    if not heal_only:
         opt.refuse_external("reset")
-        what = f"version {started.get('version')} started this cluster and did not record its initial topics"
-        raise ClusterError(Code.CONFLICT, what, "", "brokerdemo down --keep-data, then brokerdemo up as before")
     if not heal_only and started["keeps_data"] and not yes:
         raise ClusterError(
             Code.CONFLICT,

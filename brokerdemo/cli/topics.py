@@ -15,10 +15,8 @@ from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
     from brokerdemo.client.admin import AdminClient
-    from brokerdemo.cluster.replies import (
-        DescribedTopic,
-        PartitionStatus,
-    )
+    from brokerdemo.cluster.replies import DescribedTopic
+    from brokerdemo.observe.event_types import PartitionStatus
 
 
 INT16_MAX = (1 << 15) - 1

@@ -21,6 +21,7 @@ from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import PartitionStatus
 from brokerdemo.observe.model.entities import Leadership, Partition
 from brokerdemo.topic_partition import PartitionKey, TopicPartition
+from brokerdemo.znode_value import ZnodeValueError
 
 NO_STATE = znodes.PartitionState(znodes.NO_LEADER, 0, (), 0)
 
@@ -105,7 +106,7 @@ async def read(
     """
     state = ClusterState(read_ns=time.monotonic_ns())
 
-    def reject(error: znodes.ZnodeValueError) -> None:
+    def reject(error: ZnodeValueError) -> None:
         state.problems.append(str(error))
         state.unreadable.add(error.znode)
 
@@ -117,9 +118,9 @@ async def read(
             state.controller = Leadership(elected.broker, elected.controller_epoch)
         except coordination.NoNodeError:
             pass
-        except znodes.ZnodeValueError as error:
+        except ZnodeValueError as error:
             reject(error)
-            with suppress(coordination.NoNodeError, znodes.ZnodeValueError):
+            with suppress(coordination.NoNodeError, ZnodeValueError):
                 state.controller = await _owner_of_master(zk)
                 state.is_master_foreign = state.controller is None
 

@@ -23,6 +23,7 @@ from brokerdemo.observe.event_types import ControllerElected, ControllerEvent, L
 from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.model.entities import Broker
 from brokerdemo.observe.model.updates.znodes import compare
+from brokerdemo.znode_value import ZnodeValueError
 from coordination import connect_string
 from coordination.exception_groups import first_leaf
 
@@ -398,5 +399,5 @@ def _decoded(decode: Callable[[bytes], _T], znode: tuple[bytes, coordination.Sta
     value, _stat = znode
     try:
         return decode(value)
-    except znodes.ZnodeValueError:
+    except ZnodeValueError:
         return None

@@ -6,8 +6,7 @@ Commands should import this module under `TYPE_CHECKING`, to keep their start-up
 from typing import Any, Literal, NotRequired, TypedDict
 
 from brokerdemo.observe.broker_stops import BrokerStop
-from brokerdemo.observe.event_types import Ack, Controller, Event, FaultDetails, GivenUp
-from brokerdemo.observe.event_types import PartitionStatus as PartitionStatus
+from brokerdemo.observe.event_types import Ack, Controller, Event, FaultDetails, GivenUp, PartitionStatus
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model.entities import BrokerState
 from brokerdemo.observe.samples import DemoClient, Sample

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from brokerdemo import znodes
 from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.znode_value import ZnodeValueError
 from brokerdemo.znodes import (
     BalancedBrokers,
     DeletedTopics,
@@ -25,7 +26,6 @@ from brokerdemo.znodes import (
     ReassignRequest,
     Topic,
     Worker,
-    ZnodeValueError,
 )
 
 if TYPE_CHECKING:

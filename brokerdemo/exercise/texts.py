@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.exercise.markdown import Block, blocks, inline_html, to_html
-from brokerdemo.exercise.markdown import wrapped as wrapped
 from coordination.text_files import TextFileError, read_text
 
 LETTERS = string.ascii_lowercase

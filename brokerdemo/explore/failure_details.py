@@ -11,12 +11,13 @@ from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.timed_commit import is_aimed_at_commit, records_fetched_before_commit
-from brokerdemo.judge.advice import Advice, advise_on_symptoms
+from brokerdemo.judge.advice import advise_on_symptoms
 from brokerdemo.judge.content import FieldChange, changed_fields
 from brokerdemo.judge.findings import records_were
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, advise_on_outage
 from brokerdemo.judge.reference import Difference
+from brokerdemo.judge.suggestion import Advice
 from brokerdemo.judge.unsent_records import Downtime
 from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe.visible_text import visible_line

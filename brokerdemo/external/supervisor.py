@@ -35,8 +35,7 @@ from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.drill_report import DrillReport
 from brokerdemo.external.external_cluster import ExternalCluster, Owner
 from brokerdemo.external.handlers import HANDLERS
-from brokerdemo.external.journal import Evidence, JournalFile, Record
-from brokerdemo.external.journal import NotRestored as NotRestored
+from brokerdemo.external.journal import Evidence, JournalFile, NotRestored, Record
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.events import JSON
 

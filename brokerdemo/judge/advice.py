@@ -14,13 +14,11 @@ from brokerdemo.judge.advice_on_commits import (
     on_repeated_input,
     on_skipped_input,
 )
-from brokerdemo.judge.advice_on_waits import Event as Event
-from brokerdemo.judge.advice_on_waits import on_wait
+from brokerdemo.judge.advice_on_waits import Event, on_wait
 from brokerdemo.judge.advice_on_writes import on_abandoned_batches, on_lost_batches
 from brokerdemo.judge.findings import Findings, records_were
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.suggestion import Advice as Advice
-from brokerdemo.judge.suggestion import for_their_libraries
+from brokerdemo.judge.suggestion import Advice, for_their_libraries
 from brokerdemo.judge.unsent_records import Downtime, explain_expiry
 
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000

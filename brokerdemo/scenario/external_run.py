@@ -18,7 +18,8 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import dry_run, journal, requirements
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.external.drill_report import DrillReport
-from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, new_journal
+from brokerdemo.external.journal import NotRestored
+from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, new_journal
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.report import Result, Run

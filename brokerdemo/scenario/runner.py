@@ -18,7 +18,7 @@ import random
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -32,7 +32,6 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code, is_interruption
 from brokerdemo.external import drill_report, notices
 from brokerdemo.external.commands import ExternalOptions
-from brokerdemo.external.supervisor import until_aborted
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
@@ -183,7 +182,7 @@ async def _run_story(result: Result, run: Run, cluster: ScenarioCluster) -> None
     timeout_ms = scenario.timeout_ms + cluster._patience_ms * len(cluster.brokers)  # allow for a rolling restart
     aborted: Trouble | None = None
     try:
-        async with until_aborted(cluster._client) if cluster.external else nullcontext():
+        async with cluster._until_aborted():
             with mistakes.noting_idle_calls(run.idle_calls):
                 run.trouble = await _call(scenario, cluster, timeout_ms)
     except ClusterError as error:

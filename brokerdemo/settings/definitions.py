@@ -28,7 +28,6 @@ from brokerdemo.settings.model import (
     GROUP,
     TOPIC,
     ConfigDef,
-    Rejected,
     Setting,
     Settings,
     Validator,
@@ -43,6 +42,7 @@ from brokerdemo.settings.model import (
     short_text,
     version,
 )
+from brokerdemo.settings.rejected import Rejected
 from brokerdemo.settings.startup import SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, StartSettings
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.znodes import PARTITIONS_MAX

@@ -22,7 +22,8 @@ from brokerdemo.settings.definitions import (
     GROUP_REBALANCE_PROTOCOLS,
     SETTINGS,
 )
-from brokerdemo.settings.model import CLUSTER, GROUP, Rejected, Setting, Settings, Values
+from brokerdemo.settings.model import CLUSTER, GROUP, Setting, Settings, Values
+from brokerdemo.settings.rejected import Rejected
 
 # Kafka's default session timeout. When a coordinator hangs, the Java client and franz-go wait 30 s for its response
 # before they look for the next one.

@@ -4,7 +4,8 @@ Only new values are checked. As in an upgrade of Kafka, a topic keeps the settin
 """
 
 from brokerdemo.settings.definitions import LEGACY_CONFIGS, SEGMENT_BYTES
-from brokerdemo.settings.model import Rejected, Settings, Values, as_text
+from brokerdemo.settings.model import Settings, Values, as_text
+from brokerdemo.settings.rejected import Rejected
 
 SEGMENT_BYTES_MIN = 1 << 20
 REMOVED = ("message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms")

@@ -21,8 +21,7 @@ from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
 from brokerdemo.redaction import is_plain, shown_value
 from brokerdemo.settings.names import dotted
-from brokerdemo.settings.rejected import EXPLAINED_MAX, shortened
-from brokerdemo.settings.rejected import Rejected as Rejected
+from brokerdemo.settings.rejected import EXPLAINED_MAX, Rejected, shortened
 from brokerdemo.settings.unsupported import EQUIVALENT_SETTINGS, classify, exact_names
 
 T = TypeVar("T")

@@ -27,12 +27,12 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from coordination.exception_groups import first_leaf
 from coordination.processors.stats import Histogram
-from coordination.properties import is_loopback
+from coordination.properties import ConfigError, is_loopback
 from coordination.secret import Secret
 from coordination.server import four_letter_words, server_metrics
-from coordination.server.admin_config import IDLE_TIMEOUT_MS
+from coordination.server.admin_config import IDLE_TIMEOUT_MS, AdminSettings
 from coordination.server.four_letter_words import ACTIONS, PRIMARY_NAMES, QUERIES, SNAPSHOT
-from coordination.server.server_config import AdminSettings, Config, ConfigError
+from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import ServerStats
 from coordination.text_files import TextFileError, read_bytes, without_bom

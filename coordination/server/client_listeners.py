@@ -17,9 +17,9 @@ from coordination.faults.sockets import accept
 from coordination.ports import check_free
 from coordination.processors.connection import NEW, Connection
 from coordination.processors.pipeline import Pipeline
-from coordination.properties import ALL_ADDRESSES, is_loopback
+from coordination.properties import ALL_ADDRESSES, ConfigError, is_loopback
 from coordination.server.client_sockets import Client, Listener, Poller, Traffic
-from coordination.server.server_config import ClientPortSettings, Config, ConfigError
+from coordination.server.server_config import ClientPortSettings, Config
 from coordination.server.server_log import ServerLog
 from coordination.server.tls_socket import HANDSHAKE, ReloadedContext, TlsSocket, failure_reason
 from coordination.zab.membership import Address

@@ -20,7 +20,7 @@ import trio
 from coordination.exception_groups import first_leaf
 from coordination.processors.audit import AUDIT, INVOKED, SERVER_START, SERVER_STOP, SUCCESS
 from coordination.processors.pipeline import Pipeline
-from coordination.properties import ALL_ADDRESSES, ALL_ADDRESSES_IPV6, is_loopback
+from coordination.properties import ALL_ADDRESSES, ALL_ADDRESSES_IPV6, ConfigError, is_loopback
 from coordination.server.admin_config import user_name
 from coordination.server.client_listeners import (
     PortTakenError,
@@ -35,7 +35,7 @@ from coordination.server.ensemble_member import EnsembleMember
 from coordination.server.four_letter_words import FourLetterWords
 from coordination.server.group_commit import LogWriter
 from coordination.server.member_ports import listen_host, open_member_listeners
-from coordination.server.server_config import KEYS_NAMED_MAX, Config, ConfigError
+from coordination.server.server_config import KEYS_NAMED_MAX, Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_loop import ServerLoop, Standalone
 from coordination.server.server_stats import ServerStats, StorageStats

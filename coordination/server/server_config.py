@@ -27,11 +27,9 @@ from coordination.properties import (
     JAVA_INT_MAX,
     ConfigError,
     ConfigReader,
-    parse_properties,
 )
 from coordination.server import ignored_config_keys
 from coordination.server.admin_config import (
-    PROMETHEUS,
     AdminSettings,
     AuditSettings,
     LogSettings,
@@ -54,9 +52,6 @@ from coordination.storage.txn_snap_log import MIN_RETAIN_COUNT
 from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.wire.server_connection import WORDS
 from coordination.zab.membership import Address, Configuration
-
-__all__ = ["ALL_WORDS", "PROMETHEUS", "AdminSettings", "AuditSettings", "Config", "ConfigError", "LogSettings"]
-__all__ += ["MetricsSettings", "build", "parse_properties"]
 
 ALL_WORDS = frozenset(word.decode() for word in WORDS)
 LOOPBACK = "127.0.0.1"

@@ -25,7 +25,8 @@ from typing import Any, NamedTuple, TextIO
 
 from coordination.processors.audit import AUDIT
 from coordination.processors.session_tracker import java_hex
-from coordination.server.server_config import AuditSettings, ConfigError, LogSettings
+from coordination.properties import ConfigError
+from coordination.server.admin_config import AuditSettings, LogSettings
 
 LEVELS = ("debug", "info", "warning", "error", "off")
 _EVENTS = {

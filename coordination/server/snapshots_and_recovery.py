@@ -17,8 +17,9 @@ import trio
 
 from coordination.errors import RemoteProtocolError
 from coordination.processors.pipeline import Pipeline
+from coordination.properties import ConfigError
 from coordination.server.group_commit import LogWriter
-from coordination.server.server_config import Config, ConfigError
+from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import StorageStats
 from coordination.storage import SnapshotWriter, StorageError, TxnSnapLog

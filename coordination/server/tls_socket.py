@@ -17,8 +17,8 @@ from pathlib import Path
 
 from coordination import tls
 from coordination.auth import acl
+from coordination.properties import ConfigError
 from coordination.server.ensemble_config import MemberTlsSettings, tls_error_of_members
-from coordination.server.server_config import ConfigError
 from coordination.server.server_log import ServerLog
 from coordination.tls_connection import TlsConnection
 from coordination.zab.quorum_peer import QuorumPeer

@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo import znodes
+from brokerdemo.znode_value import ZnodeValueError
 from brokerdemo.znodes import (
     Config,
     DeletedTopics,
@@ -17,7 +18,6 @@ from brokerdemo.znodes import (
     Topic,
     TopicRequest,
     Worker,
-    ZnodeValueError,
 )
 
 TABLE = [

@@ -15,7 +15,8 @@ import yaml
 
 from brokerdemo.cli import app as cli
 from brokerdemo.listeners import parse_endpoints
-from coordination.server.server_config import build, parse_properties
+from coordination.properties import parse_properties
+from coordination.server.server_config import build
 
 ROOT = Path(__file__).resolve().parents[2]
 TEXT = (ROOT / "docker-compose.yml").read_text()

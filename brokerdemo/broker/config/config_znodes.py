@@ -10,7 +10,8 @@ Kafka counterpart: AdminZkClient.
 from collections.abc import Callable, Mapping
 
 import coordination
-from brokerdemo.znodes import Config, ZnodeValueError
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import Config
 
 TRIES = 10
 

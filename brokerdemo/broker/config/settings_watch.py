@@ -22,8 +22,10 @@ from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.settings.definitions import SETTINGS, check_listeners
 from brokerdemo.settings.group_timing import check_heartbeat_interval
-from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Settings, Value, Values
-from brokerdemo.znodes import Config, ZnodeValueError
+from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Settings, Value, Values
+from brokerdemo.settings.rejected import Rejected
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import Config
 
 # Series 0.2 defined all these names here, so they stay importable from this module.
 

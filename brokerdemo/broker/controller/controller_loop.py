@@ -33,7 +33,8 @@ from brokerdemo.broker.metadata.controller_context import ControllerContext, tra
 from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
 from brokerdemo.controller.model import Multi, Plan, Set
 from brokerdemo.settings.definitions import controller_settings
-from brokerdemo.znodes import PartitionState, Worker, ZnodeValueError
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import PartitionState, Worker
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import ControllerElected

@@ -15,7 +15,8 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.election.controller_epoch import ControllerEpoch, ControllerEpochs
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
-from brokerdemo.znodes import Master, MasterEpoch, Worker, ZnodeValueError
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import Master, MasterEpoch, Worker
 
 
 class ControllerElection:

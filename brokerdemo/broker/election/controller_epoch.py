@@ -12,7 +12,8 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import ControllerContext
-from brokerdemo.znodes import Master, MasterEpoch, ZnodeValueError
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import Master, MasterEpoch
 
 UNREADABLE = -1
 

@@ -32,7 +32,8 @@ import coordination
 from brokerdemo import migrations, znodes
 from brokerdemo.storage import power_cuts
 from brokerdemo.storage.log_directory import HIGH_WATERMARKS, read_offsets, write_offsets
-from brokerdemo.znodes import THIS_REGISTRATION, ZnodeValueError
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import THIS_REGISTRATION
 from coordination.durable_file import replace_file
 
 LAST_RUN_FILE = "last-run.json"

@@ -30,6 +30,7 @@ from brokerdemo.controller.model import (
     Set,
     TopicView,
 )
+from brokerdemo.znode_value import ZnodeValueError
 from brokerdemo.znodes import (
     BalancedBrokers,
     DeletedTopics,
@@ -38,7 +39,6 @@ from brokerdemo.znodes import (
     ReassignRequest,
     Topic,
     Worker,
-    ZnodeValueError,
 )
 
 T = TypeVar("T")

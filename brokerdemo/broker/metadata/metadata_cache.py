@@ -21,15 +21,8 @@ from brokerdemo.controller.model import Draining
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.listeners import Address
 from brokerdemo.topic_partition import PartitionKey
-from brokerdemo.znodes import (
-    NO_LEADER,
-    THIS_REGISTRATION,
-    PartitionState,
-    ReplicaAssignment,
-    Topic,
-    Worker,
-    ZnodeValueError,
-)
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import NO_LEADER, THIS_REGISTRATION, PartitionState, ReplicaAssignment, Topic, Worker
 
 T = TypeVar("T")
 DELETED_KEPT = 1000

@@ -24,6 +24,7 @@ from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import side_by_side
 from brokerdemo.broker.replicas.replica import Replica, Replicas
 from brokerdemo.replication.partition import IsrChange
+from brokerdemo.znode_value import ZnodeValueError
 from brokerdemo.znodes import PartitionState
 
 # How long a rejected write waits for this broker's watch to read the topic's new assignment.
@@ -57,7 +58,7 @@ async def _existing_topics(zk: "coordination.Client", writes: list[_Write]) -> s
     existing: set[bytes] = set()
 
     async def read(write: _Write) -> None:
-        with suppress(coordination.NoNodeError, znodes.ZnodeValueError):
+        with suppress(coordination.NoNodeError, ZnodeValueError):
             value, _ = await zk.get(write.set.path)
             if PartitionState.decode(value, write.set.path).topic_id == write.change.state.topic_id:
                 existing.add(write.replica.topic_id)
@@ -159,7 +160,7 @@ class IsrWriter:
             topic_stat = await zk.exists(znodes.topic_path(replica.topic))
             value, stat = await zk.get(path)
             state = PartitionState.decode(value, path)
-        except (coordination.NoNodeError, znodes.ZnodeValueError):
+        except (coordination.NoNodeError, ZnodeValueError):
             return
 
         def is_read() -> bool:

@@ -23,7 +23,8 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.controller_context import in_batches
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache, topic_id_bytes
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
-from brokerdemo.znodes import Master, PartitionState, Topic, Worker, ZnodeValueError
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import Master, PartitionState, Topic, Worker
 
 # A broker's departure takes effect immediately. The check for brokers that re-registered between two watch events is
 # postponed by this long, so that it does not delay a failover.

@@ -32,8 +32,9 @@ from brokerdemo.settings.definitions import (
 )
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.legacy import check_legacy
-from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Values, as_text
-from brokerdemo.settings.rejected import explain, shortened
+from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
+from brokerdemo.settings.rejected import Rejected, explain, shortened
+from brokerdemo.znode_value import ZnodeValueError
 
 ANSWER_WITHIN_MS = 10_000
 
@@ -270,7 +271,7 @@ async def config_watch(context: ClusterContext, request: Request) -> JSON:
             try:
                 config = dict(znodes.Config.decode(value, znode).config) if value else {}
                 fields: dict[str, Any] = {"config": config, "version": None if stat is None else stat.version}
-            except znodes.ZnodeValueError as error:
+            except ZnodeValueError as error:
                 fields = {"error": str(error)}
             event = {"event": "config", "t_ns": time.monotonic_ns(), "source": "supervisor", "znode": znode}
             request.stream({"event": event | fields})

@@ -3,7 +3,8 @@
 from brokerdemo.controller import placement
 from brokerdemo.controller.model import ControllerView, Fact, Topics, holders_of, targets_of
 from brokerdemo.controller.moves.decision import Moves
-from brokerdemo.znodes import REASSIGN_PARTITIONS, ReassignRequest, ZnodeValueError
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import REASSIGN_PARTITIONS, ReassignRequest
 
 
 def plan(view: ControllerView, topics: Topics) -> Moves | ZnodeValueError | None:

@@ -20,11 +20,13 @@ from brokerdemo.external.requirements import REQUEST_LOGS
 from brokerdemo.harness.clients.request_log_reader import RequestLogs, TopicDeletion
 from brokerdemo.harness.clients.request_log_tail import request_log_sizes
 from brokerdemo.harness.observation.observer import ClusterObserver, DefaultTimeout
-from brokerdemo.judge.advice import Advice, Event, advise, portability_warnings
+from brokerdemo.judge.advice import advise, portability_warnings
+from brokerdemo.judge.advice_on_waits import Event
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.findings import Findings, finding
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.suggestion import Advice
 from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural

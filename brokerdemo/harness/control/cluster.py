@@ -12,7 +12,7 @@ waiting when the new leaders are already serving.
 import random
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, cast
 
@@ -389,6 +389,14 @@ class Cluster(ClusterObserver):
             yield
         finally:
             self._is_cleaning_up = before
+
+    def _until_aborted(self) -> AbstractAsyncContextManager[None]:
+        """Cancel a block and raise ClusterError if the supervisor of an external cluster ends the drill early."""
+        if not self.external:
+            return nullcontext()
+        from brokerdemo.external.supervisor import until_aborted
+
+        return until_aborted(self._client)
 
     async def _resume_everything(self, *, wait: bool = True, within_ms: float | None = None) -> None:
         """End all network, disk and request faults, and resume the paused processes. Dead brokers stay dead."""

@@ -12,12 +12,12 @@ from typing import Any, TypeAlias, cast
 import trio
 
 from brokerdemo.cluster import health
-from brokerdemo.cluster.replies import ControllerStatus, PartitionStatus, RejectedSetting, Status
+from brokerdemo.cluster.replies import ControllerStatus, RejectedSetting, Status
 from brokerdemo.errors import is_interruption
 from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.broker_stops import BrokerStop
-from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.observe.event_types import PartitionStatus, RecordsChecked
 from brokerdemo.observe.fault_report import FaultReport, UsersReport
 from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.plurals import some

@@ -123,6 +123,7 @@ class Simulation(SimulatedLogs):
     bootstrap = "127.0.0.1:1"
     brokers = live = (1, 2, 3)
     controller = 2
+    _until_aborted = nullcontext
 
     def __init__(self, monkeypatch, is_control=False):
         super().__init__(monkeypatch)

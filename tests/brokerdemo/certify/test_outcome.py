@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.certify.outcome import Outcome, on_failures, verdict_on
-from brokerdemo.judge.advice import Advice
+from brokerdemo.judge.suggestion import Advice
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, Clients
 
 OUTCOMES = {

@@ -12,6 +12,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.metadata.controller_context import translate
 from brokerdemo.controller.controller import Controller
 from brokerdemo.controller.model import Broker, ControllerSettings, ControllerView, Draining, Multi, Plan, TopicView
+from brokerdemo.znode_value import ZnodeValueError
 from brokerdemo.znodes import (
     BalancedBrokers,
     DeletedTopics,
@@ -22,7 +23,6 @@ from brokerdemo.znodes import (
     ReplicaAssignment,
     Topic,
     Worker,
-    ZnodeValueError,
 )
 
 from .simulated_zookeeper import SimulatedZooKeeper

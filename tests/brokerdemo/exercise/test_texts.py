@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 from brokerdemo.errors import ClusterError
-from brokerdemo.exercise.markdown import inline_html
-from brokerdemo.exercise.texts import COMMON, Exercise, exercises, page, wrapped
+from brokerdemo.exercise.markdown import inline_html, wrapped
+from brokerdemo.exercise.texts import COMMON, Exercise, exercises, page
 
 EXERCISES = exercises()
 

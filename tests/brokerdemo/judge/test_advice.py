@@ -3,10 +3,11 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.judge.advice import Advice, advise, advise_on_symptoms, portability_warnings
+from brokerdemo.judge.advice import advise, advise_on_symptoms, portability_warnings
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Difference
+from brokerdemo.judge.suggestion import Advice
 from brokerdemo.judge.waits import Activity, Wait
 from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.judge.clients import (

@@ -15,10 +15,11 @@ from prometheus_client.parser import text_string_to_metric_families
 from starlette.requests import Request
 
 from coordination.cli import main
+from coordination.properties import ConfigError
 from coordination.server import admin_server
+from coordination.server.admin_config import PROMETHEUS, AdminSettings
 from coordination.server.admin_server import read_token
 from coordination.server.four_letter_words import ACTIONS, PRIMARY_NAMES, QUERIES
-from coordination.server.server_config import PROMETHEUS, AdminSettings, ConfigError
 from coordination.testing.server import Server, serve
 
 TOKEN = "t" * 32

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from coordination.cli import main
-from coordination.server.server_config import Config, ConfigError, build, parse_properties
+from coordination.properties import ConfigError, parse_properties
+from coordination.server.server_config import Config, build
 from coordination.testing import apache
 
 GOOD = "server.1=localhost:2888:3888"

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from coordination.cli import main
+from coordination.properties import ConfigError, parse_properties
 from coordination.server.client_listeners import open_listeners
 from coordination.server.ensemble_config import write_dynamic_configuration
 from coordination.server.main import open_admin_ports
-from coordination.server.server_config import ConfigError, build, parse_properties
+from coordination.server.server_config import build
 from coordination.server.server_log import ServerLog
 from coordination.testing.raw_client import RawClient
 from coordination.testing.server import serve

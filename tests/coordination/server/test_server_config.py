@@ -5,17 +5,10 @@ from pathlib import Path
 import pytest
 
 from coordination.cli import build_parser
-from coordination.properties import lines_of, parse_properties
+from coordination.properties import ConfigError, lines_of, parse_properties
+from coordination.server.admin_config import PROMETHEUS, AdminSettings, LogSettings, MetricsSettings
 from coordination.server.client_listeners import PortTakenError, listen
-from coordination.server.server_config import (
-    ALL_WORDS,
-    PROMETHEUS,
-    AdminSettings,
-    ConfigError,
-    LogSettings,
-    MetricsSettings,
-    build,
-)
+from coordination.server.server_config import ALL_WORDS, build
 from tests.coordination.server.configurations import IN_MEMORY
 
 

@@ -13,9 +13,10 @@ from typing import Any
 
 import pytest
 
+from coordination.properties import ConfigError
 from coordination.secret import Secret
+from coordination.server.admin_config import LogSettings
 from coordination.server.log_file import LogFile
-from coordination.server.server_config import ConfigError, LogSettings
 from coordination.server.server_log import ServerLog, open_server_log
 
 HOSTILE = 'a\tb\nc\x1b[2Jd\r\x9b"e\u2028{"event":"forged"}'

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from brokerdemo import znodes
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.settings.definitions import SETTINGS
-from brokerdemo.settings.model import GROUP, TOPIC, Rejected
-from brokerdemo.settings.rejected import explain
+from brokerdemo.settings.model import GROUP, TOPIC
+from brokerdemo.settings.rejected import Rejected, explain
 from brokerdemo.settings.unsupported import is_unsupported
 
 

@@ -73,7 +73,8 @@ from brokerdemo.settings.definitions import (
     replication_factor_of,
 )
 from brokerdemo.settings.model import TOPIC
-from brokerdemo.znodes import Config, ReplicaAssignment, Topic, TopicRequest, ZnodeValueError
+from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.znodes import Config, ReplicaAssignment, Topic, TopicRequest
 
 DEFAULT = -1
 NO_ASSIGNMENT: Mapping[int, tuple[int, ...]] = {}
