@@ -31,9 +31,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 7
     command = args[0] if args else ""
     if command == "broker":
+        from brokerdemo.cluster import state_dir
         from brokerdemo.settings.startup import parse
 
-        options, log_level = parse(args[1:])
+        options, log_level = parse(args[1:], state_dir.home)
         from brokerdemo.broker.main import run
 
         return run(options, log_level)

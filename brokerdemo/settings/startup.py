@@ -7,10 +7,12 @@ Kafka counterpart: the static part of KafkaConfig.
 """
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError
 from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, added_listeners, parse_endpoints, secure_listener
 
 # File names in `security_dir`.
@@ -111,8 +113,11 @@ class StartSettings:
         return addresses
 
 
-def parse(argv: Sequence[str]) -> tuple[StartSettings, str]:
-    """Parse the options of `brokerdemo broker` into settings and a log level. Exit with code 2 on a usage error."""
+def parse(argv: Sequence[str], state_home: Callable[[], Path]) -> tuple[StartSettings, str]:
+    """Parse the options of `brokerdemo broker` into settings and a log level. Exit with code 2 on a usage error.
+
+    `state_home` returns the state directory, which has the data by default, or raises ClusterError.
+    """
     import argparse  # faster to import than typer, which this command never loads
 
     def milliseconds(text: str) -> int:
@@ -139,10 +144,12 @@ def parse(argv: Sequence[str]) -> tuple[StartSettings, str]:
         "--session-timeout", dest="session_timeout_ms", type=milliseconds, default=10_000, metavar="10s",
         help="session timeout, after which an unresponsive broker is considered dead (default 10s)",
     )  # fmt: skip
-    add(
+    data = parser.add_mutually_exclusive_group()
+    data.add_argument(
         "--data", dest="data_dir", metavar="DIR",
-        help="directory for logs and the broker's identity (default: temporary, deleted on exit)",
+        help="directory for logs and the broker's identity (default: brokers/ID in the state directory)",
     )  # fmt: skip
+    data.add_argument("--temporary", action="store_true", help="delete the records on exit")
     add(
         "--kafka-version", type=int, choices=(3, 4), default=3,
         help="use the transaction protocol and the limits of this Apache Kafka version (default %(default)s)",
@@ -156,7 +163,10 @@ def parse(argv: Sequence[str]) -> tuple[StartSettings, str]:
     )
     arguments = vars(parser.parse_args(argv))
     log_level = arguments.pop("log_level")
+    is_temporary = arguments.pop("temporary")
     try:
+        if not is_temporary and not arguments["data_dir"]:
+            arguments["data_dir"] = str(state_home() / "brokers" / str(arguments["broker_id"]))
         return StartSettings(**arguments), log_level
-    except ValueError as error:
+    except (ValueError, ClusterError) as error:
         parser.error(str(error))

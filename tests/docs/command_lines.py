@@ -4,6 +4,7 @@ import argparse
 import functools
 import shlex
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -58,7 +59,7 @@ def parse_brokerdemo(words: list[str]) -> None:
 
 def check_parses(words: list[str]) -> None:
     if words[:2] == ["brokerdemo", "broker"]:
-        start_settings.parse(words[2:])
+        start_settings.parse(words[2:], Path)
         return
     if words[0] == "brokerdemo":
         parse_brokerdemo(words[1:])

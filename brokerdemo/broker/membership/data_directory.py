@@ -119,7 +119,7 @@ class DataDirectory:
             raise ForeignDirectoryError(
                 f"{self._path} holds the records of another cluster than the one in this coordination service, and "
                 "joining would discard them. Use the coordination service that belongs to this data, or give the "
-                "broker an empty directory"
+                "broker an empty directory with --data"
             )
 
     async def _check_broker(self, zk: "coordination.Client") -> None:

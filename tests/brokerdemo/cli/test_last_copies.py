@@ -1,9 +1,13 @@
-"""`remove`, `restart dead` and the suggested commands delete no records unless the user has asked for that."""
+"""`remove`, `restart dead`, `broker` and the suggested commands delete no records unless the user has asked for that."""
 
+import json
 import shlex
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -112,3 +116,26 @@ def test_no_hint_elects_a_last_leader_without_its_disk(is_back: bool, shell: She
     shell("elect --unclean t")
     shell(f"restart {leader}")
     assert shell("consume t --exit").out == "paid\n"
+
+
+@contextmanager
+def broker_by_itself(connect: str) -> Iterator[None]:
+    """Run `brokerdemo broker` with the id 7, and stop it with SIGTERM."""
+    command = [sys.executable, "-m", "brokerdemo", "broker", "--id", "7", "--connect", connect]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert any("registered" in line for line in process.stderr)
+            yield
+        finally:
+            process.terminate()
+            process.communicate()
+
+
+def test_a_broker_that_runs_by_itself_keeps_its_records(shell: Shell) -> None:
+    connect = json.loads(shell(f"{UP} -n 1 --topic none --json").lines[-1])["connect"]
+    with broker_by_itself(connect):
+        shell("topics create solo --partitions 2 --rf 1")
+        partition = 0 if replicas(shell, "solo") == [7] else 1
+        shell(f"produce solo -p {partition}", "paid\n")
+    with broker_by_itself(connect):
+        assert shell("consume solo --exit").out == "paid\n"

@@ -270,10 +270,12 @@ def test_invalid_start_settings_are_rejected(wrong: dict[str, Any]) -> None:
 
 def test_the_command_parses_durations_and_exits_with_code_2_on_bad_ones(capsys: pytest.CaptureFixture[str]) -> None:
     given = ["--id", "3", "--connect", "zoo:2181", "--session-timeout", "2s", "--log-level", "debug"]
-    assert parse(given) == (StartSettings(broker_id=3, connect="zoo:2181", session_timeout_ms=2000), "debug")
+    wanted = StartSettings(broker_id=3, connect="zoo:2181", session_timeout_ms=2000, data_dir="brokers/3")
+    assert parse(given, Path) == (wanted, "debug")
+    assert parse([*given, "--temporary"], Path)[0].data_dir is None
     for wrong, reason in (("1ms", "use 100 to 86400000 ms"), ("soon", "'soon' is not a duration")):
         with pytest.raises(SystemExit, match="2"):
-            parse([*given, "--session-timeout", wrong])
+            parse([*given, "--session-timeout", wrong], Path)
         assert reason in capsys.readouterr().err
 
 
