@@ -2,7 +2,6 @@
 
 import os
 import signal
-import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,6 +16,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import DownReply
@@ -65,7 +65,7 @@ def down(
         how["within_ms"] = within_ms
     names = state_dir.running() if every else [_select(keep_data=keep_data, delete_data=delete_data).name]
     if every and names and not yes:
-        opt.confirm(f"Stop {len(names)} clusters ({', '.join(names)})?", opt.command(*sys.argv[1:], "--yes"))
+        opt.confirm(f"Stop {plural(len(names), 'cluster')} ({', '.join(names)})?", opt.with_arguments("--yes"))
     stopped = []
     for place in map(state_dir.layout, names):
         is_stopped = delete_data and not state_dir.is_running(place)

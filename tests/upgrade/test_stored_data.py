@@ -29,7 +29,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Any) -> It
         return done.stdout
 
     yield run
-    run("down", "--all", "--force")
+    run("down", "--all", "--yes", "--force")
 
 
 @pytest.mark.processes

@@ -116,7 +116,7 @@ def test_a_cluster_starts_on_the_ipv6_loopback_address(up: Up, coordination: int
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
         pytest.skip("this machine has no IPv6")
-    cluster = up(brokers=1, host="::1", coordination=coordination)
+    cluster = up(brokers=1, host="::1", coordination_host="::1", coordination=coordination)
     assert cluster.result["connect"].count("[::1]:") == coordination
     assert [broker["state"] for broker in cluster.call("status")["brokers"]] == ["live"]
 
