@@ -6,7 +6,7 @@ value that is a number or a word where a setting of ours expects one.
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 
 OPTION, VARIABLE = "--show-secrets", "BROKERDEMO_SHOW_SECRETS"
@@ -23,7 +23,8 @@ _ONLY_PLACEHOLDERS = re.compile(r"\s*[\w./~+-]+( +\{(broker|bootstrap|zookeeper|
 _PLAIN = re.compile(r"\$\{\w+\}|[-+\d.,_]*[A-Za-z._-]{0,40}(, ?[A-Za-z._-]{1,40})*")
 _WORD = re.compile(r"""[^\s'"`;&|()<>\\]+""")
 _QUOTED_VALUE = re.compile(r"""(?:=|\s-[\w-]+\s+)(['"])(?P<value>.*?)\1""")
-_FILE_OR_ADDRESS = re.compile(r"[/.~$].*|[\w./-]+\.[a-z]{1,5}|(,?(localhost|[\d.]+):\d+)+")
+_NAME_OR_ADDRESS = re.compile(r"\$.*|[\w.-]+\.[a-z]{1,5}|(,?(localhost|[\d.]+):\d+)+")
+_NAME_OF_SECRET = re.compile(r"PASS|_PWD|SECRET|TOKEN|CREDENTIAL|_KEY$", re.IGNORECASE)
 _PASSWORD_IN_WORD = re.compile(r"(?<=:)[^:/]+(?=@[^@]*$)|(?<=:)[^:/@]+$")  # https://ann:x@host, ann:x
 
 
@@ -65,15 +66,21 @@ def shown_output(output: str, command: str, secrets: Iterable[str] = ()) -> str:
     """
     if shows_secrets():
         return output
-    candidates = {*secrets, *_values_in(command)}
+    candidates = set(_values_in(command))
     candidates |= {os.environ.get(name, "") for name in re.findall(r"\$\{?(\w+)", command)}
     candidates |= {part for value in os.environ.values() if _WORD.fullmatch(value) for part in _unusual_parts(value)}
-    hidden = [text for text in candidates if len(text) >= _SHORTEST_SECRET and not _FILE_OR_ADDRESS.fullmatch(text)]
-    for text in sorted(hidden, key=len, reverse=True):
+    hidden = {*secrets, *secrets_in(os.environ)} | {text for text in candidates if not _is_file_or_address(text)}
+    for text in sorted((text for text in hidden if len(text) >= _SHORTEST_SECRET), key=len, reverse=True):
         if text in output:
             pattern = rf"(?<![A-Za-z]){re.escape(text)}(?![A-Za-z])" if text.isalpha() else re.escape(text)
             output = re.sub(pattern, HIDDEN, output)
     return output
+
+
+def secrets_in(environment: Mapping[str, str]) -> list[str]:
+    """Return the values of the variables that are named like secrets. Such a value may be a plain word."""
+    named = (value for name, value in environment.items() if _NAME_OF_SECRET.search(name))
+    return [value for value in named if not os.path.isfile(value)]
 
 
 def tokens_in(text: str) -> list[str]:
@@ -91,14 +98,22 @@ def _values_in(command: str) -> Iterator[str]:
             word = assignment[1]
             yield word
         elif word.startswith("-"):
-            word = word[2:]  # as in -pVALUE
+            if not word.startswith("--"):
+                yield from (word, word[2:])  # as in -pVALUE
+            word = word[2:]
         elif before.startswith("-") or before.endswith("="):
             yield word
         yield from _unusual_parts(word)
 
 
+def _is_file_or_address(word: str) -> bool:
+    """Return True for `app.yml` or `localhost:80`. Base64 has slashes too, so a path's top directory must exist."""
+    top = re.match(r"/?[^/]+(?=/)|/.*", os.path.expanduser(word))
+    return os.path.lexists(top[0]) if top else _NAME_OR_ADDRESS.fullmatch(word) is not None
+
+
 def _unusual_parts(word: str) -> Iterator[str]:
     """Yield the password in a URL, and each part of a word that is not plain. A path has neither."""
-    if not _FILE_OR_ADDRESS.fullmatch(word):
+    if not _is_file_or_address(word):
         yield from _PASSWORD_IN_WORD.findall(word)
         yield from (part for part in re.split(r"[:/@?=,{}]", word) if not is_plain(part))

@@ -45,7 +45,7 @@ from brokerdemo.broker.coordinators.transaction_coordinator_service import (
 from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.controlled_shutdown import hand_over
-from brokerdemo.broker.membership.data_directory import DataDirectory, ForeignDirectoryError
+from brokerdemo.broker.membership.data_directory import LOCK_FILE, OWNER_FILE, DataDirectory, ForeignDirectoryError
 from brokerdemo.broker.membership.fence import SILENCE, Fence, watch_clock
 from brokerdemo.broker.membership.registration import (
     OUTCOME_UNKNOWN,
@@ -97,9 +97,6 @@ GC_THRESHOLD = 10_000
 EXPIRY_TIMEOUTS = 2
 
 ELIGIBLE_LEADERS_SINCE = 4  # major version of Kafka
-
-OWNER_FILE = "owner"
-LOCK_FILE = ".lock"
 
 
 def run(start: StartSettings, log_level: str | None = None, *, ack_table_fd: int | None = None) -> int:

@@ -50,7 +50,9 @@ def restart(
     rolling: Annotated[
         bool, typer.Option("--rolling", help="Restart one broker at a time, waiting until each is in sync.")
     ] = False,
-    clean: Annotated[bool, typer.Option("--clean", help="Delete the broker's data before starting it.")] = False,
+    clean: Annotated[
+        bool, typer.Option("--clean", help="Delete the broker's data before starting it, even a record's last copy.")
+    ] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
     down_for: Annotated[

@@ -153,6 +153,9 @@ def _clusters() -> Iterator[Check]:
                 )
             else:
                 yield Check("left over", "ok", f"{directory.name}: was killed", state_dir.not_running(place).do)
+        elif directory.name not in alive and place.keep_mark.exists():
+            found = f"{directory}: kept until: brokerdemo down --delete-data --cluster {place.name}"
+            yield Check("kept data", "ok", found, state_dir.start_kept_command(place))
         for previous in sorted(directory.glob("previous-*")):
             found = f"{previous}: from a crashed cluster; delete it if you do not need it"
             if not (previous / state_dir.OPTIONS_FILE).exists():

@@ -80,6 +80,7 @@ def down(
             screen.say(f'The data of cluster "{place.name}" is deleted.')
         elif is_in_state_dir and place.keep_mark.exists():
             screen.say(f"Its data is kept until: brokerdemo down --delete-data --cluster {place.name}")
+            screen.say(f"To start it again: {state_dir.start_kept_command(place)}")
     if as_json:
         screen.emit({"stopped": stopped}, schema="brokerdemo.down/1")
     elif not names:

@@ -15,6 +15,7 @@ import typer
 
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.report_files import write_report
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.errors import ClusterError, Code
@@ -168,7 +169,7 @@ def timeline(
     if svg:
         from brokerdemo.observe.waterfall import draw
 
-        _write(svg, draw(shown), "brokerdemo timeline --svg ./timeline.svg")
+        _write(svg, draw(shown))
     if html:
         from brokerdemo.dashboard.recording import Recording, page_with
 
@@ -176,7 +177,7 @@ def timeline(
         recording = Recording(recorded if recorded is not None else state_dir.recorded_events(place))
         if fault != "last":
             recording.keep_only(name)
-        _write(html, page_with(place.name, [recording], fault=name), "brokerdemo timeline --html ./report.html")
+        _write(html, page_with(place.name, [recording], fault=name))
     if as_json:
         screen.emit(document)
     if as_json or svg or html:
@@ -274,16 +275,12 @@ def of_same_command(report: "FaultReport", report_of: Callable[[str], "FaultRepo
     return [report if fault == own else report_of(fault) for fault in report.get("injected_with", [own])]
 
 
-def _write(name: str, text: str, do: str) -> None:
+def _write(name: str, text: str) -> None:
     """Write text to the file `name`, or to stdout if `name` is `-`."""
     if name == "-":
         screen.document(text)
         return
-    try:
-        Path(name).parent.mkdir(parents=True, exist_ok=True)
-        Path(name).write_text(text, encoding="utf-8")
-    except OSError as error:
-        raise ClusterError(Code.ENVIRONMENT, f"{name} cannot be written", str(error.strerror), do) from None
+    write_report(Path(name), text)
     screen.say(f"wrote {name}")
 
 

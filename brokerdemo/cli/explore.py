@@ -12,6 +12,7 @@ import typer
 from brokerdemo.cli import help_sections, program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
+from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.redaction import shown_command
 
@@ -322,7 +323,7 @@ def _explore(exploration: "Exploration", options: "Options", junit: str, *, as_j
             explore(exploration, save_and_show)
     finally:
         if exploration.outcomes and display.has_begun:
-            program_options.write(exploration.directory / "report.html", report.page(exploration))
+            write_report(exploration.directory / "report.html", report.page(exploration))
             display.finish()
 
 

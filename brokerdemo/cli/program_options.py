@@ -9,6 +9,7 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields, warn_of_ignored_settings
 from brokerdemo.cluster.up_options import UpOptions, by_precedence
 from brokerdemo.errors import ClusterError, Code
@@ -75,21 +76,13 @@ def check_commands(command: str, *others: str) -> None:
             screen.warn(f"`python` is the interpreter that uvx made for brokerdemo, without your packages: {shown}")
 
 
-def write(path: Path, text: str) -> None:
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text, encoding="utf-8")
-    except OSError as error:
-        raise ClusterError(Code.ENVIRONMENT, f"{path} cannot be written", str(error.strerror), "") from None
-
-
 @contextmanager
 def saving_junit(path: str, xml: Callable[[str], str]) -> Iterator[None]:
     """Keep valid JUnit XML in a file, however the block ends. `xml` gets the reason why there is no verdict, if any."""
 
     def save(error: str) -> None:
         if path:
-            write(Path(path), xml(error))
+            write_report(Path(path), xml(error))
 
     save(error := "the command did not finish")  # this stays if we are killed, and a bad path fails now
     try:

@@ -9,6 +9,7 @@ import typer
 from brokerdemo.cli import external_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, cleaning_up_first
+from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import chosen_behaviour, command_line_option, parse_fields
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
@@ -177,9 +178,8 @@ def run(
             Scenarios in `./scenarios` come before the built-in ones. `FILE::NAME` selects one scenario of a file.
         --out: The run replaces earlier results there, and refuses to replace any other file.
         --on: The cluster keeps the topics that the scenario has created. If a topic has records already, the scenario
-            is refused at a step that could destroy them: a lost disk, a power cut, a clean restart, the removal of a
-            broker without a drain, the topic's deletion, or a setting for retention, compaction or unclean elections.
-            `--dedicated` allows those steps.
+            is refused at a step that could destroy them: a lost disk, a power cut, a clean restart, the topic's
+            deletion, or a setting for retention, compaction or unclean elections. `--dedicated` allows those steps.
         --like-kafka: A `session_timeout` or `certificates` that the scenario declares still applies.
         --dry-run: Exits with 11 if the real run certainly would, because the cluster is unfit, an ACL is missing, a
             declared topic or setting is invalid, or a stop would be refused. If the scenario names its brokers by id,
@@ -274,11 +274,7 @@ def _write_junit(path: Path, results: "list[Result]") -> None:
     """Write a JUnit XML file with one test suite per result."""
     from brokerdemo.scenario import report
 
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(report.junit(*results), encoding="utf-8")
-    except OSError as error:
-        raise ClusterError(Code.ENVIRONMENT, f"--junit: {path} cannot be written", str(error.strerror)) from None
+    write_report(path, report.junit(*results))
 
 
 def _dry_run(scenario: "Scenario", external: "ExternalOptions", runs: int | None, as_json: bool) -> int:

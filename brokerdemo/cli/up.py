@@ -79,7 +79,8 @@ def up(
 
     Args:
         --reopen: The stored options replace those of the environment and the files, and the command line overrides
-            them. Settings stay as they were last changed. A topic of `--topic` that was deleted is created again.
+            them. Settings stay as they were last changed, until a `reset`. A topic of `--topic` that was deleted is
+            created again.
         --set: Takes one setting, or [pasted lines](settings.md#pasted-settings). The command line, the environment and
             the files are merged, so each overrides only the keys that it has. `reset` keeps these values.
     """
@@ -199,6 +200,7 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
 
 def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     wanted = parse_settings(settings)
+    state_dir.layout(wanted.name)  # validates the name
     warn_of_ignored_settings(wanted)
     if wanted.settings:
         from brokerdemo.settings.assignments import shown_settings  # `up` rarely needs the settings' definitions

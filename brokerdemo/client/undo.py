@@ -51,6 +51,8 @@ class Journal:
     """The earlier value of each changed setting, by scope. None means that it was not set."""
     remarks: list[str] = field(default_factory=list)
     """What the undo leaves alone, and why."""
+    scope_titles: Mapping[str, str] = field(default_factory=dict)
+    """What a report calls a scope that does not reach as far as its name says."""
     _first_seen: dict[str, Settings] = field(default_factory=dict)
     """All settings that each scope had before its first change."""
 
@@ -125,7 +127,7 @@ class Journal:
             if changes := _unrestored(earlier, now):
                 await resources.change_settings(scope, changes)
                 await _read_back(differences)
-                report(f"restored {', '.join(changes)} of {scope}")
+                report(f"restored {', '.join(changes)} of {self.scope_titles.get(scope, scope)}")
         except (ClusterError, KafkaError) as error:
             if _is_missing(error):
                 return

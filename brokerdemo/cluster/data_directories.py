@@ -150,7 +150,9 @@ def _move(source: Path, target: Path) -> None:
 
 
 def _broker_ids(directories: list[Path]) -> list[int]:
-    return sorted(int(path.parent.name) for path in directories if path.name == "data" and path.parent.name.isdecimal())
+    """Return the ids of the brokers among the directories. That of a removed broker may still have a user's files."""
+    used = (path.parent.name for path in directories if (path / "owner").exists())
+    return sorted(int(name) for name in used if name.isdecimal())
 
 
 def up_arguments(options: UpOptions, broker_ids: list[int]) -> list[str]:

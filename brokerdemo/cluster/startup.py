@@ -459,7 +459,9 @@ class Startup:
         """Return the `up` command that starts this cluster with these additional brokers."""
         arguments = up_arguments(self._options, sorted({*self._options.ids, *brokers}))
         data = ["--data", self._options.data] if self._options.data else []
-        return shlex.join(["brokerdemo", "up", *arguments, *data])
+        command = shlex.join(["brokerdemo", "up", *arguments, *data])
+        # A failed start stores no options, so --reopen may not know of these.
+        return f"{command}   # with your --tls and --sasl" if self._options.secure_listener else command
 
 
 def _brokers_text(ids: list[int]) -> str:

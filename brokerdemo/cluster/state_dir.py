@@ -149,11 +149,6 @@ def home() -> Path:
         raise ClusterError(Code.ENVIRONMENT, what, why, "export BROKERDEMO_HOME=DIRECTORY") from None
 
 
-def standalone_broker_dir(broker: int) -> Path:
-    """Return the default data directory of `brokerdemo broker`. Raise ClusterError like `home`."""
-    return home() / "brokers" / str(broker)
-
-
 def layout(name: str = DEFAULT_NAME) -> StateDir:
     """Return the paths of the cluster `name`. Raise a usage error if the name is not a valid file name."""
     if not _NAME.fullmatch(name):
@@ -348,7 +343,16 @@ def not_running(place: StateDir) -> ClusterError:
             if "--reopen" not in crashed["up_options"]:
                 why += f". {OPTIONS_UNKNOWN}"
             do = shlex.join(["brokerdemo", "up", *crashed["up_options"], "--data", data])
+    elif place.keep_mark.exists():
+        why, do = "it was stopped, and its data is kept", start_kept_command(place)
     return ClusterError(Code.NOT_FOUND, f'no running cluster named "{place.name}"', why, do)
+
+
+def start_kept_command(place: StateDir) -> str:
+    """Return the command that starts kept data with its options, which an earlier release has not stored."""
+    name = "" if place.name == DEFAULT_NAME else f" --name {place.name}"
+    options = "--reopen" if (place.state_dir / OPTIONS_FILE).exists() else "  # and the options that it had"
+    return f"brokerdemo up -d{name} {options}"
 
 
 def already_running(place: StateDir) -> ClusterError:

@@ -445,6 +445,17 @@ class UpOptions:
         except ValueError as error:
             do = "brokerdemo up --advertise localhost,DOCKER://host.docker.internal:29092"
             yield (f"--advertise {self.advertise} cannot be used", str(error), do)
+        if unreachable := self._listeners_that_need_open_plaintext():
+            yield (
+                f"the listener {unreachable[0]} would bypass --tls and --sasl",
+                f"it is plaintext, and whoever reaches {self.host} could use it without a login",
+                "add --open-plaintext, or leave the listener out of --advertise",
+            )
+
+    def _listeners_that_need_open_plaintext(self) -> list[str]:
+        """Return the added listeners that are confined to loopback, and advertise another address."""
+        given = parse_endpoints(self.advertise or "") if self.plaintext_host != self.host else {}
+        return [name for name in added_listeners(given) if given[name][0] not in (LOOPBACK, "localhost")]
 
     def _may_have_stored_settings(self) -> bool:
         data = self.data or state_dir.layout(self.name).state_dir

@@ -38,7 +38,8 @@ from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.runner_pool import HeadStart, Runner, RunnerPool
-from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, CONNECT_VARIABLES
+from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE
+from brokerdemo.harness.programs.program import CONNECT_VARIABLES
 
 EXTRA_CLEAN_RUNS_MAX = 2
 """How many clean runs may be added to the first two. `batch_ends` has four ways to split the input, one for each."""

@@ -33,11 +33,11 @@ from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.timed_commit import is_commit_imminent
 from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
-from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLES, INSTANCE_VARIABLE, Instances
+from brokerdemo.explore.zookeeper.instances import INSTANCE_VARIABLE, Instances
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.clients.request_log_reader import POLL_S
 from brokerdemo.harness.programs.feed import Feed
-from brokerdemo.harness.programs.program import CHECK_WITHIN_S, Program, run_check
+from brokerdemo.harness.programs.program import CHECK_WITHIN_S, CONNECT_VARIABLES, Program, run_check
 from brokerdemo.harness.programs.program_output import PORT_IN_USE, has_error
 from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
 from brokerdemo.judge.reference import Reference

@@ -220,22 +220,24 @@ def page(exploration: Exploration) -> str:
     failed = [outcome for outcome in detailed if outcome.evidence.failures]
     sections = []
     commands = f"{exploration.subject.command}; {exploration.subject.check}"
+    passwords = [user.partition(":")[2] for user in exploration.cluster.options.sasl.split(",")]
     for outcome in sorted(failed, key=lambda outcome: not exploration.is_failure(outcome)):  # warnings come last
         heading = f"{outcome.smallest}: {outcome.run.symptoms}"
         sections.append(Section(heading, "\n".join(outcome.run.details), outcome.run.diagram))
-        sections += _output_sections(exploration.directory / outcome.run.folder, commands)
+        sections += _output_sections(exploration.directory / outcome.run.folder, commands, passwords)
     rows = [row(exploration, outcome) for outcome in exploration.outcomes]
     table = Section(summary(exploration), "\n".join([*conclusion(exploration), "", *rows]))
     title = f"brokerdemo explore {shlex.quote(shown_command(exploration.subject.command))}"
     return sequence_diagram.page(title, [*sections, table], exploration.verdict)
 
 
-def _output_sections(directory: Path, commands: str) -> Iterator[Section]:
+def _output_sections(directory: Path, commands: str, passwords: list[str]) -> Iterator[Section]:
     """Yield the end of what each instance and the check have printed."""
     # By stem, output.txt of instance 1 comes before output-2.txt. check.txt is missing if no check has run.
     for path in (*sorted(directory.glob("output*.txt"), key=lambda path: path.stem), directory / "check.txt"):
         with suppress(OSError), path.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
             start = file.seek(max(0, size - OUTPUT_BYTES_IN_PAGE))
-            text = visible_lines(shown_output(file.read().decode(errors="replace").rstrip(), commands)) or "(empty)"
+            output = file.read().decode(errors="replace").rstrip()
+            text = visible_lines(shown_output(output, commands, passwords)) or "(empty)"
             yield Section(f"{directory.name}/{path.name}", f"...{text}" if start else text)

@@ -14,7 +14,7 @@ from brokerdemo.client.undo import Journal, Settings
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices
-from brokerdemo.external.commands import ExternalOptions, only_here, own_command
+from brokerdemo.external.commands import ExternalOptions, own_command
 from brokerdemo.external.journal import WriteJournal, id_text, settings_repairs
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
@@ -119,7 +119,8 @@ class RunResources:
         """Delete a topic. Raise ClusterError if the run has not created it."""
         topic_ids = await self.topic_ids()
         if name not in self.journal.topics or (name in topic_ids and name not in self.journal.topics_among(topic_ids)):
-            raise only_here(f"the deletion of {name}, a topic that the run has not created")
+            what = f"the topic {name} is not deleted, because the run has not created it"
+            raise ClusterError(Code.SCENARIO_BROKEN, what, "a drill deletes only its own topics")
         if name in topic_ids:
             await self._admin.delete_topic(name)
         self.journal.note_deletion(name)

@@ -51,8 +51,6 @@ def _destructive_action(call: verbs.Call[Any]) -> tuple[str, str]:
             return f"kill --{damage}", "cluster"
         case "restart", {"clean": True}:
             return "restart --clean", "cluster"
-        case "remove", arguments if not arguments.get("drain"):
-            return "the removal of a broker without a drain", "cluster"
         case "topics_delete", {"name": name}:
             return "the deletion of a topic", f"topic:{name}"
         case "config_set", {"scope": scope, "settings": settings} if keys := _DELETING_SETTINGS & settings.keys():

@@ -105,12 +105,16 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
         raise ClusterError(Code.ENVIRONMENT, f"{directory} cannot be written", str(error), "--out elsewhere") from None
     numbers = [options.only_run] if options.only_run else range(1, repeat + 1)
     unfinished: Run | None = None
+    protected_topics: list[str] = []
+    if spec.is_running and not options.dedicated:
+        with open_cluster(spec, Cluster) as cluster:
+            protected_topics = trio.run(earlier_records.topics_with_records, cluster)
     try:
         for number in numbers:
             current = Run(number, seed)
             result.runs.append(current)
             unfinished = current
-            _run_once(result, current, spec, dedicated=options.dedicated)
+            _run_once(result, current, spec, protected_topics)
             unfinished = None
             progress(current)
             result.write()
@@ -143,15 +147,14 @@ def _spec_of(scenario: Scenario, options: RunOptions) -> ClusterSpec:
     return replace(spec, is_running=True).changed(name=options.cluster)
 
 
-def _run_once(result: Result, run: Run, spec: ClusterSpec, *, dedicated: bool) -> None:
+def _run_once(result: Result, run: Run, spec: ClusterSpec, protected_topics: list[str]) -> None:
     began = time.monotonic()
     # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
     arguments = {"rng": random.Random(f"{run.seed}/{run.number}"), "record": partial(_record, result.scenario, run)}
     try:
         with _opened(result, run, spec, arguments) as cluster:
             run.up_ms = round((time.monotonic() - began) * 1000, 1)
-            if spec.is_running and not dedicated:
-                cluster._protected_topics = trio.run(earlier_records.topics_with_records, cluster)
+            cluster._protected_topics = protected_topics
             trio.run(_run_and_restore if spec.is_running else _run_story, result, run, cluster)
     except ClusterError as error:
         phase = "heal" if run.story_ms else "setup"

@@ -69,6 +69,8 @@ def read_pasted(text: str) -> Pasted:
 def without_comments(text: str) -> str:
     """Remove the comments, and end the lines with LF. Raise a usage error if the text is too long."""
     _check_limit(len(text), CHARACTERS_MAX, "characters")
+    if re.match("\udcff\udcfe|\udcfe\udcff", text):  # how Python decodes the byte order mark in an argument
+        raise ClusterError(Code.USAGE, "the settings are in UTF-16", "", "save the file as UTF-8")
     lines = re.split(r"\r\n|[\r\n]", text.removeprefix("\ufeff"))
     kept = (line for line in lines if not re.match(r"\s*(#|!(?!!(map|seq|str)\b))", line))
     return "\n".join(_QUOTED_OR_COMMENT.sub(lambda match: match[1] or "", line) for line in kept)

@@ -55,17 +55,23 @@ def test_only_the_program_of_a_command_is_shown(command, shown, monkeypatch):
         ('ssh host "ctl --key \\"swordfish\\" start"', "swordfish"),
         ('ctl "$NAMED"', "swordfish"),
         ("./uses-its-environment.sh", "sw0rdfish-2"),
+        ("./uses-its-environment.sh", "marlinfish"),
+        ("mysql -pswordfish", "swordfish"),
+        ("mysql -pswordfish", "-pswordfish"),
+        ("ctl --token /k9Xq7Lm2", "/k9Xq7Lm2"),
+        ("ctl --passphrase my/sword.fish", "my/sword.fish"),
     ],
 )
 def test_the_output_of_a_command_lacks_the_values_that_it_was_given(command, secret, monkeypatch):
     monkeypatch.setenv("NAMED", "swordfish")
     monkeypatch.setenv("UNNAMED", "sw0rdfish-2")
+    monkeypatch.setenv("PGPASSWORD", "marlinfish")
     assert shown_output(f"login with {secret} failed", command) == "login with [hidden] failed"
 
 
 def test_file_names_addresses_and_words_stay_in_the_output():
-    output = "billing2.py /srv/run_17/x: schema.sql is missing at 127.0.0.1:19092,127.0.0.1:19093"
-    command = "python billing2.py missing -f schema.sql -d /srv/run_17 -b 127.0.0.1:19092,127.0.0.1:19093"
+    output = "billing2.py /usr/run_17/x: schema.sql is missing at 127.0.0.1:19092,127.0.0.1:19093"
+    command = "python billing2.py missing -f schema.sql -d /usr/run_17 -b 127.0.0.1:19092,127.0.0.1:19093"
     assert shown_output(output, command) == output
 
 
@@ -112,6 +118,9 @@ async def test_the_error_of_a_drills_command_lacks_a_token_that_the_command_has_
 async def test_a_program_that_fails_or_cannot_start_does_not_reveal_its_arguments(tmp_path):
     failure = await run_check(Program("echo refused --login swordfish; false", "", tmp_path / "output"))
     assert failure == "refused --login [hidden]"
+    login = {"KAFKA_SASL_PASSWORD": "swordfish"}
+    failure = await run_check(Program("env | grep SASL; false", "", tmp_path / "output", environment=login))
+    assert failure == "KAFKA_SASL_PASSWORD=[hidden]"
     with pytest.raises(ClusterError, match="cannot be started") as caught:
         await Program("'./missing --login swordfish'", "", tmp_path / "output").start()
     assert "swordfish" not in str(caught.value)

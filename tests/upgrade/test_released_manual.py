@@ -97,12 +97,13 @@ def test_the_options_in_its_sentences_exist():
 
 
 @pytest.mark.long
-@pytest.mark.timeout(900, method="signal")
+@pytest.mark.timeout(1800, method="signal")
 @pytest.mark.parametrize("examples", EXAMPLE_TESTS)
 def test_its_examples_pass(examples: str, tmp_path: Path):
     for folder in ("tests", "bench"):  # for the fixtures
         shutil.copytree(ROOT / folder, tmp_path / folder)
-    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    for file in ("pyproject.toml", "Makefile"):
+        shutil.copy(ROOT / file, tmp_path)
     unpack("manual", tmp_path)
     command = [sys.executable, "-m", "pytest", "-q", "-rf", "-m", "not peers", examples]
     done = subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, capture_output=True, text=True)

@@ -27,8 +27,6 @@ from brokerdemo.settings.rejected import Rejected
 from brokerdemo.znode_value import ZnodeValueError
 from brokerdemo.znodes import Config
 
-# Series 0.2 defined all these names here, so they stay importable from this module.
-
 # A znode that is created and deleted between two reads is never reported, so a wait for its settings needs a timeout.
 RECHECK_S = 1.0
 

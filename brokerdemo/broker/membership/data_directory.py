@@ -31,12 +31,20 @@ import trio
 import coordination
 from brokerdemo import migrations, znodes
 from brokerdemo.storage import power_cuts
-from brokerdemo.storage.log_directory import HIGH_WATERMARKS, read_offsets, write_offsets
+from brokerdemo.storage.log_directory import (
+    HIGH_WATERMARKS,
+    LogDirectory,
+    read_offsets,
+    remove_discarded,
+    write_offsets,
+)
 from brokerdemo.znode_value import ZnodeValueError
 from brokerdemo.znodes import THIS_REGISTRATION
 from coordination.durable_file import replace_file
 
 LAST_RUN_FILE = "last-run.json"
+OWNER_FILE = "owner"
+LOCK_FILE = ".lock"
 # A process may be killed before it records itself in the znode, so the file also lists its predecessors.
 INCARNATIONS_KEPT = 16
 
@@ -119,7 +127,7 @@ class DataDirectory:
             raise ForeignDirectoryError(
                 f"{self._path} holds the records of another cluster than the one in this coordination service, and "
                 "joining would discard them. Use the coordination service that belongs to this data, or give the "
-                "broker an empty directory with --data"
+                "broker an empty directory with --data or --temporary"
             )
 
     async def _check_broker(self, zk: "coordination.Client") -> None:
@@ -251,6 +259,21 @@ def syncing(path: Path) -> Iterator[None]:
 def holds_records(path: Path) -> bool:
     """Return True if a data directory contains a log. A log's directory is created only with its first record."""
     return bool(power_cuts.log_directories(path))
+
+
+def delete_own_files(path: Path) -> None:
+    """Delete what a stopped broker has written, and the directory unless it has a user's files."""
+    if not path.is_dir():
+        return
+    # These go first, so that an interrupted deletion cannot pass for a directory that has lost nothing.
+    for name in (LAST_RUN_FILE, OWNER_FILE, HIGH_WATERMARKS, migrations.VERSION_FILE, LOCK_FILE):
+        (path / name).unlink(missing_ok=True)
+        (path / f".{name}.tmp").unlink(missing_ok=True)
+    for directory in power_cuts.log_directories(path):
+        LogDirectory(str(directory), b"").discard()
+    remove_discarded(path)
+    with suppress(OSError):
+        path.rmdir()
 
 
 def simulate_power_cut(path: Path) -> None:

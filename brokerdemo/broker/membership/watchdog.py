@@ -41,7 +41,10 @@ class Watchdog:
     def gives_up(self) -> bool:
         """Emit `session_given_up` and return True if the heartbeats must stop. Call this before each of them."""
         now_s, timeout_s, is_writing = self._fence.now_s(), self._zk.session_timeout_ms / 1000, self._is_writing()
-        is_waiting = is_writing or self._zk.round_trip() > self._fence.limit_s
+        # A round trip varies. On a link near the limit, the shorter ones are still too long to keep a connection.
+        is_counting = self._seen_blocked_s < math.inf
+        slow_s = self._fence.limit_s / 2 if is_counting else self._fence.limit_s
+        is_waiting = is_writing or self._zk.round_trip() > slow_s
         if not (is_waiting and self._fence.is_out_of_service() and self._has_successor()):
             self._blocked_s, self._seen_blocked_s = 0.0, math.inf
             return False

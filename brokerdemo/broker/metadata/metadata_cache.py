@@ -148,7 +148,7 @@ class MetadataCache:
         self.notify()
 
     def absent_brokers(self) -> list[int]:
-        """Return the cluster's brokers that are down. Brokers of earlier releases are found through their replicas."""
+        """Return the cluster's brokers that are down. Earlier releases recorded a broker only in its replicas."""
         return sorted(self.joined.union(self.topics_per_broker) - self.brokers.keys())
 
     def placement_candidates(self) -> tuple[dict[int, str], list[int]]:

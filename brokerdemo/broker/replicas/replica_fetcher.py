@@ -80,6 +80,11 @@ def fits(replica: Replica, asked: FetchPartition) -> bool:
     )
 
 
+def _must_start_over(data: PartitionData) -> bool:
+    """Return True if the leader tells this follower to discard its log."""
+    return data.discard_reason is not None or data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+
+
 def _may_lack_copies(replica: Replica, data: PartitionData) -> bool:
     """Return True if a follower of a coordinator's log may lack the copies of the records that the leader has deleted.
 
@@ -321,7 +326,7 @@ class ReplicaFetcher:
         truncations = 0
         for key, asked, data in self._session.answered(response):
             replica = self._replicas[key]
-            truncates = data.diverging_epoch is not None or data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+            truncates = data.diverging_epoch is not None or _must_start_over(data)
             if not fits(replica, asked) or (truncates and truncations >= TRUNCATIONS_MAX):
                 self._due.add(key)
                 continue
@@ -347,7 +352,7 @@ class ReplicaFetcher:
     def _apply_partition(self, replica: Replica, data: PartitionData) -> ErrorCode:
         """Apply one partition of a fetch response: discard, truncate or append. Return the leader's error code."""
         partition, log = replica.partition, replica.log
-        if data.discard_reason is not None or data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+        if _must_start_over(data):
             self._discard_if_necessary(replica, data)
             return ErrorCode.NONE
         if data.error_code:

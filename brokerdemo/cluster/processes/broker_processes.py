@@ -12,7 +12,6 @@ session alive for that long, whatever the session timeout, and closes it afterwa
 """
 
 import json
-import shutil
 import socket
 import sys
 import time
@@ -26,7 +25,7 @@ from typing import Any, NamedTuple
 import trio
 
 import coordination
-from brokerdemo.broker.membership.data_directory import simulate_power_cut
+from brokerdemo.broker.membership.data_directory import delete_own_files, simulate_power_cut
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.child import Child, Process, ZygoteClient, read_lines
@@ -194,9 +193,9 @@ class LocalBroker(Process):
         return child is not None and await child.stop(grace_s=grace_s)
 
     def remove_data(self) -> None:
-        """Delete the data directory. The broker then restarts with a new owner id and no replicas."""
+        """Delete the broker's files. The broker then restarts with a new owner id and no replicas."""
         assert not self.alive
-        shutil.rmtree(self.data_dir, ignore_errors=True)
+        delete_own_files(self.data_dir)
 
     async def damage_data(self, damage: str) -> None:
         """Wait for the killed broker to exit, then delete its data (`lose-disk`) or its unsynced writes

@@ -11,10 +11,9 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.zookeeper.interference import Interference
 from brokerdemo.explore.zookeeper.server import LazyProxy, Server
-from brokerdemo.harness.programs.program import Program
+from brokerdemo.harness.programs.program import CONNECT_VARIABLES, Program
 
 CONNECT_VARIABLE, INSTANCE_VARIABLE = "ZOOKEEPER_CONNECT", "BROKERDEMO_INSTANCE"
-CONNECT_VARIABLES = (CONNECT_VARIABLE, "COORDINATION_CONNECT")
 ABANDONED_NS = 5 * NS_PER_S
 """How long a session may be without a connection before we expire it.
 

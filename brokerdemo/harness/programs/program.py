@@ -22,11 +22,12 @@ from brokerdemo.cluster.processes.host import group_members, is_zombie
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observation.observer import ClusterObserver
 from brokerdemo.harness.programs.program_output import error_lines, excerpt
-from brokerdemo.redaction import shown_command, shown_output
+from brokerdemo.redaction import secrets_in, shown_command, shown_output
 from coordination.tools.process_group import Guard
 
 BOOTSTRAP = "{bootstrap}"
 BOOTSTRAP_VARIABLE = "KAFKA_BOOTSTRAP_SERVERS"
+CONNECT_VARIABLES = ("ZOOKEEPER_CONNECT", "COORDINATION_CONNECT")
 STOP_WITHIN_S = 30.0
 """The time between SIGTERM and SIGKILL, as in Kubernetes."""
 STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
@@ -140,7 +141,7 @@ class Program:
     def _tail(self, since: int) -> str:
         with suppress(OSError), self._output.open("rb") as file:
             file.seek(max(since, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
-            return shown_output(file.read().decode(errors="replace"), self._line)
+            return shown_output(file.read().decode(errors="replace"), self._line, secrets_in(self._environment))
         return ""
 
     def send_signal(self, number: signal.Signals) -> None:
@@ -169,10 +170,22 @@ def client_access(cluster: ClusterObserver, *, is_under_test: bool = False) -> t
     environment |= {f"{BOOTSTRAP_VARIABLE}_{name}": addresses for name, addresses in cluster.listeners.items()}
     environment["BROKERDEMO_CLUSTER"] = cluster.place.name  # the program's own commands must not reach another cluster
     environment["BROKERDEMO_HOME"] = os.fspath(state_dir.home())  # it may change its directory, or $HOME
+    if inherited := _inherited_connect_variables():  # they may name a server that other people use
+        environment |= dict.fromkeys(inherited, cluster.zookeeper)
     if "security.protocol" in settings:
         environment["KAFKA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.CLIENT)
         environment["KAFKA_JAVA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.JAVA_CLIENT)
     return settings["bootstrap.servers"], environment
+
+
+def _inherited_connect_variables() -> list[str]:
+    """Return those of `CONNECT_VARIABLES` that this process was started with. A test may have set others on purpose."""
+    if not (names := [name for name in CONNECT_VARIABLES if os.environ.get(name)]):
+        return []
+    import psutil
+
+    at_start = psutil.Process().environ()
+    return [name for name in names if os.environ[name] == at_start.get(name)]
 
 
 def client_variables(settings: Mapping[str, str]) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""`remove`, `restart dead`, `broker` and the suggested commands delete no records unless the user has asked for that."""
+"""`remove`, `restart dead`, `broker` and the suggested commands delete nothing that the user has not named."""
 
 import json
 import shlex
@@ -139,3 +139,43 @@ def test_a_broker_that_runs_by_itself_keeps_its_records(shell: Shell) -> None:
         shell(f"produce solo -p {partition}", "paid\n")
     with broker_by_itself(connect):
         assert shell("consume solo --exit").out == "paid\n"
+
+
+@pytest.mark.parametrize("line", ["remove 2", "restart 2 --clean", "kill 2 --lose-disk"])
+def test_deleting_a_brokers_data_leaves_a_users_files(line: str, shell: Shell, tmp_path: Path) -> None:
+    shell(f"{UP} -n 2 --topic t:1:2 --data {tmp_path}/d")
+    shell("produce t", "paid\n")
+    data = tmp_path / "d/brokers/2/data"
+    notes = {data / "notes.txt", data / "t-0/notes.txt"}
+    for note in notes:
+        note.write_text("mine")
+    shell(line)
+    files = {path for path in data.rglob("*") if path.is_file()}
+    assert notes <= files if "restart" in line else notes == files
+    shell("down")
+    assert "broker 2" not in shell(f"up -d --reopen --data {tmp_path}/d").err.partition("warning")[2]
+
+
+def test_the_hint_for_kept_data_starts_it_with_its_login(shell: Shell) -> None:
+    shell(f"{UP} -n 1 --topic t:1:1 --sasl ann:swordfish")
+    shell("down --keep-data")
+    hint = shell("status", code=3).err.partition("try: brokerdemo ")[2]
+    assert "SASL_PLAINTEXT" in shell(hint).err
+
+
+def test_a_report_does_not_replace_the_scenario_that_follows_its_option(shell: Shell, tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text("import trio\n")
+    assert "is not a report" in shell(f"scenario run --junit {tmp_path}/mine.py kill_master", code=2).err
+    assert (tmp_path / "mine.py").read_text() == "import trio\n"
+
+
+@pytest.mark.long
+def test_a_scenario_may_destroy_the_records_of_its_own_earlier_run(shell: Shell, tmp_path: Path) -> None:
+    shell(f"{UP} -n 3 --topic demo:1:3")
+    (tmp_path / "mine.py").write_text(
+        "from brokerdemo.scenario import scenario\n"
+        "@scenario(brokers=3, load='20/s', repeat=2)\n"
+        "async def mine(cluster):\n"
+        "    await cluster.restart(2, clean=True)\n"
+    )
+    shell(f"scenario run {tmp_path}/mine.py --on default --out {tmp_path}/out")

@@ -67,7 +67,7 @@ def listens(host: str, port: int) -> bool:
         ("", {"plaintext"}),
         ("--coordination 3", {"plaintext"}),
         ("--coordination 3 --coordination-host 127.0.0.2", {"plaintext", "coordination"}),
-        ("--sasl ann:secret --advertise OTHER://127.0.0.2", {"secure"}),
+        ("--sasl ann:secret --advertise OTHER://localhost", {"secure"}),
         ("--sasl ann:secret --advertise OTHER://127.0.0.2 --open-plaintext", {"secure", "plaintext", "added"}),
     ],
 )
@@ -83,6 +83,11 @@ def test_only_what_was_asked_for_listens_on_the_host(cli: Cli, options: str, exp
     assert all(listens("127.0.0.1", ports[name]) for name in ports.keys() - expected)
     assert any("--open-plaintext" in warning for warning in cluster["warnings"]) is (expected == {"secure"})
     assert cli("topics create orders -r 1").code == 0
+
+
+def test_a_plaintext_listener_beside_a_login_must_be_asked_for(cli: Cli) -> None:
+    ran = cli("up --print-config --host 127.0.0.2 --sasl ann:secret --advertise OTHER://127.0.0.2")
+    assert (ran.code, "add --open-plaintext" in ran.err) == (2, True)
 
 
 @pytest.mark.parametrize(("given", "suggested"), [("4.3", 4), ("3.9.1", 3)])

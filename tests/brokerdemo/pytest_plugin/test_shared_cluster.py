@@ -97,5 +97,6 @@ def test_by_default_only_the_tests_own_changes_are_made_and_undone(brokers, proj
     code, out = run(project, *PLAIN, f"--brokers-bootstrap={brokers.bootstrap}")
     assert (code, "2 passed, 1 skipped" in out) == (0, True), out
     assert "retention.ms of topic:payments would reach other people" in out
+    assert "restored log.retention.ms of the tests' own topics" in out
     assert {topic["name"] for topic in brokers.view().status["topics"]} == {"payments", "refunds"}
     assert trio.run(brokers.aio.config.get, "topic:payments") == {"retention.bytes": "9000000"}

@@ -279,7 +279,6 @@ assert False, 'as planned'"""
     [
         ("await cluster.restart('all', clean=True)", {}),
         ("await cluster.kill(1, lose_disk=True)", {}),
-        ("await cluster.remove_broker(1, drain=False)", {}),
         ("await cluster.delete_topic('t')", {}),
         ("await cluster.configure('topic:t', {'retention': '1s'})", {}),
         ("pass", {"log.retention.ms": "1"}),

@@ -14,7 +14,8 @@ import trio.testing
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.main import LOCK_FILE, owner_of, run
+from brokerdemo.broker.main import owner_of, run
+from brokerdemo.broker.membership.data_directory import LOCK_FILE
 from brokerdemo.broker.membership.fence import Fence
 from brokerdemo.settings.startup import StartSettings, parse
 from brokerdemo.znodes import Master, MasterEpoch, Worker

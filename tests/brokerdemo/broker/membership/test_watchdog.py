@@ -20,7 +20,8 @@ def awaited_at_the_end(steps, *, has_successor=True, is_off=False):
     watchdog = Watchdog(fence, zk, SimpleNamespace(broker_id=1, send_from_thread=events.append), lambda: has_successor)
     zk.session_timeout_ms = 1000  # a changed setting applies to the running session
     for conditions, duration_s in steps:
-        zk.round_trip = lambda is_late="late" in conditions: 0.8 if is_late else 0.001
+        round_trip_s = 0.8 if "late" in conditions else 0.6 if "slow" in conditions else 0.001
+        zk.round_trip = lambda seconds=round_trip_s: seconds
         if "fenced" in conditions:
             fence.fence("not heard")
         if "lifted" in conditions:
@@ -51,6 +52,8 @@ def awaited_at_the_end(steps, *, has_successor=True, is_off=False):
         ([("fenced computing", 0.25), ("writing", 1)] * 60, None),
         ([("computing", 10), ("writing", 3.25)], "disk"),
         ([("running fenced late", 3.25)], "coordination"),
+        ([("running fenced late", 0.5), ("running fenced slow", 0.5)] * 4, "coordination"),
+        ([("running fenced slow", 60)], None),
         ([("running late", 60)], None),
         ([("running fenced", 60)], None),  # the coordination service is down
     ],
