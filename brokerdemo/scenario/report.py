@@ -459,7 +459,10 @@ def _read_back(result: Result) -> str:
     """Return the end of a drill's verdict: the state after the cleanup, which may have repaired what a warning says."""
     if result.not_restored or not (drills := result.drills()):
         return ""
-    return f"; {drill_report.state_in_words(drills[-1]['after'])}"
+    after = drills[-1]["after"]
+    if after and any(doubt in result.warnings()[:1] for doubt in after["may_still_stop"]):
+        return ""  # the verdict quotes that warning
+    return f"; {drill_report.state_in_words(after)}"
 
 
 def _worst_warning(result: Result, conjunction: str) -> str:
@@ -554,12 +557,19 @@ def _not_restored(result: Result, paint: Paint) -> list[str]:
 
 def _answers(result: Result, paint: Paint) -> list[str]:
     """Say what the scenario's topics have lost, which partitions were out, and how long its producers waited."""
-    worst = answers.worst_of({run.number: run.faults for run in result.runs if run.faults})
+    judged = (run for run in result.runs if run.faults and not _has_stop_without_effect(run))
+    worst = answers.worst_of({run.number: run.faults for run in judged})
     rows = [
         paint(f"  {say(answer)}{f' (run {number})' if number and len(result.runs) > 1 else ''}", role_of(answer))
         for number, answer in worst
     ]
     return ["YOUR TOPICS", *rows] if rows else []
+
+
+def _has_stop_without_effect(run: Run) -> bool:
+    """Return True if a drill's command has left its broker running. The fault's report assumes that it was down."""
+    after = run.drill and run.drill["after"]
+    return bool(after and after["may_still_stop"])
 
 
 def _not_applied(result: Result) -> list[str]:

@@ -146,6 +146,15 @@ def test_a_dry_run_foresees_what_a_shared_run_refuses(elsewhere, capsys):
     assert [file.name for file in Path(result["directory"]).iterdir() if "hunter22" in file.read_text()] == []
 
 
+@pytest.mark.long
+def test_a_kill_without_an_effect_is_no_outage(elsewhere, capsys):
+    options = elsewhere[1] | {"kill": "false {broker}"}
+    assert main(["scenario", "run", "kill_leader_under_load", "--repeat", "1", *as_words(options)]) == 11
+    out = capsys.readouterr().out
+    assert "took no writes" not in out
+    assert out.rpartition("COULD NOT RUN")[2].count("may still stop") == 1
+
+
 ON_A_SHARED_CLUSTER = """
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
