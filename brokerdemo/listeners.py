@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 
 LOOPBACK = "127.0.0.1"
+ALL_ADDRESSES = frozenset({"0.0.0.0", "::", ""})
 PLAINTEXT = "PLAINTEXT"
 """The listener that every broker has. Brokers use it to reach each other."""
 SECURE_LISTENERS = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")

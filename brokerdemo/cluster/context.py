@@ -41,13 +41,12 @@ from brokerdemo.cluster.stops import Stops
 from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import PLAINTEXT, format_endpoints
+from brokerdemo.listeners import ALL_ADDRESSES, LOOPBACK, PLAINTEXT, format_endpoints
 from brokerdemo.observe.event_types import BrokerFenced, ControllerResigned, RequestFaultStruck, UncleanElection
 from brokerdemo.observe.events import NO_FENCE
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
 
-ANY_HOST, LOOPBACK = ("0.0.0.0", "::", ""), "127.0.0.1"
 GRACE_S = 5.0
 """How long a process may take to exit after SIGTERM before it is killed."""
 
@@ -229,7 +228,7 @@ class ClusterContext:
         """Look up the coordinator of each consumer group or transactional id. Unknown names are left out."""
         from brokerdemo.client import admin  # few clusters need it
 
-        host = LOOPBACK if self.options.plaintext_host in ANY_HOST else self.options.plaintext_host
+        host = LOOPBACK if self.options.plaintext_host in ALL_ADDRESSES else self.options.plaintext_host
         brokers = [b for b in self.brokers.by_id.values() if b.alive and not b.paused]
         async with admin.connected([(host, b.port) for b in brokers]) as client:
             coordinators = {name: await client.coordinator(name) for name in names}

@@ -12,7 +12,8 @@ import trio
 from brokerdemo.client.connection import Address
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.destination import DestinationObservations, Request
-from brokerdemo.harness.programs.run_variables import LOOPBACK, free_port
+from brokerdemo.harness.programs.run_variables import free_port
+from brokerdemo.listeners import LOOPBACK
 from coordination.connect_string import host_and_port
 
 CONNECT_WITHIN_S = 10

@@ -39,8 +39,9 @@ from brokerdemo.harness.clients.request_log_reader import POLL_S
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, CONNECT_VARIABLES, Program, run_check
 from brokerdemo.harness.programs.program_output import PORT_IN_USE, has_error
-from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
+from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables
 from brokerdemo.judge.reference import Reference
+from brokerdemo.listeners import ALL_ADDRESSES, LOOPBACK
 from coordination.connect_string import host_and_port
 
 STOP_WITHIN_S = 5.0
@@ -50,7 +51,6 @@ It is short because a program that ignores SIGTERM makes every run this much lon
 """
 QUICK_POLL_S = 0.005
 """The polling interval just before a periodic commit, where records are fed 25 ms apart and the kill must be prompt."""
-ALL_ADDRESSES = ("0.0.0.0", "::")
 ZOOKEEPER, DESTINATION = "{zookeeper}", "{destination}"
 
 

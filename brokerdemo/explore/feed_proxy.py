@@ -13,10 +13,10 @@ from functools import partial
 import trio
 
 from brokerdemo.client.connection import Address
-from brokerdemo.harness.programs.run_variables import LOOPBACK
 from brokerdemo.judge.records import OWN_CLIENT_ID
 from brokerdemo.kafka.errors import ProtocolError
 from brokerdemo.kafka.frames import REQUEST_HEADER, SIZE, FrameBuffer
+from brokerdemo.listeners import LOOPBACK
 
 
 def start_feed_proxy(brokers: Iterable[Address], nursery: trio.Nursery) -> str:

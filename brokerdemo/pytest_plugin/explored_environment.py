@@ -17,8 +17,9 @@ from brokerdemo.explore.destination import DestinationObservations, DestinationP
 from brokerdemo.explore.destination_proxy import DestinationProxy
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, Program, run_check
-from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
+from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables
 from brokerdemo.kafka.request_faults import Point
+from brokerdemo.listeners import LOOPBACK
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.cluster.targets import COORDINATION, Coordination
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import LOOPBACK
+from brokerdemo.listeners import ALL_ADDRESSES, LOOPBACK
 from brokerdemo.observe.event_types import ELECTION_EVENTS, CoordinationStarted, ElectionEvent
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
@@ -59,7 +59,7 @@ class Ensemble:
         Only the client ports are on `host`. The members reach each other on loopback.
         A client port of 0 selects free ports. The last `observers` members have no vote.
         """
-        self._host = "127.0.0.1" if host in ("0.0.0.0", "::") else host
+        self._host = LOOPBACK if host in ALL_ADDRESSES else host
         self._bind = host
         free = unused_ports(LOOPBACK)
         self._ports: dict[Coordination, _Ports] = {}
@@ -159,7 +159,7 @@ class CoordinationServer(Process):
         """The connect string of the service for clients on this host."""
         if self._ensemble is not None:
             return self._ensemble.connect
-        return host_and_port("127.0.0.1" if self._bind in ("0.0.0.0", "::") else self._bind, self.port)
+        return host_and_port(LOOPBACK if self._bind in ALL_ADDRESSES else self._bind, self.port)
 
     def argv(self) -> list[str]:
         """Return the server's arguments. They allow session timeouts from 100 ms to 60 s, for experiments."""

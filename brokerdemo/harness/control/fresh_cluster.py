@@ -10,9 +10,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import PLAINTEXT
-
-_EVERY_ADDRESS = {"0.0.0.0", "::"}
+from brokerdemo.listeners import ALL_ADDRESSES, PLAINTEXT
 
 
 @contextmanager
@@ -49,7 +47,7 @@ def _check_addresses(options: UpOptions) -> None:
     if not advertised:
         do = f"advertise an IP address of this machine, or give containers a listener of their own: DOCKER://{host}"
         raise ClusterError(Code.USAGE, f"{host!r} cannot be resolved on this machine", why, do)
-    if listening and not listening & (advertised | _EVERY_ADDRESS):
+    if listening and not listening & (advertised | ALL_ADDRESSES):
         what = f"the brokers would advertise {host}, and listen on {options.plaintext_host} only"
         raise ClusterError(Code.USAGE, what, why, f"set the host to {host} or 0.0.0.0")
 

@@ -5,10 +5,10 @@ import secrets
 from itertools import count
 
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.listeners import LOOPBACK
 from coordination.ports import check_free
 
 RUN_VARIABLE, PORT_VARIABLE, DESTINATION_VARIABLE = "BROKERDEMO_RUN", "BROKERDEMO_PORT", "BROKERDEMO_DESTINATION"
-LOOPBACK = "127.0.0.1"
 PORTS = range(20_000, 32_768)
 """Above the ports of our clusters, and below the ephemeral ones, which any connection may take during a restart."""
 NAME_BYTES = 6
