@@ -453,12 +453,12 @@ def test_a_second_interruption_ends_the_wait_and_names_the_broker(elsewhere, tmp
         process.send_signal(signal.SIGTERM)
         read_until(process, "running the restart command")
         process.send_signal(signal.SIGTERM)
-        assert read_until(process, "try: cat")[-2].startswith("broker 2 ")
+        assert read_until(process, "try: your --restart command (cat ")[-2].startswith("broker 2 ")
         process.stdin.close()
         assert process.wait() == 130
         gate.write_text("")
         assert process.stdout.read().splitlines()[-1] == "the cluster is as it was"
-    assert "try: cat" in json.loads((tmp_path / "out/result.json").read_text())["not_restored"]
+    assert "with 2 for {broker}" in json.loads((tmp_path / "out/result.json").read_text())["not_restored"]
 
 
 @pytest.mark.processes
