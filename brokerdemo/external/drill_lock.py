@@ -93,7 +93,7 @@ class DrillLock:
         self._member: _Member | None = None
         self._may_join = True
         self._wants_membership = False
-        self._has_given_up = False
+        self.has_given_up = False
         """True if the group could not be used the last time, so that a stop does not wait for it again."""
         self._waited_for: set[str] = set()
         self._acquiring = trio.Lock()
@@ -131,21 +131,21 @@ class DrillLock:
 
     async def _await_group(self, joins: bool) -> None:
         progress = notices.WaitNotice()
-        give_up_s = trio.current_time() + (0 if self._has_given_up else COORDINATOR_WITHIN_S)
+        give_up_s = trio.current_time() + (0 if self.has_given_up else COORDINATOR_WITHIN_S)
         while True:
             try:
                 if not await self._may_use_group():
                     return
                 if (holder := await self._try(joins)) is None:
                     if joins:
-                        self._wants_membership, self._has_given_up, self.why_only_here = True, False, None
+                        self._wants_membership, self.has_given_up, self.why_only_here = True, False, None
                     return
                 self._announce(holder)
                 give_up_s = trio.current_time() + PATIENCE_MS / 1000  # the holder may kill the coordinator
             except KafkaError as error:
                 if not (error.retriable or error.code in _NOT_ADMITTED) or trio.current_time() >= give_up_s:
                     self._note_failure(error)
-                    self._has_given_up = True
+                    self.has_given_up = True
                     return
                 progress.waiting_for(f"the coordinator of the group {DRILL_GROUP}, which holds the lock for drills")
             await trio.sleep(RETRY_S)

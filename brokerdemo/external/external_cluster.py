@@ -134,6 +134,9 @@ class ExternalCluster:
         ON_THROTTLE.set(self._note_throttle)
         try:
             reading = await self.inspect()
+            if self.lock.has_given_up:  # the group's coordinator may have returned meanwhile, with another run's lock
+                await self.lock.acquire(joins=not locks_per_test)
+                reading = await self.inspect()
             if self._owner is not None:
                 await self.read_earlier_journals(self._owner.journal.path.parent, removes=True)
             self.check_fit(brokers, away, controller)
@@ -179,7 +182,7 @@ class ExternalCluster:
             settings = await self.resources.read_broker_settings(broker)
         except KafkaError as error:
             raise unfit("the cluster cannot be inspected", str(error)) from None
-        unseen += self._limits
+        unseen[:] = self._limits
         if topics := sorted(inspector.earlier_topics - reading.min_isr.keys()):
             unseen.append(f"{MIN_ISR} is unknown for {some(topics)} (the client lacks DescribeConfigs on them)")
         name = "broker.session.timeout.ms" if self.observer.is_kraft else "zookeeper.session.timeout.ms"

@@ -288,7 +288,7 @@ async def test_an_unfit_cluster_is_refused(drill, autojump_clock, needs, voters,
         ("restart", {"targets": 1, "down_for_ms": 1}, "needs a command to stop"),
         ("cut", {"targets": 1}, "needs faults of the network"),
         ("load", {"rate_per_s": 10, "topic": "payments"}, "a topic that this run has not created"),
-        ("topics_delete", {"name": "payments"}, "a topic that the run has not created"),
+        ("topics_delete", {"name": "payments"}, "because the run has not created it"),
         ("config_set", {"scope": "cluster", "settings": {"a.password": "new"}}, "could not be restored"),
     ],
 )

@@ -7,7 +7,7 @@ on another machine. On a shared cluster, other people's topics keep their settin
 
 import re
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -324,6 +324,13 @@ def test_a_late_command_of_a_killed_run_does_not_meet_the_next_runs_stop(verb):
 @given(st.sampled_from(["kill", "pause"]))
 def test_a_crash_during_a_stop_ends_it(verb):
     check(shared_plan(steps=[Step(verb, 1, ("kill", 2, 12)), Step("wait", 1, None)]))
+
+
+@given(st.just(0))
+def test_a_waiting_drill_does_not_begin_while_the_whole_cluster_is_down(rival_after_s):
+    steps = [Step("resume", 1, ("kill", 2, 0.3)), Step("kill", 3, None), Step("resume", 1, ("kill", 1, 0))]
+    plan = shared_plan(voters=(1, 2, 3), has_stop=False, behaviours=["late"], steps=[*steps, Step("wait", 1, None)])
+    check(replace(plan, shared=False, rival_after_s=rival_after_s))
 
 
 @given(st.sampled_from([2, 40]))

@@ -133,7 +133,8 @@ def test_a_member_is_removed_and_added_while_clients_write(stores: Path) -> None
             assert "zk_digest_mismatches_count\t0" in apache.ask(member.port, "mntr")
         ensemble.restart()
         with client(leaving) as reader:
-            assert reader.get("/zookeeper/config")[0].decode() == added
+            # A bare port has not widened the member's `clientPortAddress`.
+            assert reader.get("/zookeeper/config")[0].decode() == added.replace(";0.0.0.0:", ";127.0.0.1:")
             assert {"with-two", "with-three-again"} <= set(reader.get_children("/"))
         leader = ensemble.leader()
         followers = {str(id_): member for id_, member in enumerate(ensemble.members, 1) if member is not leader}
