@@ -273,6 +273,9 @@ class TestBrokersThatAreControllers:
         )
         assert result["not_restored"] is None
         assert {error for error, _ in deliveries} == {None}
+        # The stop of broker 1 counts as pending, so the drills of later tests would warn of it.
+        (journal,) = (combined.directory / "home/drills").glob("*.json")
+        journal.unlink()
 
     def test_admin_commands(self, combined):
         admin_commands_work_at_each_broker(combined)
