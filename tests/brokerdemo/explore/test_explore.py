@@ -174,7 +174,7 @@ def test_billed(brokers):
     [
         (True, "at='Produce:before:kill_client@invoices'", "1 of 1 points survived"),
         (True, f"at={PROCESS_POINTS}", "4 of 4 points survived"),
-        (False, "first=True", "billing.py '{bootstrap}' was running"),
+        (False, "first=True", "[hidden] was running"),
     ],
 )
 def test_the_marker_kills_a_service_and_starts_it_again(tmp_path, is_fixed, points, text):
