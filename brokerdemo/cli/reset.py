@@ -49,8 +49,8 @@ def reset(
     if bootstrap and not heal_only and not os.environ.get("BROKERDEMO_CLUSTER"):
         _check_is_cluster_of_tests(place, bootstrap)
     started = state_dir.read_cluster_json(place)
-    if not heal_only:
-        opt.refuse_external("reset")
+    if not heal_only and "topics" not in started:  # only the supervisor of an external cluster records none
+        raise opt.external_error("reset")
     if not heal_only and started["keeps_data"] and not yes:
         raise ClusterError(
             Code.CONFLICT,

@@ -215,5 +215,9 @@ def refuse_external(command: str) -> None:
     except ClusterError:
         return  # the command decides what to do without a running cluster
     if is_external:
-        what = f"`{command}` does not work on an external cluster"
-        raise ClusterError(Code.CONFLICT, what, "a scenario or a test is using one", "brokerdemo status")
+        raise external_error(command)
+
+
+def external_error(command: str) -> ClusterError:
+    what = f"`{command}` does not work on an external cluster"
+    return ClusterError(Code.CONFLICT, what, "a scenario or a test is using one", "brokerdemo status")
