@@ -159,7 +159,7 @@ def test_elect_and_rebalance_move_leaders_and_replicas(shell: Shell, tmp_path: P
 def test_data_is_deleted_only_on_request(home: Path, cli: Cli) -> None:
     up = "up -d -n 2 --name own --topic t:1:2 --base-port auto --load 0 --session-timeout 20s"
     shell, place = shell_of(cli, "own"), state_dir.layout("own")
-    witness = place.broker_dir(2) / "data" / "witness"
+    owner = place.broker_dir(2) / "data" / "owner"  # a new data directory gets a new id
     shell(up)
     shell("produce t", "paid\n")
     shell("kill 1")
@@ -171,16 +171,16 @@ def test_data_is_deleted_only_on_request(home: Path, cli: Cli) -> None:
         "restart 2 --clean": False,
         "kill 2 --lose-disk": False,
     }.items():
-        witness.touch()
+        earlier = owner.read_text()
         shell(line)
         shell("restart dead")
-        assert witness.exists() == is_kept, line
+        assert (owner.read_text() == earlier) == is_kept, line
 
     shell("down --keep-data")
     shell(up)
     assert shell("consume t --exit").out == "paid\n"
     shell("remove 2")
-    assert not witness.parent.exists()
+    assert not owner.parent.exists()
     shell("down --delete-data")
     assert [*place.state_dir.glob("coordination"), *place.state_dir.glob("brokers/*/data")] == []
 
