@@ -46,7 +46,7 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     # One value for each fault that the scenario waits for with `recovered`, `writable` or `replicated`.
     "detect_ms": Metric("ms", "the signal", "the controller has detected the loss of the broker", _REPLACED),
     "elect_ms": Metric("ms", "detection", "a controller is active; 0 if the controller survived", _REPLACED),
-    "reassign_ms": Metric("ms", "detection or election", "the last new leader is elected; no replica moves", _REPLACED),
+    "leader_election_ms": Metric("ms", "detection or election", "the last new leader is elected", _REPLACED),
     "serve_ms": Metric("ms", "the write of the last new leader", "the last new leader is serving", _REPLACED),
     "recovery_ms": Metric("ms", "the signal", f"{SERVING}, even if they reject writes", _REPLACED),
     "writable_ms": Metric(
@@ -79,7 +79,8 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "config_delay_ms": Metric("ms", "the writing of a setting", "the broker has applied it", "nothing was set"),
 }
 OF_AWAITED_FAULTS: Final = (
-    "detect_ms", "elect_ms", "reassign_ms", "serve_ms", "recovery_ms", "first_ack_ms", "writable_ms", "replicated_ms",
+    "detect_ms", "elect_ms", "leader_election_ms", "serve_ms", "recovery_ms", "first_ack_ms",
+    "writable_ms", "replicated_ms",
 )  # fmt: skip
 """The metrics that have no value unless the scenario passes a fault to `recovered`."""
 
@@ -102,7 +103,7 @@ def of_fault(report: JSON) -> dict[str, Value]:
     values: dict[str, Value] = {
         "detect_ms": why if stages["detected"] is None else stages["detected"],
         "elect_ms": between("detected", "controller"),
-        "reassign_ms": between("controller", "reassigned"),
+        "leader_election_ms": between("controller", "reassigned"),
         "serve_ms": between("reassigned", "serving"),
         "recovery_ms": why if stages["serving"] is None else stages["serving"],
     }

@@ -228,7 +228,6 @@ def _one_test(cluster: "Lifecycle", clusters: "Clusters") -> Iterator["Brokers"]
     require_sockets(unix=True)
     with stable_home():
         cluster.begin_test()
-        cluster.brokers.aio._overruns.clear()
         cluster.is_in_test = True
         yield cluster.brokers
         cluster.is_in_test = False

@@ -151,7 +151,6 @@ def pytest_runtest_makereport(
         cluster = item.session.stash.get(IN_USE, None)
     if cluster is not None and call.when == "call":
         brokers = cluster.brokers
-        summary.add(item.config, *(f"warning: {item.nodeid}: {overrun}" for overrun in brokers.aio._overruns))
         crashes = [crash for service in brokers.services for crash in service._take_crashes()]
         if report.passed and not item.stash.get(VARIANT, ""):  # an explored fault may allow a service to exit
             for crash in crashes:

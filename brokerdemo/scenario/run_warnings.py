@@ -74,8 +74,6 @@ def of_moves(
     """
     judged = {threshold.metric for threshold in scenario.thresholds}
     moved_ns = [event["t_ns"] for event in events if event["event"] == "replica_moves_finished" and event["partitions"]]
-    if "reassign_ms" in judged and (moved_ns or "reassign.delay.ms" in scenario.settings):
-        yield "reassign_ms measures the election of new leaders; to time the move of replicas, use replicated_ms"
     if all(topic.rf >= scenario.brokers for topic in scenario.topics):
         return  # there is no broker that replicas could move to
     for fault in faults:

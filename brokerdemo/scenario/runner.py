@@ -35,6 +35,7 @@ from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
+from brokerdemo.harness.observation.observer import WITHIN
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.observe.visible_text import displayed
 from brokerdemo.scenario import earlier_records, external_run, mistakes
@@ -46,7 +47,7 @@ from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 from brokerdemo.settings.assignments import as_texts
 from brokerdemo.syntax_trees import is_method_call, nodes_of
 
-STEADY_WITHIN = "10s"
+STEADY_WITHIN = WITHIN
 CLEAN_UP_WITHIN_S = 30.0
 
 

@@ -19,7 +19,7 @@ from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.observation.observer import WITHIN
+from brokerdemo.harness.observation.observer import LONGER, WITHIN
 from brokerdemo.harness.observation.topic_reader import read_all
 from brokerdemo.harness.observation.view import Fault, Recovery, Restarted
 from brokerdemo.harness.observation.waiting import Event
@@ -72,7 +72,7 @@ class ScenarioCluster(Cluster):
         earlier_records.check(call, self._protected_topics)
         return await super()._ask(call)
 
-    async def heal(self, *, within: str = "20s") -> None:
+    async def heal(self, *, within: str = LONGER) -> None:
         self._heals_ns.append(time.monotonic_ns())
         await super().heal(within=within)
 
@@ -82,7 +82,7 @@ class ScenarioCluster(Cluster):
         *,
         rolling: bool = False,
         clean: bool = False,
-        within: str = "20s",
+        within: str = LONGER,
         down_for: str | None = None,
         new_port: bool = False,
     ) -> tuple[Restarted, ...]:
@@ -92,7 +92,7 @@ class ScenarioCluster(Cluster):
         self._restarts += restarted
         return restarted
 
-    async def replicated(self, fault: Fault, *, within: str = "20s") -> Recovery:
+    async def replicated(self, fault: Fault, *, within: str = LONGER) -> Recovery:
         self._replicated_calls_ns.setdefault(fault.id, time.monotonic_ns())
         if self._lacks("replica_moves") and fault.target not in (await self.refresh()).live:
             notices.say(f"waiting for broker {fault.target} to return: Apache Kafka does not move replicas by itself")

@@ -47,8 +47,10 @@ def test_groups_have_the_lower_bounds_of_kafka(brokers):
 
 
 def test_a_killed_leader_is_replaced_after_its_session_and_keeps_its_replica(brokers):
-    recovery = brokers.writable(brokers.kill("leader:orders/0"), within="100ms")  # the switch extends this timeout
-    assert 'writable(within="100ms") took' in brokers.aio._overruns.pop()  # removed from this suite's summary
+    fault = brokers.kill("leader:orders/0")
+    with pytest.raises(AssertionError, match="waited 100ms"):
+        brokers.writable(fault, within="100ms")
+    recovery = brokers.writable(fault)
     assert recovery.detected_by == "session_timeout"
     assert brokers.view().status["replica_moves_due"] == []
 

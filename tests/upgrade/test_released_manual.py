@@ -20,6 +20,9 @@ from tests.docs.command_lines import brokerdemo_command, check_parses, command_l
 from .stored_data import EXAMPLE_TESTS, ROOT, STORED, unpack
 
 BREAKS = {
+    "metrics.reassign_ms": "`reassign_ms`",
+    "Recovery.reassign_ms": "`reassign_ms`",
+    "Recovery.reassigned_ms": "`reassigned_ms`",
     "Scenario.declared_behaviour": "`declared_behaviour`",
     "Scenario.up_fields": "`up_fields`",
     "Scenario.with_behaviour": "`with_behaviour`",

@@ -18,7 +18,6 @@ import trio
 from brokerdemo.errors import ClusterError
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.observer import WITHIN
-from brokerdemo.harness.observation.raised_timeouts import timed
 from brokerdemo.harness.observation.view import View
 from brokerdemo.harness.observation.waiting import Condition, evaluate, run_in_real_time
 
@@ -84,7 +83,7 @@ def _bridged(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(method)
     async def coroutine(*args: Any, **kwargs: Any) -> Any:
-        return await _run(partial(timed, method, *args, **kwargs))
+        return await _run(partial(method, *args, **kwargs))
 
     @wraps(method)
     def function(*args: Any, **kwargs: Any) -> Any:
@@ -100,7 +99,7 @@ class AnyLoopCluster(Cluster):
     async def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
         """Like `Cluster.until`, but run the condition in the caller's event loop, so it can use that loop's objects."""
         if not in_asyncio():
-            return await timed(Cluster.until, self, holds, what, within=within)
+            return await Cluster.until(self, holds, what, within=within)
         loop = asyncio.get_running_loop()
 
         async def holds_in_loop(view: View) -> bool:
@@ -110,7 +109,7 @@ class AnyLoopCluster(Cluster):
             finally:
                 future.cancel()
 
-        return await _run(partial(timed, Cluster.until, self, holds_in_loop, what, within=within))
+        return await _run(partial(Cluster.until, self, holds_in_loop, what, within=within))
 
 
 for _name, _method in inspect.getmembers(Cluster, inspect.isfunction):

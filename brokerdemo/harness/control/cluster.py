@@ -29,7 +29,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.clients.watch import Watch
 from brokerdemo.harness.control.selected_request import RequestFault, SelectedRequest
 from brokerdemo.harness.observation.checker import problems_of, shown
-from brokerdemo.harness.observation.observer import WITHIN, ClusterObserver
+from brokerdemo.harness.observation.observer import LONGER, LONGEST, WITHIN, ClusterObserver
 from brokerdemo.harness.observation.view import (
     HEAL_WITHIN_MS,
     Checked,
@@ -66,7 +66,7 @@ class Cluster(ClusterObserver):
     `"coordinator:GROUP"`, `"rack:NAME"`, `"random"` or `"coordination"`. A duration is a string such as `"500ms"`.
 
     Methods raise `ClusterError` if the cluster rejects the request, for example because the target does not exist.
-    They raise `NotInTime` if the timeout `within` expires.
+    They raise `NotInTime` if the timeout `within` expires. With Kafka's timing, its default is at least 63 s.
     """
 
     def __init__(
@@ -287,7 +287,7 @@ class Cluster(ClusterObserver):
         *,
         rolling: bool = False,
         clean: bool = False,
-        within: str = "20s",
+        within: str = LONGER,
         down_for: str | None = None,
         new_port: bool = False,
     ) -> tuple[Restarted, ...]:
@@ -321,7 +321,7 @@ class Cluster(ClusterObserver):
                     self._record(metric, ms, "")
         return done
 
-    async def add_broker(self, *, within: str = "20s") -> int:
+    async def add_broker(self, *, within: str = LONGER) -> int:
         """Start a broker with a new id and a new port, and wait until it is registered.
 
         About a second later, it starts to get its share of the replicas. `steady` waits for that. With `racks`,
@@ -335,7 +335,7 @@ class Cluster(ClusterObserver):
         (added,) = (await self._do(verbs.add(within_ms=self._timeout_ms(within))))["added"]
         return added["broker"]
 
-    async def remove_broker(self, target: int | str, *, drain: bool = True, within: str = "60s") -> None:
+    async def remove_broker(self, target: int | str, *, drain: bool = True, within: str = LONGEST) -> None:
         """Stop a broker permanently, and delete its data. To replace it at a new address, call `add_broker` first.
 
         Args:
@@ -350,7 +350,7 @@ class Cluster(ClusterObserver):
             verbs.remove(targets=[await self._choose(target)], drain=drain, within_ms=self._timeout_ms(within))
         )
 
-    async def heal(self, *, within: str = "20s") -> None:
+    async def heal(self, *, within: str = LONGER) -> None:
         """Undo all faults, resume paused processes, restart dead brokers, and wait for the steady state.
 
         Args:
@@ -422,7 +422,7 @@ class Cluster(ClusterObserver):
         Raises:
             NotRecovered: If the timeout expires. The message shows the stages that were completed.
         """
-        within_ms = parse_ms(within)
+        within_ms = self._timeout_ms(within)
         self.awaited[fault.id] = None
         try:
             over = await self._waiter.event(
@@ -435,15 +435,17 @@ class Cluster(ClusterObserver):
                         (event.get("event") == "records_checked" and event.get("fault") == fault.id)
                         or (event.get("event") == "process_exited" and event.get("process") == "prober")
                     ),
-                    since=over["seq"], within_ms=within_ms, waited_for="the records to be read back",
-                )  # fmt: skip
+                    since=over["seq"],
+                    within_ms=max(within_ms, self._timeout_ms(WITHIN)),  # a short `within` is meant for the recovery
+                    waited_for="the records to be read back",
+                )
         except NotInTime as late:
             raise NotRecovered(str(late), await self.timeline(fault.id)) from None
         recovery = Recovery.of(await self.timeline(fault.id))
         await self.refresh()
         return recovery
 
-    async def writable(self, fault: Fault, *, within: str = "20s") -> Recovery:
+    async def writable(self, fault: Fault, *, within: str = LONGER) -> Recovery:
         """Wait until clients can write to every partition again with `acks=all`.
 
         On an external cluster, only the topics of the test or scenario count.
@@ -460,7 +462,7 @@ class Cluster(ClusterObserver):
         """
         return await self._reach(fault, "writable_ms", View.not_writable, within)
 
-    async def replicated(self, fault: Fault, *, within: str = "20s") -> Recovery:
+    async def replicated(self, fault: Fault, *, within: str = LONGER) -> Recovery:
         """Wait until all replicas are in sync again, because the broker has returned or its replicas have moved.
 
         Args:
@@ -497,7 +499,7 @@ class Cluster(ClusterObserver):
             return [f"the moment when {MOMENTS[metric]}"] if isinstance(of_moments(report)[metric], str) else []
 
         try:
-            await self._waiter.view(look, since=fault.seq, within_ms=parse_ms(within))
+            await self._waiter.view(look, since=fault.seq, within_ms=self._timeout_ms(within))
         except NotInTime as late:
             raise NotRecovered(str(late), await self.timeline(fault.id)) from None
         await self.refresh()

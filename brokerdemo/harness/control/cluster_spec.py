@@ -80,7 +80,7 @@ class ClusterSpec:
 
     @property
     def min_timeout_ms(self) -> int:
-        """The lower bound for the timeouts of a test or a scenario, which may be written for our quick failovers."""
+        """The lower bound for the timeouts that a test or a scenario has left at their defaults."""
         return self.failover_within_ms if self.has_kafka_timing else 0
 
 

@@ -23,6 +23,7 @@ from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.client.undo import Settings, Snapshot, Topic
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.harness.control.cluster import SIZE_OF_OFFSETS_TOPIC, Cluster
+from brokerdemo.harness.observation.observer import LONGER
 from brokerdemo.harness.observation.view import show_warning
 from brokerdemo.harness.observation.waiting import NotInTime
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC
@@ -49,7 +50,7 @@ async def snapshot(cluster: Cluster) -> Snapshot:
         return await without_groups.with_groups(admin)
 
 
-async def heal(cluster: Cluster, before: Snapshot, *, within: str = "20s") -> None:
+async def heal(cluster: Cluster, before: Snapshot, *, within: str = LONGER) -> None:
     """Heal the cluster and restore its settings.
 
     The settings are written before any broker is needed, because they may be what keeps the brokers from starting or
@@ -76,7 +77,7 @@ async def restore_ports(cluster: Cluster, before: Counter[int]) -> None:
     """Restart each broker that has got new ports since `before`, on its old ones. Call it after `heal`."""
     if not (changes := port_changes(cluster) - before):
         return
-    within_ms = cluster._timeout_ms("20s")
+    within_ms = cluster._timeout_ms(LONGER)
     await cluster._do_together(
         verbs.restart(targets=[broker], undo_new_ports=count, at_once=True, within_ms=within_ms)
         for broker, count in changes.items()

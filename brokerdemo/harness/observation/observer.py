@@ -27,19 +27,21 @@ from coordination.connect_string import host_and_port
 
 
 class DefaultTimeout(str):
-    """A timeout that the caller has not written. It tells our default from a `within="10s"` of a test."""
+    """A timeout that no user has written, so that it may be raised for a cluster with slow failovers."""
 
     __slots__ = ()
 
 
 WITHIN: str = DefaultTimeout("10s")
+LONGER: str = DefaultTimeout("20s")
+LONGEST: str = DefaultTimeout("60s")
 
 
 class ClusterObserver:
     """A read-only handle to a running cluster.
 
     Properties such as `controller` use the cached `view`, which `refresh()` and the waits for a state update.
-    `patience_ms` is a lower bound for all timeouts, and `client_settings` have the login of an external cluster.
+    `patience_ms` is a lower bound for default timeouts, and `client_settings` have the login of an external cluster.
     """
 
     def __init__(
@@ -48,8 +50,7 @@ class ClusterObserver:
         self._client = client
         self._client_settings = client_settings or {}
         self._patience_ms = patience_ms
-        self._overruns: list[str] = []  # see raised_timeouts.py
-        self._waiter = Waiter(client, patience_ms)
+        self._waiter = Waiter(client)
         self._since = 0  # sequence number of the last event before the latest command; waits start after it
         self.view = View(cast("Status", {}))
         """The cached snapshot of the cluster's state. `refresh` updates it."""
@@ -187,8 +188,7 @@ class ClusterObserver:
         Args:
             holds: The condition, which may be async. If it has a parameter, it receives the current `View`.
             what: Describes the condition in the error message "waited 10s for ...".
-            within: The timeout. With Kafka's defaults, it is at least seven session timeouts (63 s). Only the blocking
-                `brokers.until` keeps a shorter timeout that you pass, and only if `holds` has no parameter.
+            within: The timeout.
 
         Raises:
             NotInTime: If the timeout expires.
@@ -197,7 +197,7 @@ class ClusterObserver:
         async def missing() -> list[str]:
             return [] if await evaluate(holds, await self.refresh()) else [what]
 
-        await self._waiter.view(missing, since=self._since, within_ms=parse_ms(within))
+        await self._waiter.view(missing, since=self._since, within_ms=self._timeout_ms(within))
 
     async def event(self, /, name: str, *, within: str = WITHIN, since: int | None = None, **fields: Any) -> Event:
         """Wait for a matching event, and return it.
@@ -218,7 +218,7 @@ class ClusterObserver:
         wanted = " ".join([name, *(f"{key}={value}" for key, value in fields.items())])
         since = self._since if since is None else since
         return await self._waiter.event(
-            lambda event: matches(event, pattern), since=since, within_ms=parse_ms(within), waited_for=wanted
+            lambda event: matches(event, pattern), since=since, within_ms=self._timeout_ms(within), waited_for=wanted
         )
 
     async def events(self, *, since: int | None = None) -> list[Event]:
@@ -247,11 +247,13 @@ class ClusterObserver:
             raise NotInTime(f"{call.verb}: {error.what}", call.arguments.get("within_ms") or 0, seen) from None
 
     def _timeout_ms(self, within: str) -> int:
-        """Parse the timeout of a wait in the supervisor, and extend it if the cluster fails over slowly."""
-        return max(parse_ms(within), int(self._patience_ms))
+        """Parse a timeout. A default is raised if the cluster fails over slowly, and a written one is kept."""
+        if isinstance(within, DefaultTimeout):
+            return max(parse_ms(within), int(self._patience_ms))
+        return parse_ms(within)
 
     async def _until(self, missing: Callable[[View], list[str]], within: str) -> None:
         async def look() -> list[str]:
             return missing(await self.refresh())
 
-        await self._waiter.view(look, since=self._since, within_ms=parse_ms(within))
+        await self._waiter.view(look, since=self._since, within_ms=self._timeout_ms(within))

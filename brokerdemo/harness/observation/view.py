@@ -107,8 +107,8 @@ class Recovery:
     """When the failure was detected."""
     controller_ms: Milliseconds
     """When a controller was ready to act. This includes the election, if the target was the controller."""
-    reassigned_ms: Milliseconds
-    """When the controller had elected the last new partition leader. No replica has moved at that point."""
+    leaders_elected_ms: Milliseconds
+    """When the controller had elected the last new partition leader."""
     serving_ms: Milliseconds
     """When new leaders served all affected partitions. They may still reject writes: see `writable_ms`."""
     new_controller: int | None
@@ -141,13 +141,13 @@ class Recovery:
         return self.metrics().get("elect_ms")
 
     @property
-    def reassign_ms(self) -> Milliseconds:
-        """The time from `controller_ms` to `reassigned_ms`, in which the new leaders were elected."""
-        return self.metrics().get("reassign_ms")
+    def leader_election_ms(self) -> Milliseconds:
+        """The time from `controller_ms` to `leaders_elected_ms`, in which the new leaders were elected."""
+        return self.metrics().get("leader_election_ms")
 
     @property
     def serve_ms(self) -> Milliseconds:
-        """The time from `reassigned_ms` to `serving_ms`, in which the new leaders took over."""
+        """The time from `leaders_elected_ms` to `serving_ms`, in which the new leaders took over."""
         return self.metrics().get("serve_ms")
 
     @property
@@ -175,7 +175,7 @@ class Recovery:
             detected_by=str(raw.get("detected_by") or ""),
             detected_ms=stages["detected"],
             controller_ms=stages["controller"],
-            reassigned_ms=stages["reassigned"],
+            leaders_elected_ms=stages["reassigned"],
             serving_ms=stages["serving"],
             new_controller=controller["id"] if controller else None,
             first_ack_ms=stages.get("first_ack"),

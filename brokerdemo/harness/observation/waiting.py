@@ -111,10 +111,8 @@ async def evaluate(holds: Condition, view: View) -> bool:
 class Waiter:
     """Waits for events and states by following one cluster's event stream."""
 
-    def __init__(self, client: AsyncControlClient, patience_ms: float = 0) -> None:
+    def __init__(self, client: AsyncControlClient) -> None:
         self._client = client
-        self._patience_ms = patience_ms
-        """A lower bound for all timeouts. External clusters fail over more slowly than scenarios' timeouts assume."""
 
     async def last_seq(self) -> int:
         """Return the sequence number of the latest event."""
@@ -127,7 +125,6 @@ class Waiter:
         Raise NotInTime on timeout.
         """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
-        within_ms = max(within_ms, self._patience_ms)
         with trio.move_on_after(within_ms / 1000):
             async with self._client.request(verbs.events(follow=True, since=since)) as answers:
                 async for answer in answers:
@@ -146,7 +143,6 @@ class Waiter:
         """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
         missing: list[str] = []
-        within_ms = max(within_ms, self._patience_ms)
         with trio.move_on_after(within_ms / 1000):
             while True:
                 looked_at = await self.last_seq()

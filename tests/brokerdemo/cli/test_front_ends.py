@@ -15,7 +15,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.external import supervisor
-from brokerdemo.harness.observation.observer import ClusterObserver
+from brokerdemo.harness.observation.observer import ClusterObserver, DefaultTimeout
 from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake
 
 
@@ -224,4 +224,5 @@ def test_a_front_end_opens_the_cluster_that_its_sources_describe(
         cli(row.line)
 
     assert set(started) == {row.cluster} - {NOT_STARTED}
-    assert {handle._timeout_ms("0s") for handle in handles} == {row.min_timeout_ms}
+    assert {handle._timeout_ms(DefaultTimeout("0s")) for handle in handles} == {row.min_timeout_ms}
+    assert {handle._timeout_ms("2s") for handle in handles} == {2000}, "a written timeout is never raised"

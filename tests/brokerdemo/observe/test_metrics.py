@@ -50,8 +50,8 @@ NOBODY = "it caused no failover of its own"
 STORIES: list[tuple[str, dict[str, Any], list[dict[str, Any]], dict[str, Any]]] = [
     (
         "a death", KILLED, [*KILL, checked(70)],
-        {"detect_ms": 10, "elect_ms": 0, "reassign_ms": 10, "serve_ms": 10, "recovery_ms": 30, "first_ack_ms": 55,
-         "unavailable_ms": 60},
+        {"detect_ms": 10, "elect_ms": 0, "leader_election_ms": 10, "serve_ms": 10, "recovery_ms": 30,
+         "first_ack_ms": 55, "unavailable_ms": 60},
     ),
     ("a death without a load", {**KILLED, "probed": {}}, KILL, {"recovery_ms": 30, "first_ack_ms": "there was no load",
                                                                 "unavailable_ms": "there was no load"}),
@@ -111,7 +111,7 @@ def test_a_recovery_has_each_figure_of_its_report() -> None:
     for event in (lost(10), elected, *KILL[1:], checked(70, lost=2, duplicates=4)):
         timeline.feed(event)
     one = Recovery.of(timeline.report())
-    assert (one.detected_ms, one.controller_ms, one.reassigned_ms, one.serving_ms) == (10, 15, 20, 30)
+    assert (one.detected_ms, one.controller_ms, one.leaders_elected_ms, one.serving_ms) == (10, 15, 20, 30)
     assert (one.first_ack_ms, one.unavailable_ms, one.new_controller, one.metrics()["elect_ms"]) == (55, 60, 3, 5)
     assert (one.acked, one.acked_lost, one.duplicates) == (50, 2, 4)
 

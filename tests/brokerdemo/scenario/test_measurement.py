@@ -198,8 +198,6 @@ MOVED = {"event": "replica_moves_finished", "partitions": ["demo/0"], "t_ns": 15
         ("replicated_ms", 4, [], [5, 40], 30, ""),
         ("replicated_ms", 4, [MOVED], [20], 30, ""),
         ("replicated_ms", 3, [], [20], 30, ""),  # no broker could take the replicas
-        ("reassign_ms", 4, [MOVED], [], 30, "reassign_ms measures the election"),
-        ("reassign_ms", 4, [], [], None, ""),
     ],
 )
 def test_timing_something_other_than_the_move_gets_a_warning(metric, brokers, events, heals_ns, replicated_ns, warning):

@@ -57,7 +57,9 @@ def test_stages_of_a_recorded_fault(
 )
 def test_a_stage_that_did_not_happen_has_no_value(name: str, fault: str, values: dict[str, float]) -> None:
     metrics = Recovery.of(report_of(load(name), fault)).metrics()
-    assert {metric: value for metric, value in metrics.items() if metric not in ("reassign_ms", "serve_ms")} == values
+    assert {
+        metric: value for metric, value in metrics.items() if metric not in ("leader_election_ms", "serve_ms")
+    } == values
 
 
 @pytest.mark.parametrize("name", sorted({row[0] for row in FAULTS}))
