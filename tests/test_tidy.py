@@ -46,7 +46,6 @@ SANS_IO = (
     "brokerdemo.client.partitions",
     "brokerdemo.client.producer",
     "brokerdemo.judge",
-    "brokerdemo.certify.identifiers",
     "brokerdemo.certify.ledger",
     "brokerdemo.observe.model",
     "brokerdemo.external.guards",
@@ -167,6 +166,7 @@ def test_brokerdemo_does_not_import_the_internals_of_the_coordination_server() -
 def test_cores_import_only_cores() -> None:
     plain_values = (
         "brokerdemo.durations",
+        "brokerdemo.errors",
         "brokerdemo.internal_topics",
         "brokerdemo.observe.event_types",
         "brokerdemo.plurals",

@@ -5,12 +5,12 @@ certification.py    starts or supervises the cluster, and reports each outcome w
 deployment.py       the program on its cluster, with its input (`feeder.py`) and its topics (`traffic.py`)
 run.py              takes the program through the faults, and asks one of two judges (`judge.py`):
 request_judge.py    reads the program's requests
-counting_judge.py   counts the outputs of our input in `ledger.py`, which matches them through `identifiers.py`
+counting_judge.py   counts the outputs of our input in `ledger.py`
 decision.py         decides whether missing outputs are lost, by the runs without faults of `control.py`
 comparison.py       compares outputs that name no input with the controls, at the end of each stage (`stages.py`)
 initial_state.py    the files with which a control begins
 faults.py           the faults; `targets.py` aims them, and `placement.py` makes them meet traffic
 second_instance.py  the fault that starts a second copy of the program
-check.py            the user's check; `user_commands.py` calls the feed, the encoder and the decoder
+check.py            the user's check
 outcome.py          the result of one fault; `report.py` has that of all
 """

@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from brokerdemo.certify.deployment import Deployment
-from brokerdemo.certify.identifiers import Identifiers, Message, is_binary
-from brokerdemo.certify.user_commands import failure_of
 from brokerdemo.harness.programs.program import run_check
+from brokerdemo.harness.programs.user_commands import failure_of
+from brokerdemo.judge.identifiers import Identifiers, Message, is_binary
 from brokerdemo.judge.matching import TopicRecord
 
 _OUTPUTS_FILE = "outputs.ndjson"

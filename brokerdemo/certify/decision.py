@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 from brokerdemo.certify import hints
 from brokerdemo.certify.comparison import Comparison
-from brokerdemo.certify.identifiers import Identifiers
 from brokerdemo.certify.ledger import Ledger
 from brokerdemo.certify.outcome import Missing, Outcome
 from brokerdemo.certify.stages import Control, Observed, Plan, Stage
 from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.identifiers import Identifiers
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Records
 from brokerdemo.judge.suggestion import Advice

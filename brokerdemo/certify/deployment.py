@@ -10,12 +10,10 @@ import trio
 
 from brokerdemo.certify.faults import OUTAGES, WITHIN
 from brokerdemo.certify.feeder import Feeder
-from brokerdemo.certify.identifiers import Identifiers
 from brokerdemo.certify.initial_state import Workspace
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import Outcome
 from brokerdemo.certify.traffic import Traffic
-from brokerdemo.certify.user_commands import decoder, failure_of
 from brokerdemo.client import real_time as time
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.client.client_config import parse_bootstrap
@@ -26,6 +24,8 @@ from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.programs.feed import offer
 from brokerdemo.harness.programs.program import STOP_WITHIN_S, STOPPED, Program, client_access, client_variables
 from brokerdemo.harness.programs.run_variables import RunVariables
+from brokerdemo.harness.programs.user_commands import decoder, failure_of
+from brokerdemo.judge.identifiers import Identifiers
 from brokerdemo.judge.matching import TopicRecord
 
 FIRST, SECOND = "first", "second"

@@ -6,12 +6,12 @@ from itertools import count
 import trio
 
 from brokerdemo.certify.options import CertifyOptions
-from brokerdemo.certify.user_commands import encoded
 from brokerdemo.client import real_time as time
 from brokerdemo.client.connection import Address
 from brokerdemo.client.security_settings import Login
 from brokerdemo.harness.observation.topic_reader import connected
 from brokerdemo.harness.programs.feed import FIRST_NUMBER, TopicWriter, open_writer
+from brokerdemo.harness.programs.user_commands import encoded
 
 BURST_MAX = 10
 

@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from brokerdemo.certify.identifiers import IdPlaces, is_binary
 from brokerdemo.certify.options import INPUT_PARTITIONS, CertifyOptions
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import BOOTSTRAP, BOOTSTRAP_VARIABLE
 from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
+from brokerdemo.judge.identifiers import IdPlaces, is_binary
 from brokerdemo.judge.matching import TopicRecord
 
 GIVE_ADDRESS = f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}"

@@ -4,7 +4,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.certify.faults import FAULTS
-from brokerdemo.certify.identifiers import Decode, IdOf, IdPlaces
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.requirements import REQUEST_LOGS, START_OPTIONS
@@ -12,6 +11,7 @@ from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import STOP_WITHIN_S
 from brokerdemo.judge.expectations import Expectation
+from brokerdemo.judge.identifiers import Decode, IdOf, IdPlaces
 from brokerdemo.plurals import plural
 
 SHORT_FAULTS: tuple[str, ...] = ("output_outage", "coordinator_outage", "pause_leader", "rolling_restart")

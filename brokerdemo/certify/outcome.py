@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Literal, NamedTuple
 
-from brokerdemo.certify.identifiers import name_records
 from brokerdemo.certify.ledger import Count
 from brokerdemo.judge.findings import RECORDS_SHOWN, Findings
+from brokerdemo.judge.identifiers import name_records
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.outages import OutageWarning, headline
 from brokerdemo.judge.suggestion import Advice

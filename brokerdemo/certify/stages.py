@@ -4,11 +4,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from brokerdemo.certify.identifiers import Identifiers
 from brokerdemo.certify.ledger import Ledger
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import Outcome
 from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.identifiers import Identifiers
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Records
 from brokerdemo.judge.suggestion import Advice

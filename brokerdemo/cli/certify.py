@@ -124,11 +124,11 @@ def certify(
     """
     from brokerdemo.certify import certification
     from brokerdemo.certify.faults import TITLES
-    from brokerdemo.certify.identifiers import IdPlaces
     from brokerdemo.certify.options import CertifyOptions, short_form
     from brokerdemo.certify.report import Report
     from brokerdemo.harness.clients.watch import expectations, parse_expect
     from brokerdemo.harness.control.cluster_spec import ClusterSpec
+    from brokerdemo.judge.identifiers import IdPlaces
 
     program_options.check_commands(command, check, feed_command, encode, decode)
     if external := external_flags.parse():

@@ -1,7 +1,9 @@
 """Command-line options shared by `certify` and `explore`, which run a user's program on a temporary cluster."""
 
-from collections.abc import Callable, Iterator, Mapping
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
@@ -13,7 +15,7 @@ from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields, warn_of_ignored_settings
 from brokerdemo.cluster.up_options import UpOptions, by_precedence
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.judge.verdict import Verdict
+from brokerdemo.judge.verdict import ACCEPTABLE, Verdict
 from brokerdemo.redaction import shown_command
 
 if TYPE_CHECKING:
@@ -39,6 +41,31 @@ KeyDelimiter = Annotated[
 ]
 IdField = Annotated[
     str, typer.Option("--id-field", metavar="NAME", help="JSON field that links an output to its input.")
+]
+Reads = Annotated[
+    list[str] | None,
+    typer.Option("--reads", metavar="TOPIC[:PARTS]", help="Create the service's input, and feed it. Repeatable."),
+]
+Writes = Annotated[
+    list[str] | None,
+    typer.Option("--writes", metavar="TOPIC[,DLQ]", help="Create its output, and count the records. Repeatable."),
+]
+Ids = Annotated[
+    list[str] | None,
+    typer.Option("--id", metavar="[TOPIC=]PLACE", help="A record's id: key, value, header:NAME or field:PATH."),
+]
+Decode = Annotated[
+    str, typer.Option("--decode", metavar="COMMAND", help="Command that turns a record's value into text.")
+]
+Encode = Annotated[
+    str, typer.Option("--encode", metavar="COMMAND", help="Command that turns an input's text into bytes.")
+]
+Headers = Annotated[
+    list[str] | None, typer.Option("--header", metavar="NAME=VALUE", help="Give each input a header. Repeatable.")
+]
+Group = Annotated[str, typer.Option("--group", metavar="NAME", help="Consumer group of the service.")]
+Accept = Annotated[
+    list[str] | None, typer.Option("--accept", metavar="NAME", help=f"Tolerate {', '.join(ACCEPTABLE)}. Repeatable.")
 ]
 Junit = Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")]
 
@@ -120,6 +147,22 @@ def feed(path: str, key_delimiter: str) -> "Feed":
     for warning in given.warnings:
         screen.warn(f"--feed-from {warning}")
     return given
+
+
+def feeds(paths: Sequence[str], reads: Sequence[str], key_delimiter: str, headers: Sequence[str]) -> list["Feed"]:
+    """Return the feeds that `--feed-from` and `--header` describe, for `ServiceSpec.parse`. Raises ClusterError."""
+    paths = paths or [""]
+    if len(",".join(reads).split(",")) == 1:
+        paths = paths[-1:]  # as with any option that takes one value, the last one counts
+    parsed = tuple(map(_header, headers))
+    return [replace(feed(path, key_delimiter), headers=parsed) for path in paths]
+
+
+def _header(text: str) -> tuple[str, bytes]:
+    name, has_value, value = text.partition("=")
+    if not name or not has_value:
+        raise opt.usage(f"--header {text!r} is not NAME=VALUE", "--header __TypeId__=com.example.Order")
+    return name, os.fsencode(value)
 
 
 def exit_code(verdict: Verdict) -> Code:

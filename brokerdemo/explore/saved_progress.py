@@ -11,7 +11,7 @@ from brokerdemo.explore.description import Description
 from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.judge.outages import OutageWarning, Reaction
-from brokerdemo.judge.verdict import Evidence
+from brokerdemo.judge.verdict import Evidence, parse_accepted
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.observe.sequence_diagram import Kind, Message
 from coordination.durable_file import replace_file
@@ -72,6 +72,7 @@ def _outcome_json(outcome: Outcome[Description]) -> dict[str, Any]:
     fields = asdict(replace(outcome, run=replace(outcome.run, diagram=[])))
     fields |= {"point": str(outcome.point), "smallest": str(outcome.smallest)}
     fields["repeats"] = str(outcome.repeats) if outcome.repeats else None
+    fields["evidence"]["accepted"] = sorted(outcome.evidence.accepted)
     fields["run"]["diagram"] = [
         {name: getattr(message, name) for name in Message.__slots__} | {"kind": message.kind.name}
         for message in outcome.run.diagram
@@ -88,5 +89,6 @@ def _outcome(fields: dict[str, Any]) -> Outcome[Description]:
         run["warning"] = OutageWarning(Reaction(warning[0]), *warning[1:])
     fields |= {"point": parse_point(fields["point"]), "smallest": parse_point(fields["smallest"])}
     fields["repeats"] = parse_point(fields["repeats"]) if fields["repeats"] else None
-    fields |= {"status": Status(fields["status"]), "evidence": Evidence(**fields["evidence"])}
+    accepted = parse_accepted(fields["evidence"].pop("accepted", ()))
+    fields |= {"status": Status(fields["status"]), "evidence": Evidence(**fields["evidence"], accepted=accepted)}
     return Outcome(**fields | {"run": Description(**run)})

@@ -10,11 +10,13 @@ It does no I/O. `explore`, its marker, `certify`, `watch()` and the report of a 
     waits.py           how long its records waited
     exclusive_ids.py   the ids that keep it from running twice
     matching.py        which output belongs to which input
+    identifiers.py     the same for binary records, and by the user's own ids and decoder
     expectations.py    whether each input had an acknowledged output before its offset was committed
     reference.py       how the outputs differ from those of the clean runs
     content.py         which fields of an output can be compared
     findings.py        the records that are lost, at risk or repeated
     verdict.py         failed, passed or not judged
+    result.py          the first line and the result that all tools have in common
     libraries.py       which client library sent the requests
     known_bugs.py      the bugs of client libraries
     advice.py          what would have helped, with the evidence; the rules are in the files `advice_on_*`

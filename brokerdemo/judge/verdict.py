@@ -1,13 +1,16 @@
-"""The verdict on one run of a program, as a table. `explore`, its marker, `certify` and `watch()` all decide here.
+"""The one rule by which scenarios, `certify`, `explore`, `watch` and their fixtures turn evidence into a verdict.
 
-A run passes only if no row of `RULES` applies. The fields of `Evidence` that a pass requires, such as `is_triggered`,
-have no default value, so a caller cannot make a run pass by forgetting one of them.
+A run passes only if no row of `RULES` applies, apart from the findings that the user has accepted by name. The fields
+of `Evidence` that a pass requires, such as `is_triggered`, have no default value, so a caller cannot make a run pass by
+forgetting one of them.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
+
+from brokerdemo.errors import ClusterError, Code
 
 
 class Verdict(StrEnum):
@@ -24,6 +27,7 @@ class Rule(NamedTuple):
 
 RULES: Final = (
     Rule("lost", Verdict.FAILED, lambda run: run.lost),
+    Rule("at-risk", Verdict.FAILED, lambda run: run.at_risk),
     Rule("twice", Verdict.FAILED, lambda run: run.twice),
     Rule("changed", Verdict.FAILED, lambda run: run.changed),
     Rule("reordered", Verdict.FAILED, lambda run: run.reordered),
@@ -33,7 +37,24 @@ RULES: Final = (
     Rule("not reached", Verdict.NOT_JUDGED, lambda run: not run.is_triggered),
     Rule("not compared", Verdict.NOT_JUDGED, lambda run: not run.is_compared),
 )
-"""The first row that applies decides."""
+"""The first row that applies, and that the user has not accepted, decides."""
+
+ACCEPTABLE: Final = ("lost", "at-risk", "crashed", "stuck")
+"""The findings that a user can accept by name. The other failures break a promise that the user has made."""
+
+
+def parse_accepted(texts: str | Iterable[str]) -> frozenset[str]:
+    """Return the findings that `--accept` or `accept=` names. A text may list several, separated by commas.
+
+    Raises:
+        ClusterError: With `Code.USAGE`, if a name is not in `ACCEPTABLE`.
+    """
+    items = [texts] if isinstance(texts, str) else texts
+    names = frozenset(name.strip() for text in items if text for name in str(text).split(","))
+    if unknown := sorted(names.difference(ACCEPTABLE)):
+        do = f"accept one of {', '.join(ACCEPTABLE)}"
+        raise ClusterError(Code.USAGE, f"there is no finding {unknown[0]!r} to accept", "", do)
+    return names
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +69,8 @@ class Evidence:
     """True if a missing record would have been noticed, by a comparison or by the user's own check."""
     lost: int = 0
     """The number of committed inputs and acknowledged writes that have no record."""
+    at_risk: int = 0
+    """The number of inputs that were committed before their output was safe, so that a crash would have lost them."""
     twice: int = 0
     """The number of repeated records of a program that promises to write each record once."""
     changed: int = 0
@@ -57,10 +80,31 @@ class Evidence:
     check_failed: bool = False
     """True if `--check` failed, or the assertions of an explored test did."""
     has_crashed: bool = False
+    accepted: frozenset[str] = frozenset()
+    """The findings that the user tolerates, whether or not they have occurred. See `parse_accepted`."""
+
+    def __post_init__(self) -> None:
+        assert self.accepted.issubset(ACCEPTABLE), "accepting must never make up for a lack of evidence"
 
     @property
     def verdict(self) -> Verdict:
-        return next((rule.verdict for rule in RULES if rule.applies(self)), Verdict.PASSED)
+        deciding = (rule for rule in RULES if rule.symptom not in self.accepted and rule.applies(self))
+        return next((rule.verdict for rule in deciding), Verdict.PASSED)
+
+    @property
+    def symptoms(self) -> list[str]:
+        """Everything that has gone wrong, accepted or not, most serious first."""
+        return [rule.symptom for rule in RULES if rule.verdict is Verdict.FAILED and rule.applies(self)]
+
+    @property
+    def failures(self) -> list[str]:
+        """The symptoms that fail the run, most serious first."""
+        return [symptom for symptom in self.symptoms if symptom not in self.accepted]
+
+    @property
+    def accepted_findings(self) -> list[str]:
+        """The symptoms that have occurred, and that the user has accepted. A verdict's line must state them."""
+        return [symptom for symptom in self.symptoms if symptom in self.accepted]
 
     @property
     def shows_loss(self) -> bool:
@@ -70,9 +114,10 @@ class Evidence:
     @property
     def is_only_unavailable(self) -> bool:
         """True if the program has crashed or stalled after its fault, and nothing is wrong with its records."""
-        return self.is_triggered and self.failures in (["crashed"], ["stuck"])
+        return self.is_triggered and self.symptoms in (["crashed"], ["stuck"])
 
-    @property
-    def failures(self) -> list[str]:
-        """The symptoms of a failed run, most serious first."""
-        return [rule.symptom for rule in RULES if rule.verdict is Verdict.FAILED and rule.applies(self)]
+
+def accepted_findings(runs: Iterable[Evidence]) -> tuple[str, ...]:
+    """Return the accepted findings that have occurred in any of the runs, most serious first."""
+    occurred = {finding for run in runs for finding in run.accepted_findings}
+    return tuple(name for name in ACCEPTABLE if name in occurred)

@@ -15,7 +15,6 @@ import trio
 
 from brokerdemo.certify.certification import certify_on
 from brokerdemo.certify.deployment import FIRST
-from brokerdemo.certify.identifiers import IdPlaces, Message
 from brokerdemo.certify.options import CertifyOptions, short_form
 from brokerdemo.certify.report import Certified, Report
 from brokerdemo.cluster.up_options import by_precedence, parse_load
@@ -28,6 +27,7 @@ from brokerdemo.harness.fixtures.evidence_folder import folder_for
 from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RunVariables
+from brokerdemo.judge.identifiers import IdPlaces, Message
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary

@@ -14,6 +14,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.durations import format_ms
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.external.requirements import ONLY_HERE
 from brokerdemo.settings.like_kafka import patience_ms
@@ -72,6 +73,16 @@ class ClusterSpec:
     def fails_over_slowly(self) -> bool:
         """True if even a crash is noticed only when the broker's session expires, for lack of a death certificate."""
         return self.lacks("coordination") or not self.options.certificates
+
+    @property
+    def timing(self) -> str:
+        """The timing of failovers in words, for the first line of a run."""
+        if self.external:
+            return "that of the external cluster"
+        if not self.fails_over_slowly:
+            return "quick failovers"
+        failovers = f"failovers after {format_ms(self.options.session_timeout_ms)}"
+        return f"Apache Kafka's, with {failovers}" if self.options.like_kafka else failovers
 
     @property
     def failover_within_ms(self) -> int:

@@ -10,10 +10,10 @@ from brokerdemo.certify.faults import FAULTS
 from brokerdemo.certify.feeder import Feeder
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.report import Report
-from brokerdemo.certify.user_commands import failure_of
 from brokerdemo.client.connection import ON_THROTTLE
 from brokerdemo.errors import Code
 from brokerdemo.harness.observation.waiting import NotInTime
+from brokerdemo.harness.programs.user_commands import failure_of
 from tests.brokerdemo.certify.simulation import Shop, Simulation
 from tests.brokerdemo.judge.clients import NOT_LEADER
 

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import trio
 
-from brokerdemo.certify.identifiers import Decode, Message, is_binary
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, parse_command, search_path
+from brokerdemo.judge.identifiers import Decode, Message, is_binary
 from brokerdemo.redaction import shown_command, shown_output
 
 TOPIC_VARIABLE = "BROKERDEMO_TOPIC"

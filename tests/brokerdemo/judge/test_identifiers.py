@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from brokerdemo.certify.check import gets_outputs
-from brokerdemo.certify.identifiers import Identifiers
-from brokerdemo.certify.user_commands import decoder, encoded
 from brokerdemo.errors import ClusterError
+from brokerdemo.harness.programs.user_commands import decoder, encoded
+from brokerdemo.judge.identifiers import Identifiers
 from brokerdemo.judge.matching import TopicRecord
 
 NUMBERS = range(100_001, 101_001)
