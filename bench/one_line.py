@@ -1,4 +1,4 @@
-"""Runs the short form of `certify` on services that use various clients and frameworks, here and on Apache Kafka 4.3.
+"""Runs `certify` on services that use various clients and frameworks, here and on Apache Kafka 4.3.
 
     python -m bench.one_line [--on 4.3 like-kafka] [--services NAME ...] [-- OPTION OF CERTIFY ...]
 

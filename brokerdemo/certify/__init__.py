@@ -1,13 +1,15 @@
 """`certify`, the command and the fixture: runs a user's program through a series of faults, with a verdict for each.
 
-options.py          what to run, and the defaults of the short form; `hints.py` suggests changes to them
-certification.py    starts or supervises the cluster, and reports each outcome when it is final
+options.py          what to run, and the defaults for a service; `hints.py` suggests changes to them
+certification.py    starts or supervises the cluster, and reports each outcome when it is final, or `progress.py`
 deployment.py       the program on its cluster, with its input (`feeder.py`) and its topics (`traffic.py`)
 run.py              takes the program through the faults, and asks one of two judges (`judge.py`):
 request_judge.py    reads the program's requests
 counting_judge.py   counts the outputs of our input in `ledger.py`
 decision.py         decides whether missing outputs are lost, by the runs without faults of `control.py`
+contents.py         compares the fields of outputs that name their inputs, with the start of the run or the controls
 comparison.py       compares outputs that name no input with the controls, at the end of each stage (`stages.py`)
+early_commits.py    corrects the early commits that the requests show; `omissions.py` describes what a filter drops
 initial_state.py    the files with which a control begins
 faults.py           the faults; `targets.py` aims them, and `placement.py` makes them meet traffic
 second_instance.py  the fault that starts a second copy of the program

@@ -16,10 +16,10 @@ from brokerdemo.certify.deployment import Deployment, deployed
 from brokerdemo.certify.judge import Judge
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import CHECK, Outcome
+from brokerdemo.certify.progress import Progress
 from brokerdemo.certify.report import DRILL_FILE, LOST_FILE
 from brokerdemo.certify.request_judge import RequestJudge
 from brokerdemo.certify.run import Run
-from brokerdemo.certify.stages import Observed
 from brokerdemo.client.connection import ON_THROTTLE
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external import drill_report, notices
@@ -28,6 +28,7 @@ from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.programs.run_variables import RunVariables
 from brokerdemo.judge.matching import UnknownFieldError
+from brokerdemo.plurals import plural
 from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
@@ -37,7 +38,7 @@ Notify = Callable[[Outcome], None]
 def certify(
     options: CertifyOptions, directory: Path, notify: Notify, on_progress: Callable[[str], None] = lambda text: None
 ) -> list[Outcome]:
-    """Run the program through the faults. Call `notify` with each outcome, and `on_progress` while one is held back.
+    """Run the program through the faults. Call `notify` with each outcome, and `on_progress` in between.
 
     On an external cluster, the record of what was done to it is saved as `DRILL_FILE`, however the run ends.
 
@@ -68,16 +69,17 @@ def certify_on(
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if options.cluster.lacks(START_OPTIONS):
         run_in_real_time(_create_topics, cluster, options)
-    certification = _Certification(options, directory, notify, on_progress)
+    progress = Progress(on_progress)
+    certification = _Certification(options, directory, notify, progress)
     try:
         with TemporaryDirectory(prefix="certify-", ignore_cleanup_errors=True) as scratch:
-            controls = Controls(Path(scratch), on_progress) if options.is_counted else None
+            controls = Controls(Path(scratch)) if options.is_counted else None
             deployment, judge = run_in_real_time(certification.run_faults, cluster, variables)
             if controls and isinstance(judge, CountingJudge):
                 certification.decide(deployment, judge, controls)
     except (BaseExceptionGroup, UnknownFieldError) as raised:
         if isinstance(error := first_leaf(raised), UnknownFieldError):
-            do = f"correct {options.written('--id-field', 'id_field=')}, or leave it out"
+            do = f"correct {options.service.written('--id-field', 'id_field=')}, or leave it out"
             raise ClusterError(Code.USAGE, str(error), "", do) from None
         raise cause(raised) or error from None
     finally:
@@ -88,21 +90,22 @@ def certify_on(
 class _Certification:
     """Collects the outcomes, and reports them in their order as soon as no control can change them."""
 
-    def __init__(
-        self, options: CertifyOptions, directory: Path, notify: Notify, on_progress: Callable[[str], None]
-    ) -> None:
+    def __init__(self, options: CertifyOptions, directory: Path, notify: Notify, progress: Progress) -> None:
         self.outcomes: list[Outcome] = []
         self._options = options
         self._directory = directory
         self._notify = notify
-        self._on_progress = on_progress
+        self._progress = progress
         self._reported = 0
         self._is_throttled = False
 
     async def run_faults(self, cluster: Cluster, variables: RunVariables) -> tuple[Deployment, Judge]:
         """Feed the program, take it through the faults and the check, and stop it."""
         ON_THROTTLE.set(self._note_throttle)
-        async with deployed(cluster, self._options, self._directory, variables) as (deployment, nursery):
+        async with deployed(cluster, self._options, self._directory, variables, self._progress) as (
+            deployment,
+            nursery,
+        ):
             judge = CountingJudge(deployment) if self._options.is_counted else RequestJudge(deployment)
             if self._options.feed_per_s:
                 nursery.start_soon(deployment.feed)
@@ -113,19 +116,21 @@ class _Certification:
         self._is_throttled = self._options.cluster.has_quotas
 
     def _add(self, outcome: Outcome) -> None:
-        outcome.is_throttled = self._is_throttled
+        outcome.feeding.is_throttled = self._is_throttled
         self.outcomes.append(outcome)
-        if outcome.awaits_control:
-            self._on_progress(f"{outcome.fault} is over; its row follows when a control has run")
-        if not any(earlier.awaits_control for earlier in self.outcomes):
+        if outcome.decision.awaits_control:
+            missing = len(outcome.count.missing) if outcome.count else 0
+            so_far = f", and {plural(missing, 'input has', 'inputs have')} no output so far" if missing else ""
+            self._progress.say(f"{outcome.fault} is over{so_far}; its row follows after the last fault")
+        if not any(earlier.decision.awaits_control for earlier in self.outcomes):
             self.report_rest()
 
     def decide(self, deployment: Deployment, judge: CountingJudge, controls: Controls) -> None:
-        """Decide the counts that have not come out even, and save the records that are lost."""
-        if not any(outcome.awaits_control for outcome in self.outcomes):
+        """Decide the outcomes that await a control, and save the records that are lost."""
+        if not any(outcome.decision.awaits_control for outcome in self.outcomes):
             return
         is_checked = self.outcomes[-1].fault == CHECK and has_seen_outputs(deployment)
-        run = Observed(self._options, deployment.identifiers, judge.ledger, judge.stages, deployment.traffic.all_inputs)
+        run = judge.observed()
         decide(run, partial(controls.run, deployment), is_checked=is_checked)
         if lost := [record for outcome in self.outcomes for record in outcome.lost_records]:
             save(lost, self._directory / LOST_FILE, deployment.identifiers)
@@ -133,20 +138,21 @@ class _Certification:
     def report_rest(self) -> None:
         """Report the outcomes that have been held back. One that still awaits its control is not judged."""
         for outcome in self.outcomes[self._reported :]:
-            if outcome.awaits_control:
+            if outcome.decision.awaits_control:
                 leave_undecided(outcome, "the run has ended before its control")
             self._reported += 1
             self._notify(outcome)
+            self._progress.note_output()
 
 
 async def _create_topics(cluster: Cluster, options: CertifyOptions) -> None:
     """Create the run's topics on an external cluster. Raise ClusterError if one exists, because it is not ours."""
     existing = {topic["name"] for topic in (await cluster.refresh()).status["topics"]}
-    if taken := [topic.name for topic in options.topics if topic.name in existing]:
+    if taken := [topic.name for topic in options.service.topics if topic.name in existing]:
         raise ClusterError(
             Code.CONFLICT, f"the cluster already has the topic {', '.join(taken)}",
             "certify writes only to topics that it has created, and deletes them afterwards",
             f"point the service at new topics, such as certify-{taken[0]}, and name those",
         )  # fmt: skip
-    for topic in options.topics:
+    for topic in options.service.topics:
         await cluster.create_topic(topic.name, partitions=topic.partitions, rf=topic.rf)

@@ -48,11 +48,12 @@ async def failure_of_check(deployment: Deployment) -> str:
     if callable(check):
         return await failure_of(check, list(map(Message._of, inputs)), list(map(Message._of, outputs)))
     (directory / "fed.txt").write_bytes(b"".join(line + b"\n" for line in lines))
-    files = {"BROKERDEMO_FED": str(directory / "fed.txt")}
-    if deployment.options.is_short_form:
-        files["BROKERDEMO_INPUTS"] = str(save(inputs, directory / "inputs.ndjson", deployment.identifiers))
-        files["BROKERDEMO_OUTPUTS"] = str(save(outputs, directory / _OUTPUTS_FILE, deployment.identifiers))
-        os.utime(directory / _OUTPUTS_FILE, (0, time.time()))
+    files = {
+        "BROKERDEMO_FED": str(directory / "fed.txt"),
+        "BROKERDEMO_INPUTS": str(save(inputs, directory / "inputs.ndjson", deployment.identifiers)),
+        "BROKERDEMO_OUTPUTS": str(save(outputs, directory / _OUTPUTS_FILE, deployment.identifiers)),
+    }
+    os.utime(directory / _OUTPUTS_FILE, (0, time.time()))
     return await run_check(deployment.command(check, "check.txt", environment=files))
 
 

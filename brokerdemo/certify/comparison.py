@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from brokerdemo.certify.stages import Control, Observed
+from brokerdemo.harness.programs.service_spec import DELIVERED
 from brokerdemo.judge.content import changed_fields, masked
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import BY_LAST_VALUE, Difference, Records, Reference, WrongContent
@@ -56,18 +57,18 @@ class Comparison:
     def _references(self, stage: int) -> list[Reference]:
         """Return what the controls expect of the first topic in each item of `writes`."""
         run = self._run
-        inputs = self._readable(run.all_inputs[: run.stages[stage].fed], [run.options.reads or "input"])
+        inputs = self._readable(run.all_inputs[: run.stages[stage].fed], [run.options.counted_topic or DELIVERED])
         return [
             Reference(
                 topic, inputs, [self._readable(control.outputs[stage], [topic]) for control in self._controls], None,
                 has_check=False,
             )
-            for topic in (choice.partition(",")[0] for choice in run.options.writes)
+            for topic in (choice.partition(",")[0] for choice in run.options.service.writes)
         ]  # fmt: skip
 
     def _differences(self, references: Sequence[Reference], outputs: Records) -> Differences:
         all_topics = Differences()
-        for reference, choice in zip(references, self._run.options.writes, strict=True):
+        for reference, choice in zip(references, self._run.options.service.writes, strict=True):
             difference = reference.compare(self._readable(outputs, [reference.topic]))
             if difference.missing and (dead_letters := self._readable(outputs, choice.split(",")[1:])):
                 reference.divert(difference, dead_letters)

@@ -4,6 +4,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -35,8 +36,8 @@ def opened(
     """Open the cluster of a certification. A new one gets its topics."""
     spec = options.cluster.changed(name=name)
     if not spec.lacks(START_OPTIONS):
-        spec = spec.changed(brokers=options.brokers, topics=options.topics, base_port=0, logs_requests=True)
-    needs = Needs(brokers=max((topic.rf for topic in options.topics), default=1))
+        spec = spec.changed(brokers=options.brokers, topics=options.service.topics, base_port=0, logs_requests=True)
+    needs = Needs(brokers=max((topic.rf for topic in options.service.topics), default=1))
     return open_cluster(spec, Cluster, needs=needs, on_report=on_report, patience_ms=spec.failover_within_ms)
 
 
@@ -46,21 +47,24 @@ class Controls:
     A control begins with the files that the service began with, and gets a new `$BROKERDEMO_RUN`.
     """
 
-    def __init__(self, scratch: Path, on_progress: Callable[[str], None]) -> None:
+    def __init__(self, scratch: Path) -> None:
         self._initial_state = InitialState(scratch)
-        self._on_progress = on_progress
         self._started = 0
 
     def run(self, original: Deployment, plan: Plan) -> Control:
         """Give a new instance the inputs that the `original` one has had."""
         self._started += 1
         name = f"control-{self._started}"
-        self._on_progress(f"{name}: a new instance gets the same inputs on a healthy cluster")
+        progress = original.progress
+        progress.say(f"{name}: a new instance gets the same inputs on a healthy cluster")
+        progress.stage = name
         (directory := original.directory.absolute() / name).mkdir()
         options, workspace = _local_options(original), self._initial_state.workspace(name)
 
         async def replay(cluster: Cluster) -> Control:
-            async with deployed(cluster, options, directory, original.variables.renamed(), workspace) as (instance, _):
+            await cluster.configure("cluster", {"group.initial.rebalance.delay.ms": "0"})
+            variables = original.variables.renamed()
+            async with deployed(cluster, options, directory, variables, progress, workspace) as (instance, _):
                 return await _Replay(original, instance, plan).run()
 
         try:
@@ -76,11 +80,11 @@ def _local_options(original: Deployment) -> CertifyOptions:
     """Return the options for a cluster of ours, whose topics have the partitions that the inputs were in."""
     options, inputs = original.options, original.traffic.all_inputs
     topics = []
-    for topic in options.topics:
+    for topic in options.service.topics:
         used = max((record.partition + 1 for record in inputs if record.topic == topic.name), default=0)
         topics.append(replace(topic, partitions=max(topic.partitions, used), rf=min(topic.rf, options.brokers)))
-    cluster = ClusterSpec(options.cluster.options)
-    return replace(options, cluster=cluster, topics=tuple(topics), id_of=None, decode="", expect=())
+    service = replace(options.service, topics=tuple(topics), id_of=None, decode="")
+    return replace(options, cluster=ClusterSpec(options.cluster.options), service=service, expect=())
 
 
 class _Replay:
@@ -95,25 +99,34 @@ class _Replay:
         deployment, plan = self._deployment, self._plan
         outputs: list[list[TopicRecord]] = []
         program, traffic = deployment.program, deployment.traffic
+        deployment.progress.activity = "waiting for the new instance to start"
         await deployment.start()
         if not await self._await_first_fetch():
             return Control([], self._exit() or "the new instance read nothing")
         async with self._sender() as send:
-            for inputs in plan.stages:
+            for stage, inputs in enumerate(plan.stages):
+                deployment.progress.activity = "feeding the new instance"
                 await send([record for record in inputs if not self._was_skipped(record)])
                 await traffic.read_to_end()
-                is_last = len(outputs) == len(plan.stages) - 1
-                quiet_s = deployment.late_output_s if is_last else QUIET_S
-                await deployment.settle(quiet_s, lambda: plan.is_complete(list(traffic.outputs_ns)))
+                is_patient = stage == len(plan.stages) - 1 and self._original.may_write_after_commit
+                quiet_s = deployment.late_output_s if is_patient else QUIET_S
+                await deployment.settle(quiet_s, partial(self._is_done, stage))
                 if failure := self._exit():
                     return Control([], failure)
                 outputs.append(list(traffic.outputs_ns))
+                if plan.is_futile(stage, outputs[-1]):
+                    break
         if not plan.ends_with_sigterm:
             await program.kill()
             return Control(outputs)
         await program.stop(deployment.stop_within_s)
         await traffic.read_to_end()
         return Control([*outputs[:-1], list(traffic.outputs_ns)])
+
+    def _is_done(self, stage: int) -> bool:
+        traffic, plan = self._deployment.traffic, self._plan
+        outputs = list(traffic.outputs_ns)
+        return plan.is_complete(stage, outputs) or (traffic.has_committed_all and plan.is_enough(stage, outputs))
 
     def _exit(self) -> str:
         code = self._deployment.program.exit_code
@@ -122,15 +135,15 @@ class _Replay:
     async def _await_first_fetch(self) -> bool:
         """Wait until the service reads each partition, because `auto.offset.reset=latest` skips any earlier input."""
         deployment, options = self._deployment, self._deployment.options
-        if not options.reads:
+        if not options.counted_topic:
             return True
 
         def fetched() -> int:
-            return sum(topic == options.reads for topic, _ in deployment.history.progress.positions)
+            return sum(topic == options.counted_topic for topic, _ in deployment.history.progress.positions)
 
         if not await deployment.until(fetched, deployment.start_within_s):
             return False
-        await deployment.until(lambda: fetched() >= options.topics[0].partitions, deployment.late_output_s)
+        await deployment.until(lambda: fetched() >= options.service.topics[0].partitions, deployment.late_output_s)
         return True
 
     def _was_skipped(self, record: TopicRecord) -> bool:
@@ -143,11 +156,11 @@ class _Replay:
     async def _sender(self) -> AsyncIterator[Callable[[Sequence[TopicRecord]], Awaitable[None]]]:
         """Yield a function that delivers some inputs, each to the partition and with the timestamp that it had."""
         deployment, timestamps_ms = self._deployment, self._original.traffic.timestamps_ms
-        if not deployment.options.reads:
+        if not deployment.options.counted_topic:
             yield self._send_through_users_feed
             return
         async with connected(deployment.bootstrap) as (connections, nursery):
-            topics = deployment.options.input_topics
+            topics = deployment.options.service.reads
             writers = {topic: await open_writer(connections, nursery, topic) for topic in topics}
 
             async def send(inputs: Sequence[TopicRecord]) -> None:

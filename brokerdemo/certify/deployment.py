@@ -1,18 +1,20 @@
 """The user's program on a cluster, with its feed, its topics and its requests."""
 
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import trio
 
-from brokerdemo.certify.faults import OUTAGES, WITHIN
+from brokerdemo.certify.faults import WITHIN
 from brokerdemo.certify.feeder import Feeder
 from brokerdemo.certify.initial_state import Workspace
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import Outcome
+from brokerdemo.certify.progress import Progress
 from brokerdemo.certify.traffic import Traffic
 from brokerdemo.client import real_time as time
 from brokerdemo.client.admin import AdminClient, connected
@@ -21,11 +23,11 @@ from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.external.requirements import FILES, REQUEST_LOGS
 from brokerdemo.harness.clients import request_log_reader
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.programs.feed import offer
+from brokerdemo.harness.programs.feed import FIRST_NUMBER, offer
 from brokerdemo.harness.programs.program import STOP_WITHIN_S, STOPPED, Program, client_access, client_variables
 from brokerdemo.harness.programs.run_variables import RunVariables
-from brokerdemo.harness.programs.user_commands import decoder, failure_of
-from brokerdemo.judge.identifiers import Identifiers
+from brokerdemo.harness.programs.service_spec import DELIVERED
+from brokerdemo.harness.programs.user_commands import failure_of
 from brokerdemo.judge.matching import TopicRecord
 
 FIRST, SECOND = "first", "second"
@@ -50,6 +52,7 @@ class Deployment:
         directory: Path,
         variables: RunVariables,
         admin: AdminClient,
+        progress: Progress,
         workspace: Workspace | None,
     ) -> None:
         self.cluster = cluster
@@ -57,6 +60,7 @@ class Deployment:
         self.directory = directory
         self.variables = variables
         self.admin = admin
+        self.progress = progress
         self._workspace = workspace
         self.has_request_logs = not options.cluster.lacks(REQUEST_LOGS)
         self.within_s = WITHIN_S if options.within_ms is None else options.within_ms / 1000
@@ -65,12 +69,11 @@ class Deployment:
         self.bootstrap = parse_bootstrap(cluster.bootstrap)
         self.feeder = feeder = Feeder(options, self.within_s)
         self.traffic = Traffic(options, self.bootstrap, options.cluster.login, admin)
-        decode = decoder(options.decode) if isinstance(options.decode, str) else options.decode
-        templates = () if options.feed.is_numbered else options.feed.templates
-        samples = (b" ".join(filter(None, template)) for template in templates)
-        self.identifiers = Identifiers(lambda: feeder.numbers, options.id_field, options.id_of, decode, samples)
+        self.identifiers = options.service.identifiers(lambda: feeder.numbers)
+        self.index_of = cache(self._index_of)
+        """Returns the index of an input in the feed, or None if that is unknown."""
         expect = options.expect
-        if options.is_short_form:
+        if options.is_counted:
             expect = tuple(replace(expectation, new_matcher=self.identifiers.matcher) for expectation in expect)
         self.logs = request_log_reader.RequestLogs(
             cluster, expect, start_ns=time.monotonic_ns(), copy=directory / "requests.ndjson"
@@ -118,12 +121,12 @@ class Deployment:
         """Send SIGTERM to a program, and record a failure if it does not exit cleanly in time."""
         if not await program.stop(self.stop_within_s):
             within = format_ms(self.options.stop_within_ms)
-            outcome.ended = f"{who} had not ended {within} after SIGTERM, so certify killed it (--stop-within)"
+            outcome.conduct.ended = f"{who} had not ended {within} after SIGTERM, so certify killed it (--stop-within)"
         elif program.exit_code not in STOPPED:
-            outcome.ended = f"{who} ended with exit code {program.exit_code} after SIGTERM"
+            outcome.conduct.ended = f"{who} ended with exit code {program.exit_code} after SIGTERM"
         else:
             return
-        outcome.last_output = program.excerpt()
+        outcome.conduct.last_output = program.excerpt()
 
     async def stop_for_restart(self) -> None:
         """Stop the program without a verdict."""
@@ -138,17 +141,19 @@ class Deployment:
 
     def note_exit(self, outcome: Outcome, when: str = "") -> None:
         """Store the program's exit code and output in `outcome`, and record an unexpected exit as a failure."""
-        code = outcome.exit_code = self.program.exit_code
+        code = outcome.conduct.exit_code = self.program.exit_code
         if code:
-            outcome.ended = f"it crashed{when}: it ended with exit code {code}"
+            outcome.conduct.ended = f"it crashed{when}: it ended with exit code {code}"
         elif code == 0 and not self.may_end:
-            outcome.ended = f"it ended with exit code 0{when}, but a service must keep running (for a script: --script)"
-        if outcome.ended:
-            outcome.last_output = self.program.excerpt()
+            outcome.conduct.ended = (
+                f"it ended with exit code 0{when}, but a service must keep running (for a script: --script)"
+            )
+        if outcome.conduct.ended:
+            outcome.conduct.last_output = self.program.excerpt()
 
     def note_last_output(self, outcome: Outcome) -> None:
         """Store what the program has printed during the current fault, unless its exit has explained more."""
-        outcome.last_output = outcome.last_output or self.program.excerpt(since=self.reported_bytes)
+        outcome.conduct.last_output = outcome.conduct.last_output or self.program.excerpt(since=self.reported_bytes)
 
     @property
     def may_end(self) -> bool:
@@ -162,31 +167,57 @@ class Deployment:
         reads_endless_feed = self.options.feed_per_s > 0 and bool(reads.topics)
         return not is_group_member and not reads_endless_feed
 
-    def only_warns(self, fault: str) -> bool:
-        """Return whether nothing but a loss can fail the program in this fault."""
-        return fault in OUTAGES and not self.options.cluster.has_kafka_timing and not self.options.is_short_form
+    @property
+    def relay_topics(self) -> set[str]:
+        """The topics from which the service can finish an input after a crash, although it has committed that input.
+
+        These are the topics that it both writes and reads, such as those for retries, and Kafka Streams' changelogs.
+        """
+        service, history = self.options.service, self.history
+        written = {topic for topic, _ in history.writes.partitions} - {*service.output_topics}
+        return {topic for topic in written if topic in history.reads.topics or topic.endswith("-changelog")}
+
+    @property
+    def may_write_after_commit(self) -> bool:
+        """True if an output that follows the commit of its input would not fail the service, and is worth the wait."""
+        is_accepted = "at-risk" in self.options.service.accepted
+        return is_accepted or not self.has_request_logs or bool(self.relay_topics)
 
     # --- the input
 
     async def feed(self) -> None:
         """Deliver the input until cancelled."""
-        if self.options.deliver:
+        if self.options.service.deliver:
             await self.feeder.offer_each(self.users_feed(), self._note_accepted)
         else:
             await self.feeder.write_to(self.bootstrap, self.options.cluster.login)
 
     def users_feed(self) -> Callable[[int], Awaitable[str]]:
         """Return a function that gives the user's feed the record with an index, and returns any refusal."""
-        deliver, options = self.options.deliver, self.options
+        deliver, options = self.options.service.deliver, self.options
         if callable(deliver):
             return lambda index: failure_of(deliver, self.feeder.line(index))
         command = self.command(deliver, "feed.txt")
-        line = partial(options.feed.line, key_delimiter=options.key_delimiter)
+        line = partial(options.service.feed.line, key_delimiter=options.service.key_delimiter)
         return lambda index: offer(command, line(index), self.directory / "record")
 
+    def _index_of(self, record: TopicRecord) -> int | None:
+        if (index := self.feeder.index_of(record)) is not None:
+            return index
+        readable = self.identifiers.readable(record)
+        numbers = map(int, re.findall(rb"\d{6}", b"%b %b" % (readable.key or b"", readable.value or b"")))
+        return next((number - FIRST_NUMBER for number in numbers if number in self.feeder.numbers), None)
+
+    def line_of(self, record: TopicRecord) -> int | None:
+        """Return the index of the line of the feed that an input was made from, or None if that is unknown."""
+        index = self.index_of(record)
+        return None if index is None else index % len(self.options.service.feed.templates)
+
     def _note_accepted(self, index: int, began_ns: int) -> None:
-        if not self.options.reads:  # a topic's records count when they can be read
-            self.traffic.inputs_ns[TopicRecord("input", -1, index, *self.options.feed.record(index))] = began_ns
+        if not self.options.counted_topic:  # a topic's records count when they can be read
+            self.traffic.inputs_ns[TopicRecord(DELIVERED, -1, index, *self.options.service.feed.record(index))] = (
+                began_ns
+            )
 
     # --- waiting
 
@@ -207,7 +238,9 @@ class Deployment:
             while self.program.runs():
                 await trio.sleep(COUNTING_POLL_S if self.options.is_counted else request_log_reader.POLL_S)
                 self.logs.read()
-                if self.options.decode or self.options.id_of:  # they may be slow, and must not hold up the feed
+                if (
+                    self.options.service.decode or self.options.service.id_of
+                ):  # they may be slow, and must not hold up the feed
                     records = [*self.traffic.inputs_ns, *self.traffic.outputs_ns]
                     await trio.to_thread.run_sync(self.identifiers.prepare, records)
                 if holds():
@@ -221,6 +254,7 @@ class Deployment:
         A service that leaves some input uncommitted is done when it has stopped making progress.
         """
         traffic = self.traffic
+        self.progress.activity = "waiting for the service to commit its input"
 
         async def advances(within_s: float) -> bool:
             before = len(traffic.outputs_ns), traffic.committed
@@ -228,9 +262,10 @@ class Deployment:
             return has_advanced and not is_complete()
 
         with trio.move_on_after(SETTLE_S_MAX):
-            while not traffic.has_committed_all:
+            while not traffic.has_committed_all and not is_complete():
                 if not await advances(self.within_s if traffic.group else self.late_output_s):
                     return
+        self.progress.activity = "waiting for late outputs"
         with trio.move_on_after(quiet_s + LATE_OUTPUT_S):
             while not is_complete() and await advances(quiet_s):
                 pass
@@ -242,6 +277,7 @@ async def deployed(
     options: CertifyOptions,
     directory: Path,
     variables: RunVariables,
+    progress: Progress,
     workspace: Workspace | None = None,
 ) -> AsyncIterator[tuple[Deployment, trio.Nursery]]:
     """Yield a deployment whose program has not started yet. Its program and the nursery's tasks end with the block."""
@@ -252,9 +288,10 @@ async def deployed(
         connected(parse_bootstrap(cluster.bootstrap), options.cluster.login) as admin,
         trio.open_nursery() as nursery,
     ):
-        deployment = Deployment(cluster, options, directory, variables, admin, workspace)
-        nursery.start_soon(deployment.traffic.follow_group)
+        deployment = Deployment(cluster, options, directory, variables, admin, progress, workspace)
+        nursery.start_soon(progress.break_silences)
         if options.is_counted:
+            nursery.start_soon(deployment.traffic.follow_group)
             nursery.start_soon(deployment.traffic.follow_topics)
         try:
             yield deployment, nursery

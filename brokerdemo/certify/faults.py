@@ -41,6 +41,8 @@ class Used:
     """The program's last batch with `acks=0` or `acks=1`, or else its last batch; None if it has written nothing."""
     inputs: tuple[TopicPartition, ...] = ()
     """The partitions that the program reads, except those in the same topic as `partition`."""
+    other_outputs: tuple[TopicPartition, ...] = ()
+    """One partition of each further topic in `writes`."""
     last_read: TopicPartition | None = None
     """The partition from which the program last got a record, or None if it has read none."""
     transaction_coordinator: int = -1
@@ -83,7 +85,9 @@ class Fault:
     healed_after_s: float = 0
     """The longest time from the failover until it is healed. It is healed sooner if the program resumes its work."""
     is_outage: bool = False
-    """True if an exit or a stall is only a warning, unless the user has chosen `--like-kafka` or the short form."""
+    """True if the failover takes as long as on Apache Kafka, whatever the cluster's timing is."""
+    aims_at_leader: bool = False
+    """True if it hits the leader of one partition. It is then injected once for each output topic."""
     separates_output_leader: bool = False
     """True if the output's leadership is first moved to a broker that has no other role for the program."""
 
@@ -193,18 +197,21 @@ FAULTS: Mapping[str, Fault] = {
     "kill_leader": Fault(
         "Kill the leader of a partition (kill -9).",
         kill_leader,
+        aims_at_leader=True,
         cluster_needs=("kill",),
         healed_after_s=10,
     ),
     "kill_leader_ahead": Fault(
         "Kill a leader that has records which its followers have not fetched yet.",
         kill_leader_ahead,
+        aims_at_leader=True,
         cluster_needs=("requests",),
         healed_after_s=10,
     ),
     "pause_leader": Fault(
         "Pause a leader (SIGSTOP), so that it hangs with its connections open.",
         pause_leader,
+        aims_at_leader=True,
         cluster_needs=("pause",),
         healed_after_s=9,
         separates_output_leader=True,
@@ -212,6 +219,7 @@ FAULTS: Mapping[str, Fault] = {
     "cut_leader": Fault(
         "Cut all network links of a leader.",
         cut_leader,
+        aims_at_leader=True,
         cluster_needs=("network",),
         # Most clients wait 30 s or more for an unresponsive broker. `pause_leader` already shows what a program does
         # when its own timeouts expire, so this fault can be short.
@@ -237,6 +245,7 @@ FAULTS: Mapping[str, Fault] = {
     "output_outage": Fault(
         "Kill the leader of an output, and replace it only after 10 s, as Apache Kafka does.",
         output_outage,
+        aims_at_leader=True,
         need=Need(lambda used: used.is_output, "it writes no record"),
         cluster_needs=("kill",),
         healed_after_s=10,

@@ -1,6 +1,6 @@
 """Gives a program its input at a steady rate, through our producer or the user's command or function."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from itertools import count
 
 import trio
@@ -12,6 +12,7 @@ from brokerdemo.client.security_settings import Login
 from brokerdemo.harness.observation.topic_reader import connected
 from brokerdemo.harness.programs.feed import FIRST_NUMBER, TopicWriter, open_writer
 from brokerdemo.harness.programs.user_commands import encoded
+from brokerdemo.judge.matching import TopicRecord
 
 BURST_MAX = 10
 
@@ -32,6 +33,8 @@ class Feeder:
         self._resumed.set()
         self._offering = trio.Lock()
         self._writers: dict[str, TopicWriter] = {}
+        self._indexes: dict[Hashable, int] = {}
+        """The first index at which our producer has written each content to the counted topic."""
 
     @property
     def numbers(self) -> range:
@@ -40,7 +43,17 @@ class Feeder:
 
     def line(self, index: int) -> bytes:
         """Return a record as the user's functions get it."""
-        return self._options.feed.line(index, self._options.key_delimiter, end=b"")
+        return self._options.service.feed.line(index, self._options.service.key_delimiter, end=b"")
+
+    def index_of(self, record: TopicRecord) -> int | None:
+        """Return the index of an input in the feed, or None if the user's feed has written it to a topic."""
+        if record.partition < 0:
+            return record.offset
+        return self._indexes.get((record.key, record.value, record.headers))
+
+    @property
+    def is_paused(self) -> bool:
+        return not self._resumed.is_set()
 
     async def pause(self) -> None:
         """Stop the feed, and wait for the records that are on their way."""
@@ -57,7 +70,9 @@ class Feeder:
     async def write_to(self, bootstrap: Sequence[Address], login: Login) -> None:
         """Write to the input topics until cancelled. Raises ClusterError (usage) if the user's encoder fails."""
         async with connected(bootstrap, login) as (connections, nursery):
-            self._writers = {topic: await open_writer(connections, nursery, topic) for topic in self._options.feeds}
+            self._writers = {
+                topic: await open_writer(connections, nursery, topic) for topic in self._options.service.feeds
+            }
             due_s = trio.current_time()
             while True:
                 await trio.sleep_until(due_s)
@@ -72,12 +87,14 @@ class Feeder:
 
     async def _write(self, index: int) -> None:
         """Queue the record with an index for each input topic."""
-        records = {topic: feed.stamped(index) for topic, feed in self._options.feeds.items()}
+        records = {topic: feed.stamped(index) for topic, feed in self._options.service.feeds.items()}
         for topic, record in records.items():
-            if encode := self._options.encode:
+            if encode := self._options.service.encode:
                 text = record.value or b""
                 value = await trio.to_thread.run_sync(encoded, encode, topic, text, abandon_on_cancel=True)
                 record = record._replace(value=value)
+            if self._options.is_counted and topic == self._options.counted_topic:
+                self._indexes.setdefault((record.key, record.value, tuple(record.headers)), index)
             self._writers[topic].add(index, record)
         self.accepted.append(index)
 

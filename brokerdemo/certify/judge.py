@@ -4,7 +4,6 @@ import json
 from collections.abc import Sequence
 from typing import Protocol
 
-from brokerdemo.certify import faults
 from brokerdemo.certify.deployment import Deployment
 from brokerdemo.certify.faults import FAULTS, OUTAGES, Used
 from brokerdemo.certify.outcome import Outcome
@@ -13,7 +12,7 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.advice_on_waits import Event
 from brokerdemo.judge.known_bugs import stalled_transaction
-from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, advise_on_full_buffer, advise_on_outage
+from brokerdemo.judge.outages import ProgramInOutage, advise_on_full_buffer, advise_on_outage
 from brokerdemo.kafka.api.produce import ACKS_ALL
 
 
@@ -57,7 +56,7 @@ async def add_findings(deployment: Deployment, outcome: Outcome, until_ns: int, 
     try:
         outcome.findings = await deployment.logs.findings(may_retry=lambda _: may_retry, runs=runs, until_ns=until_ns)
     except ClusterError:
-        if not outcome.ended:  # a crash is reported even if it came before the output topic existed
+        if not outcome.conduct.ended:  # a crash is reported even if it came before the output topic existed
             raise
 
 
@@ -72,13 +71,13 @@ async def save_events(deployment: Deployment, since: int) -> Sequence[Event]:
 def explain(deployment: Deployment, outcome: Outcome, events: Sequence[Event]) -> None:
     """Add the advice on the findings, a known bug that explains a stall, and the warnings about Apache Kafka."""
     history = deployment.history
-    if outcome.ended and (on_buffer := advise_on_full_buffer(history, outcome.last_output)):
+    if outcome.conduct.ended and (on_buffer := advise_on_full_buffer(history, outcome.conduct.last_output)):
         outcome.advice.append(on_buffer)
         history.stopped_ns = time.monotonic_ns()  # its exit has ended its pending writes, and no timeout
     outcome.advice += advise(outcome.findings, history, events)
-    outcome.client_bug = stalled_transaction(history) if outcome.missing else ""
+    outcome.conduct.client_bug = stalled_transaction(history) if outcome.conduct.not_resumed else ""
     outcome.warnings = portability_warnings(history)
-    if FAULTS[outcome.fault].hits_brokers and (outcome.ended or outcome.missing):
+    if FAULTS[outcome.fault].hits_brokers and (outcome.conduct.has_broken_down):
         _explain_outage(deployment, outcome, events)
 
 
@@ -90,23 +89,23 @@ def missed_weak_write(fault: str, used: Used) -> str:
 
 
 def _explain_outage(deployment: Deployment, outcome: Outcome, events: Sequence[Event]) -> None:
-    """Add the setting that made the program exit or stall in an outage, and decide whether that is a failure."""
+    """Add the setting that made the program exit or stall in an outage."""
     if (outage := _outage(deployment, outcome.fault, events)) is None:
         return
-    advice = None if outcome.client_bug else advise_on_outage(outage)
+    advice = None if outcome.conduct.client_bug else advise_on_outage(outage)
     if advice and advice.setting not in (given.setting for given in outcome.advice):
         outcome.advice.insert(0, advice)
-    if deployment.only_warns(outcome.fault) and not outcome.lost:
-        reaction = Reaction.EXITS if outcome.ended else Reaction.STALLS
-        outcome.outage_warning = OutageWarning(reaction, faults.OUTAGE_MS, advice.setting if advice else "")
 
 
 def _outage(deployment: Deployment, fault: str, events: Sequence[Event]) -> ProgramInOutage | None:
     """Return the slow failover that the program has met in a fault, or None if it has met none."""
     if fault not in OUTAGES and not deployment.options.cluster.fails_over_slowly:
         return None  # a death certificate ends the failover at once
-    kill = next((event for event in events if event["event"] == "fault_injected" and event["kind"] == "kill"), None)
-    loss = next((event for event in events if event["event"] == "registration_ended"), None)
+    # A fault that is injected for several topics ends with the injection in which the program exits.
+    kill = next(
+        (event for event in events[::-1] if event["event"] == "fault_injected" and event["kind"] == "kill"), None
+    )
+    loss = next((event for event in events[::-1] if event["event"] == "registration_ended"), None)
     if kill is None or loss is None:
         return None
     if deployment.exited_ns is not None and deployment.exited_ns < kill["t_ns"]:

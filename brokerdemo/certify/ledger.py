@@ -4,9 +4,9 @@ It knows nothing about requests or client libraries, so it works on any Kafka cl
 tests' ProduceConsumeValidateTest.
 """
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from copy import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any
 
@@ -15,6 +15,9 @@ from brokerdemo.judge.content import duplicates_in
 from brokerdemo.judge.findings import RECORDS_IN_JSON
 from brokerdemo.judge.matching import Matcher, Matching, TopicRecord
 from brokerdemo.plurals import plural
+
+LineOf = Callable[[TopicRecord], int | None]
+"""Returns the index of the line of the feed that an input was made from, if that is known."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +46,7 @@ class Count:
     """The number of inputs that have no output of their own, and are not lost, such as those that a filter drops."""
 
     def as_json(self) -> dict[str, Any]:
-        """Return the fields of a fault in `certify --json` that the count decides."""
+        """Return the count with the names that a fault has in `certify --json`."""
         return {
             "inputs": self.inputs,
             "rejected": self.rejected,
@@ -67,6 +70,10 @@ class _Requirement:
     per_input: int | None = None
     """How many outputs each input had without a fault, or None if that varies or is unknown. One is then enough."""
     matching: Matching = field(default_factory=lambda: Matching("", []))
+    omitted_lines: frozenset[int] = frozenset()
+    """The lines of the feed that had no output without a fault, and have had none since."""
+    omitted: frozenset[TopicRecord] = frozenset()
+    """The inputs from those lines. They are not in `matching`."""
 
     def __str__(self) -> str:
         required = "at least one output" if self.per_input is None else plural(self.per_input, "output")
@@ -80,6 +87,23 @@ class _Requirement:
                 assigned[record] = outputs[(index - 1) * each : index * each if index < len(inputs) else None]
         return assigned
 
+    def answered_lines(self, line_of: LineOf) -> set[int | None]:
+        """Return the lines of the feed from which some input may have an output."""
+        return {line_of(record) for match in self.matching.matches if match.outputs for record in match.inputs}
+
+    def leave_out_omitted_lines(self, line_of: LineOf) -> None:
+        """Take the inputs of the omitted lines out of a new matching. A line that has got an output is due again."""
+        if self.omitted_lines:
+            self.omitted_lines -= self.answered_lines(line_of)
+        if not self.omitted_lines:
+            self.omitted = frozenset()
+            return
+        matches = self.matching.matches
+        inputs = (record for match in matches for record in match.inputs)
+        self.omitted = frozenset(record for record in inputs if line_of(record) in self.omitted_lines)
+        due = [match for match in matches if not self.omitted.issuperset(match.inputs)]
+        self.matching = replace(self.matching, matches=due)
+
 
 class Ledger:
     """The inputs and outputs of a run, each with the time at which it appeared.
@@ -87,7 +111,10 @@ class Ledger:
     An input is *open* until `close` has counted it. The methods that match records raise `UnknownFieldError`.
     """
 
-    def __init__(self, writes: Sequence[str], new_matcher: Callable[[], Matcher] = Matcher) -> None:
+    def __init__(
+        self, writes: Sequence[str], new_matcher: Callable[[], Matcher] = Matcher, line_of: LineOf = lambda record: None
+    ) -> None:
+        self.line_of = line_of
         self.inputs_ns: dict[TopicRecord, int] = {}
         self.outputs_ns: dict[TopicRecord, int] = {}
         self._writes = writes
@@ -137,7 +164,46 @@ class Ledger:
     @property
     def is_exact(self) -> bool:
         """True if each output names one input, so that a later output cannot be taken for a missing one."""
-        return all(len(match.inputs) == 1 for matched in self._matched() for match in matched.matching.matches)
+        matches = [match for matched in self._matched() for match in matched.matching.matches]
+        # Inputs without any output may share an identifier, as the records that a service cannot parse do.
+        answered = [match for match in matches if match.outputs]
+        return all(len(match.inputs) == 1 for match in answered or matches)
+
+    def has_overtaken(self, inputs: Collection[TopicRecord]) -> bool:
+        """Return whether each of these inputs is followed by one of its partition that has an output."""
+        latest = {record.partition: record.offset for record in sorted(self.outputs_by_input())}
+        return self.is_exact and all(record.offset < latest.get(record.partition, -1) for record in inputs)
+
+    def outputs_by_input(self) -> dict[TopicRecord, list[TopicRecord]]:
+        """Return the outputs in all topics of each input that has any, whether it is open or not."""
+        merged: dict[TopicRecord, list[TopicRecord]] = {}
+        for requirement in self._matched():
+            for record, outputs in requirement.outputs_by_input().items():
+                if outputs:
+                    merged.setdefault(record, []).extend(outputs)
+        return merged
+
+    def omit_unanswered_lines(self, inputs: Collection[TopicRecord]) -> None:
+        """Require no output for a line of the feed that has none so far, although these inputs from it are finished.
+
+        That holds until an input from the line does get an output.
+        """
+        lines = {line for line in map(self.line_of, inputs) if line is not None}
+        for requirement in self._matched():
+            if answered := requirement.answered_lines(self.line_of):
+                requirement.omitted_lines |= lines - answered
+        self._sizes_matched = None
+
+    @property
+    def omitted(self) -> set[TopicRecord]:
+        """The inputs that need no output in some topic, because their line of the feed never gets one."""
+        return {record for requirement in self._matched() for record in requirement.omitted}
+
+    @property
+    def omitted_lines(self) -> dict[str, frozenset[int]]:
+        """The lines of the feed that never get an output, for each item of `writes` that has such lines."""
+        by_item = zip(self._writes, self._matched(), strict=True)
+        return {choice: requirement.omitted_lines for choice, requirement in by_item if requirement.omitted_lines}
 
     def learn(self, sample: Sequence[TopicRecord], kinds: int) -> None:
         """Note how many outputs an input has, from finished inputs that have met no fault.
@@ -190,25 +256,30 @@ class Ledger:
             duplicates=list(dict.fromkeys(duplicates)), may_hide_loss=has_surplus, is_exact=self.is_exact,
             longest_wait_ms=round(max(0, *waits_ns) / NS_PER_MS, 1) if waits_ns else None,
             matched=[str(requirement) for requirement in self._requirements],
+            without_output=len(self.omitted.intersection(inputs)),
         )  # fmt: skip
 
     def reopened(self, without: Container[TopicRecord] = ()) -> "Ledger":
         """Return a ledger in which all inputs are open again, and the identifiers are chosen from all records."""
-        whole = Ledger(self._writes, self._new_matcher)
+        whole = Ledger(self._writes, self._new_matcher, self.line_of)
         whole.inputs_ns = {record: t_ns for record, t_ns in self.inputs_ns.items() if record not in without}
         whole.outputs_ns, whole._written_off = self.outputs_ns, self._forgiven
         for new, old in zip(whole._requirements, self._requirements, strict=True):
-            new.per_input = old.per_input
+            new.per_input, new.omitted_lines = old.per_input, old.omitted_lines
         return whole
 
     def missing_among(self, outputs: Iterable[TopicRecord]) -> set[TopicRecord]:
-        """Return the open inputs that lack an output in another run, whose records are matched in the same way."""
+        """Return the open inputs that lack an output in another run."""
+        return set(self.with_outputs(outputs).missing())
+
+    def with_outputs(self, outputs: Iterable[TopicRecord]) -> "Ledger":
+        """Return the ledger of another run with the same inputs, whose records are matched in the same way."""
         self._settle()
         other = copy(self)
         other.outputs_ns, other._sizes_matched = dict.fromkeys(outputs, 0), None
         other._requirements = list(map(copy, self._requirements))
         other._written_off = self._written_off & self.inputs_ns.keys()
-        return set(other.missing())
+        return other
 
     def _settle(self) -> None:
         """Keep the identifier of each topic that has outputs."""
@@ -229,5 +300,6 @@ class Ledger:
                 )
                 for other in others:
                     requirement.matching.add(other)
+                requirement.leave_out_omitted_lines(self.line_of)
             self._sizes_matched = sizes
         return self._requirements

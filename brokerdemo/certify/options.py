@@ -1,192 +1,177 @@
-"""The options of a certification, and the defaults of its short form, which names the topics of a service."""
+"""The options of a certification: a service, its faults, their timing, and how it is judged."""
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
 
 from brokerdemo.certify.faults import FAULTS
-from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.requirements import REQUEST_LOGS, START_OPTIONS
+from brokerdemo.external.requirements import REQUEST_LOGS, START_OPTIONS, commands_for
 from brokerdemo.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import STOP_WITHIN_S
+from brokerdemo.harness.programs.service_spec import ServiceSpec
 from brokerdemo.judge.expectations import Expectation
-from brokerdemo.judge.identifiers import Decode, IdOf, IdPlaces
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import listed
 
-SHORT_FAULTS: tuple[str, ...] = ("output_outage", "coordinator_outage", "pause_leader", "rolling_restart")
+SLOW_FAULTS: tuple[str, ...] = ("output_outage", "coordinator_outage", "pause_leader", "rolling_restart")
 QUICK_FAULTS = ("kill_leader", "kill_coordinator", "pause_leader", "rolling_restart")
-"""The faults of the short form if the user has chosen our quick failovers."""
+"""The default faults for a service if the user has chosen our quick failovers."""
 FEED_PER_S = 20
 FEED_PER_S_WITH_COMMANDS = 5
 """The default rate if a command must be started to encode or to decode each record."""
-INPUT_PARTITIONS = 3
-OUTPUT_PARTITIONS = 1
-"""With one partition, every write meets the fault of its leader, whatever the producer's partitioner does."""
+
+
+class Judging(Enum):
+    """What decides whether a program has lost records."""
+
+    OUTPUTS = auto()
+    """The input is ours and the output topics are known, so the outputs of each input are counted."""
+    CHECK = auto()
+    """The service is a sink. Its requests can fail it, but only the user's check can pass it."""
+    REQUESTS = auto()
+    """The program's requests are compared with the brokers' logs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertifyOptions:
-    """The options of `brokerdemo certify`. The first topic, or else `deliver`, gets `feed_per_s` records a second."""
+    """What `certify` runs, and how. Raises ClusterError (usage) if the options contradict each other."""
 
     command: str
-    brokers: int
-    topics: tuple[TopicSpec, ...]
-    feed_per_s: int
+    service: ServiceSpec
+    cluster: ClusterSpec = field(default_factory=ClusterSpec)
+    """The cluster, apart from `brokers` and the service's topics. Controls get a new one with the same options."""
+    brokers: int = 3
     faults: tuple[str, ...]
-    within_ms: int | None
+    are_faults_chosen: bool = False
+    """True if the user has named the faults, so that a pass needs each of them."""
+    imitates_kafka: bool = False
+    """True if our brokers are also to restart as slowly as Kafka's, and to replicate the program's own topics."""
+    judging: Judging = Judging.REQUESTS
+    expect: tuple[Expectation, ...] = ()
+    """The outputs that the requests must show before their inputs are committed."""
+    check: str | Callable[..., object] = ""
+    """A command or a function that verifies the program's effects after the last fault."""
+    is_filter: bool = False
+    """True if the user has declared that some inputs need no output."""
+    is_script: bool = False
+    """True if the program may exit with code 0 at any time."""
+    feed_per_s: int = 0
+    adapts_rate: bool = False
+    """True if `feed_per_s` is our default, which may be lowered for a slow service."""
+    within_ms: int | None = None
     """How long the program may stall after a fault.
 
     None means `WITHIN_S`, plus the time for which the brokers may wait for an instance that exited abruptly.
     """
-    expect: tuple[Expectation, ...]
-    feed: Feed = field(default_factory=Feed)
     stop_within_ms: int = round(STOP_WITHIN_S * 1000)
-    check: str | Callable[..., object] = ""
-    """A command or a function that verifies the program's effects after the last fault."""
-    is_script: bool = False
-    """True if the program may exit with code 0 at any time."""
-    cluster: ClusterSpec = field(default_factory=ClusterSpec)
-    """The cluster, apart from `brokers` and `topics`. Controls get a new one with the same options."""
-    reads: str = ""
-    """The input topic whose records are counted."""
-    other_feeds: Mapping[str, Feed] = field(default_factory=dict)
-    """The further input topics, which each get a record whenever `reads` does."""
-    writes: tuple[str, ...] = ()
-    """The topics that must each have an output for every input. An item such as `invoices,rejected` accepts either."""
-    deliver: str | Callable[[bytes], object] = ""
-    """A command or a function that delivers one record, in the place of our producer."""
-    key_delimiter: str = ""
-    adapts_rate: bool = False
-    """True if `feed_per_s` is our default, which may be lowered for a slow service."""
-    once: bool = False
-    id_field: str = ""
-    id_of: IdOf | None = None
-    encode: str | Callable[[bytes], bytes] = ""
-    decode: str | Decode = ""
-    group: str = ""
-    is_fixture: bool = False
-    """True if hints are to name the arguments of the fixture, and not the options of the command."""
 
     def __post_init__(self) -> None:
+        service = self.service
         for name in self.faults:
             if name not in FAULTS:
-                option = self.written("--fault with", "faults=")
+                option = service.written("--fault with", "faults=")
                 raise _usage(f"there is no fault {name!r}", f"{option} {', '.join(FAULTS)}")
+        if self.cluster.lacks(REQUEST_LOGS) and not self.is_counted:
+            what = "on an external cluster, certify needs an input of its own and the topic of the outputs"
+            raise _usage(what, service.example)
+        if self.is_counted and self.is_script:
+            what = "a script may end before its input does, so its outputs cannot be counted"
+            raise _usage(what, "leave out --script")
+        if self.is_filter and not self.is_counted:
+            raise _usage("a filter needs an input of ours and an output", service.example)
+        if service.once and self.judging is Judging.CHECK:
+            what = f"{service.written('--once', 'once=True')} needs the topic in which to look for duplicates"
+            raise _usage(what, f"{service.example}, or let a check look for them")
+        self._check_faults_are_possible()
 
-    def written(self, as_option: str, as_argument: str) -> str:
-        """Return one of two forms of a piece of advice: that for the command, or that for the fixture."""
-        return as_argument if self.is_fixture else as_option
+    def _check_faults_are_possible(self) -> None:
+        impossible = [name for name in self.faults if self.obstacle_to(name)]
+        if impossible and (self.are_faults_chosen or len(impossible) == len(self.faults)):
+            what = f"{impossible[0]} cannot be tried, because {self.obstacle_to(impossible[0])}"
+            possible = [name for name in FAULTS if not self.obstacle_to(name)]
+            raise _usage(what, f"provide that, or choose among {', '.join(possible)}")
 
-    @property
-    def is_short_form(self) -> bool:
-        return bool(self.reads or self.writes)
-
-    @property
-    def imitates_kafka(self) -> bool:
-        """True if our brokers are also to restart as slowly as Kafka's, and to replicate the program's own topics."""
-        return self.is_short_form and self.cluster.has_kafka_timing and not self.cluster.lacks(START_OPTIONS)
+    def obstacle_to(self, fault: str) -> str:
+        """Return why the cluster does not allow a fault, or an empty string if it does."""
+        needs, external = FAULTS[fault].cluster_needs, self.cluster.external
+        if any(map(self.cluster.lacks, needs)):
+            return "it needs the brokers of brokerdemo"
+        if external and (lacking := [f"--{name}" for name in commands_for(needs) if not external.command(name)]):
+            return f"it needs {listed(lacking)}"
+        if not external and self.brokers == 1 and FAULTS[fault].hits_brokers and fault != "rolling_restart":
+            return "it needs a second broker to fail over to"
+        return ""
 
     @property
     def is_counted(self) -> bool:
-        """True if the input is ours and its outputs are known, so that counting them gives the verdict."""
-        return bool(self.writes and self.feed_per_s)
+        return self.judging is Judging.OUTPUTS
 
     @property
-    def is_sink(self) -> bool:
-        """True if the short form has an input of ours, but no output topic."""
-        return bool(self.reads and not self.writes)
+    def counted_topic(self) -> str:
+        """The input topic whose records need outputs, or an empty string if the input comes from no topic."""
+        return self.service.reads[0] if self.service.reads else ""
 
     @property
-    def feeds(self) -> dict[str, Feed]:
-        """The records for each topic that our producer writes to."""
-        return {self.topics[0].name: self.feed, **self.other_feeds}
-
-    @property
-    def input_topics(self) -> list[str]:
-        return [self.reads, *self.other_feeds] if self.reads else []
-
-    @property
-    def output_topics(self) -> list[str]:
-        return list(dict.fromkeys(topic for choice in self.writes for topic in choice.split(",")))
+    def has_bare_numbers(self) -> bool:
+        """True if the inputs are only our numbers, which give a service nothing to filter by."""
+        service = self.service
+        is_changed = service.encode or service.deliver or len(service.reads) > 1
+        return service.feed == Feed() and not is_changed
 
 
-def short_form(
-    given: CertifyOptions, reads: Sequence[str], writes: Sequence[str], feeds: Sequence[Feed] = ()
+def for_service(
+    command: str,
+    service: ServiceSpec,
+    cluster: ClusterSpec,
+    *,
+    brokers: int,
+    faults: Sequence[str],
+    feed_per_s: int,
+    check: str | Callable[..., object],
+    is_filter: bool,
+    within_ms: int | None,
 ) -> CertifyOptions:
-    """Add the topics of a service to the options, and the defaults for an empty `faults` and `feed_per_s`.
+    """Return the options for a service whose topics are named. Empty `faults` and `feed_per_s` get their defaults.
 
-    Each topic may be given as `NAME:PARTITIONS:RF`. If there are several `feeds`, each input topic has its own.
     Raises ClusterError (usage).
     """
-    declared = {topic.name: topic for topic in given.topics}
-
-    def parse(text: str, partitions: int) -> TopicSpec:
-        topic = TopicSpec.parse(text)
-        if ":" not in text and text in declared:
-            return declared[text]
-        rf = topic.rf if text.count(":") == 2 else min(topic.rf, given.brokers)
-        return replace(topic, partitions=topic.partitions if ":" in text else partitions, rf=rf)
-
-    inputs = [parse(text, INPUT_PARTITIONS) for texts in reads if texts for text in texts.split(",")]
-    if len({topic.name for topic in inputs}) < len(inputs):
-        raise _usage("an input topic is named twice", "name each once")
-    if len(feeds) <= 1:
-        feeds = [given.feed] * max(1, len(inputs))
-    elif len(feeds) != len(inputs):
-        what = f"there are {len(feeds)} sets of records for {plural(len(inputs), 'input topic')}"
-        raise _usage(what, "give one set for all input topics, or one for each, in the same order")
-    has_commands = any(isinstance(codec, str) and codec for codec in (given.encode, given.decode))
-    choices = [[parse(text, OUTPUT_PARTITIONS) for text in choice.split(",")] for choice in writes]
-    named = {topic.name: topic for topics in (inputs, *choices) for topic in topics}
-    has_feed = bool(inputs or given.deliver)
-    default_per_s = FEED_PER_S_WITH_COMMANDS if has_commands else FEED_PER_S
-    options = replace(
-        given,
-        topics=(*named.values(), *(topic for topic in given.topics if topic.name not in named)),
-        reads=inputs[0].name if inputs else "",
-        feed=feeds[0],
-        other_feeds={topic.name: feed for topic, feed in zip(inputs[1:], feeds[1:], strict=True)},
-        writes=tuple(",".join(topic.name for topic in choice) for choice in choices),
-        faults=given.faults or _default_faults(given, has_outputs=bool(writes)),
-        feed_per_s=given.feed_per_s or (default_per_s if has_feed else 0),
-        adapts_rate=not given.feed_per_s,
-    )
-    _check_short_form(options)
-    expect = [
-        Expectation(topic, options.reads, given.id_field or None, given.group or None) for topic in options.writes
-    ]
-    return replace(options, expect=tuple(expect) if inputs else ())
-
-
-def _default_faults(given: CertifyOptions, *, has_outputs: bool) -> tuple[str, ...]:
-    if not given.cluster.fails_over_slowly:
-        return QUICK_FAULTS
-    return SHORT_FAULTS if has_outputs else ("input_outage", *SHORT_FAULTS[1:])
-
-
-def _check_short_form(options: CertifyOptions) -> None:
-    both = options.written("--reads orders --writes invoices", 'reads="orders", writes="invoices"')
-    if options.cluster.lacks(REQUEST_LOGS) and not options.is_counted:
-        raise _usage("on an external cluster, certify needs an input of its own and the topic of the outputs", both)
-    if not options.is_short_form:
-        raise _usage("certify needs the topic that the service reads or writes", both)
-    if shared := [topic for topic in options.input_topics if topic in options.output_topics]:
-        raise _usage(f"{shared[0]} is both the input and an output", both)
-    if options.deliver and (options.encode or options.feed.headers):
-        raise _usage("headers and an encoder are for our producer, which a feed replaces", "set them in the feed")
-    if options.id_of and (options.id_field or not options.is_counted):
-        what = "the id of a record is defined twice" if options.id_field else "ids need an input of ours and an output"
-        raise _usage(what, f"leave out {options.written('--id-field', 'id_field=')}" if options.id_field else both)
-    if isinstance(options.id_of, IdPlaces):
-        known = [*(options.input_topics or ["input"]), *options.output_topics]
-        if unknown := [topic for topic in options.id_of.by_topic if topic and topic not in known]:
-            raise _usage(f"the id of {unknown[0]} is given, but there is no such topic", f"name {' or '.join(known)}")
-    if not options.reads and not options.deliver and (options.feed_per_s or options.feed != Feed()):
-        do = options.written("--reads orders, or --feed-command COMMAND", 'reads="orders", or feed=COMMAND')
+    has_feed = bool(service.reads or service.deliver)
+    if not service.reads and not service.writes:
+        raise _usage("certify needs the topic that the service reads or writes", service.example)
+    if not has_feed and (feed_per_s or service.feed != Feed()):
+        do = service.written("--reads TOPIC, or --feed-command COMMAND", "reads=TOPIC, or feed=COMMAND")
         raise _usage("the feed has neither a topic nor a command", do)
-    if options.is_counted and options.is_script:
-        raise _usage("a script may end before its input does, so its outputs cannot be counted", "leave out --script")
+    has_commands = any(isinstance(codec, str) and codec for codec in (service.encode, service.decode))
+    default_per_s = FEED_PER_S_WITH_COMMANDS if has_commands else FEED_PER_S
+    return CertifyOptions(
+        command=command,
+        service=service,
+        cluster=cluster,
+        brokers=brokers,
+        faults=tuple(faults) or _default_faults(service, cluster),
+        are_faults_chosen=bool(faults),
+        imitates_kafka=cluster.has_kafka_timing and not cluster.lacks(START_OPTIONS),
+        judging=_judging(service),
+        expect=service.expectations,
+        check=check,
+        is_filter=is_filter,
+        feed_per_s=feed_per_s or (default_per_s if has_feed else 0),
+        adapts_rate=not feed_per_s,
+        within_ms=within_ms,
+    )
+
+
+def _judging(service: ServiceSpec) -> Judging:
+    if not service.writes:
+        return Judging.CHECK
+    return Judging.OUTPUTS if service.reads or service.deliver else Judging.REQUESTS
+
+
+def _default_faults(service: ServiceSpec, cluster: ClusterSpec) -> tuple[str, ...]:
+    if not cluster.fails_over_slowly:
+        return QUICK_FAULTS
+    return SLOW_FAULTS if service.writes else ("input_outage", *SLOW_FAULTS[1:])
 
 
 def _usage(what: str, do: str) -> ClusterError:

@@ -6,10 +6,9 @@ from enum import Enum, auto
 from typing import Any, Literal, NamedTuple
 
 from brokerdemo.certify.ledger import Count
-from brokerdemo.judge.findings import RECORDS_SHOWN, Findings
+from brokerdemo.judge.findings import RECORDS_IN_JSON, RECORDS_SHOWN, Findings
 from brokerdemo.judge.identifiers import name_records
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.outages import OutageWarning, headline
 from brokerdemo.judge.suggestion import Advice
 from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.observe.junit import Case
@@ -19,6 +18,7 @@ CHECK = "check"
 """The name of the outcome of `--check`, which follows those of the faults."""
 _FAILURES = {
     "lost": "it lost records",
+    "at-risk": "it committed inputs before their outputs were safe",
     "twice": "it wrote duplicates",
     "changed": "it wrote wrong results",
     "stuck": "it did not resume its work",
@@ -44,12 +44,10 @@ class Fed(NamedTuple):
 
 
 @dataclass(slots=True)
-class Outcome:
-    """What the program did in one fault, or the result of `--check`."""
+class Conduct:
+    """Whether the program's process kept working through a fault."""
 
-    fault: str
-    findings: Findings = field(default_factory=Findings)
-    missing: list[str] = field(default_factory=list)
+    not_resumed: list[str] = field(default_factory=list)
     """The activities that the program did not resume after the fault, such as "to write a record"."""
     waited_s: float = 0
     """How long the program had to resume its work."""
@@ -59,12 +57,76 @@ class Outcome:
     """The program's exit code, or None if it was still running."""
     ended: str = ""
     """A description of how the program or its second instance exited, if that exit is a failure."""
-    check_failure: str = ""
-    """The last output of `--check`, if that failed."""
     last_output: str = ""
     """The end of the program's output, with its last traceback."""
-    outage_warning: OutageWarning | None = None
-    """Set if `ended` or `missing` is no failure, because it took an outage of Apache Kafka's length to cause it."""
+    backlog: list[TopicRecord] = field(default_factory=list)
+    """The inputs that had no output when the program had exited or stalled."""
+
+    @property
+    def has_broken_down(self) -> bool:
+        return bool(self.ended or self.not_resumed)
+
+
+@dataclass(slots=True)
+class Decision:
+    """What the count of a fault means, in the light of the controls."""
+
+    awaits_control: bool = False
+    """True until it is decided whether the missing outputs are lost, and whether the others are right."""
+    control: str = ""
+    """What the control has shown, or why there is none."""
+    missing_are: Missing = Missing.INPUTS
+    wrong_results: list[str] = field(default_factory=list)
+    """A description of each record whose value differs from the control's."""
+    omission: str = ""
+    """Which inputs of the whole run rightly have no output, in words."""
+    hint: str = ""
+    """How the user can get a verdict, or a more exact one."""
+
+
+@dataclass(slots=True)
+class Coverage:
+    """Which of the numbers of a fault are known, and what a pass says nothing about."""
+
+    shows_losses: bool = True
+    """False if nothing shows how many inputs are lost."""
+    shows_early_commits: bool = True
+    """False if commits cannot be paired with outputs."""
+    shows_duplicates: bool = True
+    """False if only the last value of each key was compared."""
+    is_only_counted: bool = False
+    """True if only the number of outputs is known to be right."""
+    is_left_to_check: bool = False
+    """True if the user's check has judged outputs that no control could."""
+    uncompared: str = ""
+    """The contents of the outputs that could not be compared with a control, and why."""
+
+
+@dataclass(slots=True)
+class Feeding:
+    """How the program got its input."""
+
+    fed: Fed | None = None
+    """The inputs of a service that has no output topic."""
+    per_s: float | None = None
+    is_throttled: bool = False
+    """True if a quota has so far throttled the client that feeds the program and reads its output."""
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What the program did in one fault, or the result of `--check`."""
+
+    fault: str
+    findings: Findings = field(default_factory=Findings)
+    count: Count | None = None
+    """The outputs of our input, if they were counted. The count then decides which inputs are lost."""
+    conduct: Conduct = field(default_factory=Conduct)
+    decision: Decision = field(default_factory=Decision)
+    coverage: Coverage = field(default_factory=Coverage)
+    feeding: Feeding = field(default_factory=Feeding)
+    check_failure: str = ""
+    """The last output of `--check`, if that failed."""
     not_judged: str = ""
     """The reason why there is no verdict for this fault, if any. A failure overrides it."""
     skipped: str = ""
@@ -72,50 +134,58 @@ class Outcome:
     advice: list[Advice] = field(default_factory=list)
     warnings: list[Advice] = field(default_factory=list)
     """The program's settings and requests so far that Apache Kafka would reject by default."""
-    count: Count | None = None
-    """The outputs of our input, if they were counted. The count then decides, and `findings` only explains it."""
-    awaits_control: bool = False
-    """True until a control has shown whether the missing outputs of `count` are lost."""
-    control: str = ""
-    """What the control has shown, or why there is none."""
-    is_loss_known: bool = True
-    """False if outputs are missing, and nothing shows how many of them are lost."""
-    shows_duplicates: bool = True
-    """False if only the last value of each key was compared."""
-    missing_are: Missing = Missing.INPUTS
-    wrong_results: list[str] = field(default_factory=list)
-    """A description of each record whose value differs from the control's."""
-    is_only_counted: bool = False
-    """True if only the number of outputs is known to be right."""
-    is_left_to_check: bool = False
-    """True if the user's check has judged outputs that no control could."""
-    exact_matching: str = ""
-    """How the user can make the matching exact, if it is not."""
-    fed: Fed | None = None
-    """The inputs of a service that has no output topic."""
+    counted_topics: frozenset[str] = frozenset()
+    """The input and output topics of `count`."""
     name_records: Callable[[Sequence[TopicRecord]], str] = name_records
-    backlog: list[TopicRecord] = field(default_factory=list)
-    """The inputs that had no output when the program had exited or stalled."""
-    fed_per_s: float | None = None
-    is_throttled: bool = False
-    """True if a quota has so far throttled the client that feeds the program and reads its output."""
     allows_duplicates: bool = True
-    allows_early_commits: bool = False
+    accepted: frozenset[str] = frozenset()
 
     @property
-    def lost(self) -> int:
+    def _gone(self) -> list[TopicRecord]:
+        """The records that are missing for good. If their number is unknown, these are only some of them."""
         if self.count is None:
-            return self.findings.lost_records
-        return len({*self.count.missing, *([] if self.allows_early_commits else self.findings.at_risk)})
+            return self.findings.gone
+        failed = [*self.findings.lost, *self.findings.given_up]
+        if self.count.missing:  # a failed write and the input that it has left without an output count as one
+            failed = [batch for batch in self.findings.lost if batch.partition.topic not in self.counted_topics]
+        return [*self.count.missing, *(record for batch in failed for record in batch.named_records())]
+
+    def limit_findings(self) -> None:
+        """Drop the losses in `findings` that the count has refuted, such as a failed write that was repeated."""
+        assert self.count is not None
+        findings, missing = self.findings, set(self.count.missing)
+        lost, given_up = findings.lost, findings.given_up
+        findings.limit_losses_to(missing, self.counted_topics)
+        if not missing:
+            findings.lost = [batch for batch in lost if batch.acks or batch.partition.topic not in self.counted_topics]
+        if not missing and not self.count.rejected:  # a service may answer a failed write by rejecting its input
+            findings.given_up = [batch for batch in given_up if batch.partition.topic not in self.counted_topics]
+
+    @property
+    def lost(self) -> int | None:
+        """The number of records that are missing for good, or None if it is unknown."""
+        return len(self._gone) if self.coverage.shows_losses else None
 
     @property
     def lost_records(self) -> list[TopicRecord]:
         """The records of a count that are known to be lost."""
-        return self.count.missing if self.count and self.missing_are is not Missing.UNKNOWN else []
+        return self.count.missing if self.count and self.decision.missing_are is not Missing.UNKNOWN else []
 
     @property
-    def duplicates(self) -> int:
-        """The number of repeated outputs. Without an expectation, only those of a producer's retries are seen."""
+    def at_risk(self) -> int | None:
+        """The number of inputs that were committed before their output was safe, or None if it is unknown."""
+        is_known = self.coverage.shows_early_commits and bool(self.findings.comparisons)
+        return len(self.findings.at_risk) if is_known else None
+
+    @property
+    def duplicates(self) -> int | None:
+        """The number of outputs that repeat an earlier one, or None if it is unknown."""
+        is_known = self.coverage.shows_duplicates if self.count else bool(self.findings.comparisons)
+        return self._repeats if is_known else None
+
+    @property
+    def _repeats(self) -> int:
+        """The number of repeated outputs that were seen. Without an expectation, only those of retries are."""
         if self.count is not None:
             return len(self.count.duplicates)
         return max(len(self.findings.duplicates), self.findings.stored_twice)
@@ -134,13 +204,18 @@ class Outcome:
 
     @property
     def evidence(self) -> Evidence:
-        """The facts for the verdict. A stall or an exit that is only a warning about an outage does not count."""
-        is_excused = self.outage_warning is not None
         return Evidence(
-            is_triggered=not self.skipped, is_finished=not self.missing or is_excused, is_compared=not self.not_judged,
-            lost=self.lost, has_crashed=bool(self.ended) and not is_excused, check_failed=bool(self.check_failure),
-            twice=0 if self.allows_duplicates else self.duplicates, changed=len(self.wrong_results),
-        )  # fmt: skip
+            is_triggered=not self.skipped,
+            is_finished=not self.conduct.not_resumed,
+            is_compared=not self.not_judged,
+            lost=len(self._gone),
+            at_risk=len(self.findings.at_risk),
+            twice=0 if self.allows_duplicates else self._repeats,
+            changed=len(self.decision.wrong_results),
+            check_failed=bool(self.check_failure),
+            has_crashed=bool(self.conduct.ended),
+            accepted=self.accepted,
+        )
 
     @property
     def verdict(self) -> Verdict:
@@ -159,97 +234,106 @@ class Outcome:
         return self.verdict is Verdict.PASSED
 
     def notes(self) -> list[str]:
-        """Return lines that describe the failures, or the reason why there is no verdict."""
-        if not self.is_judged:
-            return [self.skipped or self.not_judged]
-        notes = [self.ended] if self.ended else []
+        """Return lines that describe the findings, or the reason why there is no verdict."""
+        conduct, symptoms = self.conduct, self.evidence.symptoms
+        notes = [] if self.is_judged else [self.skipped or self.not_judged]
+        if notes and not symptoms:
+            return notes
+        notes += [conduct.ended] if conduct.ended else []
         notes += [f"the check failed: {line}" for line in self.check_failure.splitlines()]
-        notes += [f"it did not go on {what}" for what in self.missing]
-        if self.missing and self.waited_s:
-            notes.append(f"certify waited {self.waited_s:.0f} s for that; --within allows more time")
-        if self.client_bug:
-            notes.append(self.client_bug)
+        notes += [f"it did not go on {what}" for what in conduct.not_resumed]
+        if conduct.not_resumed and conduct.waited_s:
+            notes.append(f"certify waited {conduct.waited_s:.0f} s for that; --within allows more time")
+        if conduct.client_bug:
+            notes.append(conduct.client_bug)
         notes += [*self._on_outputs(), *self.findings.lines()]
-        if self.failed or self.outage_warning:
-            notes += [f"  | {line}" for line in self.last_output.splitlines()]
-        if self.outage_warning:
-            notes.append("no committed input or acknowledged write was lost; with --like-kafka this is a failure")
+        if symptoms:
+            notes += [f"  | {line}" for line in conduct.last_output.splitlines()]
         return notes
 
     def _on_outputs(self) -> Iterator[str]:
         """Yield a line for each kind of input that does not have exactly its outputs."""
-        count = self.count
-        if self.backlog and (self.ended or self.missing):
-            waiting = f"{plural(len(self.backlog), 'input')} had no output until certify restarted it"
-            yield f"{waiting}: {self.name_records(self.backlog)}"
+        count, backlog = self.count, self.conduct.backlog
+        if backlog and self.conduct.has_broken_down:
+            waiting = f"{plural(len(backlog), 'input')} had no output until certify restarted it"
+            yield f"{waiting}: {self.name_records(backlog)}"
         if count and count.missing:
             inputs, names = plural(len(count.missing), "input"), self.name_records(count.missing)
             yield {
                 Missing.INPUTS: f"{inputs} never got an output: {names}",
                 Missing.OUTPUTS_OF_CONTROL: f"{inputs} never got an output; only the control has written {names}",
                 Missing.UNKNOWN: f"{inputs} never got an output; the outputs do not show which",
-            }[self.missing_are]
-        if wrong := self.wrong_results:
+            }[self.decision.missing_are]
+        if wrong := self.decision.wrong_results:
             listed = "; ".join(wrong[:RECORDS_SHOWN]) + ("; ..." if len(wrong) > RECORDS_SHOWN else "")
             yield f"{plural(len(wrong), 'result differs', 'results differ')} from the control: {listed}"
         if count and count.rejected:
             yield f"it rejected {plural(count.rejected, 'more input')}"
         if repeated := count.duplicates if count else self.findings.duplicates:
             yield f"it wrote {plural(len(repeated), 'duplicate output')}: {self.name_records(repeated)}"
-        elif self.duplicates and not self.allows_duplicates:
-            yield f"its retries stored {plural(self.duplicates, 'record')} twice"
+        elif self._repeats and not self.allows_duplicates:
+            yield f"its retries stored {plural(self._repeats, 'record')} twice"
 
     def as_count(self) -> Count | None:
         """Return the fault's entry in the result of the fixture. That of a sink has only what the requests show."""
-        if self.fed is None:
+        fed = self.feeding.fed
+        if fed is None:
             return self.count
         return Count(
-            inputs=self.fed.inputs, rejected=self.fed.rejected, outputs=None, missing=self.findings.gone,
+            inputs=fed.inputs, rejected=fed.rejected, outputs=None, missing=self.findings.gone,
             duplicates=[], longest_wait_ms=self.longest_wait_ms, matched=[], may_hide_loss=False,
         )  # fmt: skip
 
     def as_junit(self) -> Case:
-        """Return the fault as a test case. JUnit has no warning, so a warning is skipped, as is a lack of evidence."""
+        """Return the fault as a test case. One without evidence is skipped."""
         notes = [*self.notes(), *map(str, self.advice)]
-        result: Literal["", "failure", "skipped"]
-        if self.failed:
-            result = "failure"
-        elif self.survived and not self.outage_warning:
-            result = ""
-        else:
-            result = "skipped"
-        return Case(self.fault, result, notes[0] if notes else "", "\n".join(notes))
+        results: dict[Verdict, Literal["", "failure", "skipped"]]
+        results = {Verdict.PASSED: "", Verdict.FAILED: "failure", Verdict.NOT_JUDGED: "skipped"}
+        return Case(self.fault, results[self.verdict], notes[0] if notes else "", "\n".join(notes))
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self, *, has_request_logs: bool = True) -> dict[str, Any]:
         """Return one element of `faults` in the output of `certify --json`."""
-        findings = self.findings
+        named = [] if self.decision.missing_are is Missing.UNKNOWN else self._gone
+        from_requests = self._requests_as_json()
         return {
             "fault": self.fault,
             "survived": self.survived,
             "judged": self.is_judged,
-            "outage_warning": on_outages([self]) or None,
-            **findings.as_json(),
-            "lost": sum(batch.records for batch in findings.lost),
+            "lost": self.lost,
+            "gone": self.lost,
+            "at_risk": self.at_risk,
+            "duplicates": self.duplicates,
+            "gone_records": [record.as_json() for record in named[:RECORDS_IN_JSON]],
+            "at_risk_records": [record.as_json() for record in self.findings.at_risk[:RECORDS_IN_JSON]],
+            "matched": self.matched,
+            "longest_wait_ms": self.longest_wait_ms,
+            "missing": self.conduct.not_resumed,
+            "exit_code": self.conduct.exit_code,
+            "notes": self.notes(),
+            "advice": [advice._asdict() for advice in self.advice],
+            **(from_requests if has_request_logs else dict.fromkeys(from_requests)),
+            **self._inputs_as_json(),
+        }
+
+    def _requests_as_json(self) -> dict[str, Any]:
+        findings, wait = self.findings, self.findings.activity.longest_wait
+        return {
+            "written": findings.activity.acked,
+            "read": findings.activity.read,
+            "stored_twice": findings.stored_twice,
+            "read_twice": findings.activity.read_twice,
+            "still_waits": wait is not None and not wait.is_over,
             "given_up": sum(batch.records for batch in findings.given_up),
             "skipped": sum(map(len, findings.skipped.values())),
             "not_copied": sum(len(comparison.gone) + len(comparison.at_risk) for comparison in findings.comparisons),
-            "missing": self.missing,
-            "exit_code": self.exit_code,
-            "notes": self.notes(),
-            "advice": [advice._asdict() for advice in self.advice],
-            **(self.count.as_json() if self.count else {}),
-            **(self.fed._asdict() if self.fed else {}),
-            **({"control": self.control} if self.control else {}),
-            **({} if self.is_loss_known else {"lost": None, "gone": None}),
-            **({"gone_records": []} if self.missing_are is Missing.UNKNOWN else {}),
-            **({} if self.shows_duplicates else {"duplicates": None}),
         }
 
-
-def on_outages(outcomes: Sequence[Outcome]) -> str:
-    """Return what the verdict's line says about the warnings of outages, or an empty string."""
-    warnings = [outcome.outage_warning for outcome in outcomes if outcome.outage_warning]
-    return headline(warnings) if warnings else ""
+    def _inputs_as_json(self) -> dict[str, Any]:
+        if self.count is None:
+            return self.feeding.fed._asdict() if self.feeding.fed else {}
+        counted = self.count.as_json()
+        names = ("inputs", "rejected", "outputs", "exact", "without_output")
+        return {**{name: counted[name] for name in names}, "control": self.decision.control or None}
 
 
 def on_failures(outcomes: Sequence[Outcome]) -> str:
@@ -265,13 +349,16 @@ def on_failures(outcomes: Sequence[Outcome]) -> str:
     return "; ".join(clauses)
 
 
-def verdict_on(outcomes: Sequence[Outcome]) -> tuple[Verdict, str]:
-    """Return the verdict on a certification, and the reason if it is "not judged"."""
+def verdict_on(outcomes: Sequence[Outcome], *, needs_each: bool = False) -> tuple[Verdict, str]:
+    """Return the verdict on a certification, and the reason if it is "not judged".
+
+    With `needs_each`, a fault that does not apply to the program is a lack of evidence too.
+    """
     tried = [outcome for outcome in outcomes if not outcome.skipped]
     if any(outcome.failed for outcome in tried):
         return Verdict.FAILED, ""
-    if unjudged := [outcome.fault for outcome in tried if not outcome.survived]:
-        return Verdict.NOT_JUDGED, f"there is no evidence for {', '.join(unjudged)}"
     if all(outcome.fault == CHECK for outcome in tried):
         return Verdict.NOT_JUDGED, "no fault applies to this program"
+    if unjudged := [outcome.fault for outcome in (outcomes if needs_each else tried) if not outcome.survived]:
+        return Verdict.NOT_JUDGED, f"there is no evidence for {', '.join(unjudged)}"
     return Verdict.PASSED, ""

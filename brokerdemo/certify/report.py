@@ -10,19 +10,18 @@ from typing import Any, cast
 from brokerdemo.certify.deployment import OUTPUT
 from brokerdemo.certify.faults import OUTAGES
 from brokerdemo.certify.ledger import Count
-from brokerdemo.certify.options import CertifyOptions
-from brokerdemo.certify.outcome import CHECK, Outcome, on_failures, on_outages, verdict_on
+from brokerdemo.certify.options import CertifyOptions, Judging
+from brokerdemo.certify.outcome import CHECK, Outcome, on_failures, verdict_on
 from brokerdemo.external.drill_report import THROTTLED, DrillReport
 from brokerdemo.external.requirements import REQUEST_LOGS
+from brokerdemo.judge.result import Result, opening_line, qualifications, total
 from brokerdemo.judge.suggestion import Advice
-from brokerdemo.judge.verdict import Verdict
-from brokerdemo.plurals import plural
+from brokerdemo.judge.verdict import Verdict, accepted_findings
+from brokerdemo.plurals import listed, plural
 from brokerdemo.redaction import shown_command
 
 DRILL_FILE = "drill.json"
 LOST_FILE = "lost.ndjson"
-_FROM_REQUESTS = ("written", "read", "at_risk", "stored_twice", "read_twice", "given_up", "skipped", "not_copied")
-"""The JSON fields of a fault that an external cluster does not reveal."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +38,7 @@ class Certified:
     outputs: int | None
     """The number of records that the inputs have in the output topics."""
     lost: int | None
-    """The number of lost inputs. It is never above 0, because the test would have failed."""
+    """The number of lost records, or None if it is unknown. It is above 0 only with `accept="lost"`."""
     duplicates: int | None
     """The number of outputs that repeat an earlier one, or None if only the last value of each key was compared."""
     longest_wait_ms: float | None
@@ -49,7 +48,9 @@ class Certified:
     skipped: dict[str, str]
     """The reason why each of the other faults was not tried."""
     warnings: list[str]
-    """What the verdict warns of or could not see."""
+    """What the verdict notes or could not see."""
+    result: Result
+    """The verdict and its numbers, in the form that `explore` and `watch` have too."""
 
 
 @dataclass(slots=True)
@@ -70,11 +71,55 @@ class Report:
 
     @property
     def verdict(self) -> Verdict:
-        return verdict_on(self.outcomes)[0]
+        return self._verdict_and_doubt()[0]
+
+    @property
+    def doubt(self) -> str:
+        """Why the verdict is "not judged", if it is."""
+        return self._verdict_and_doubt()[1]
+
+    def _verdict_and_doubt(self) -> tuple[Verdict, str]:
+        options = self.options
+        verdict, doubt = verdict_on(self.outcomes, needs_each=options.are_faults_chosen)
+        if verdict is Verdict.PASSED and options.judging is Judging.CHECK and not options.check:
+            either = options.service.written("--writes or --check", "writes= or check=")
+            return Verdict.NOT_JUDGED, f"what it did with {options.counted_topic} cannot be seen without {either}"
+        return verdict, doubt
+
+    @property
+    def result(self) -> Result:
+        faults = [outcome for outcome in self._tried if outcome.fault != CHECK]
+        lost = total(outcome.lost for outcome in faults)
+        has_failed_check = any(outcome.check_failure for outcome in self.outcomes)
+        return Result(
+            verdict=self.verdict,
+            lost=None if has_failed_check and not lost else lost,  # the check may have found a loss outside Kafka
+            at_risk=total(outcome.at_risk for outcome in faults),
+            duplicates=total(outcome.duplicates for outcome in faults),
+            accepted=accepted_findings(outcome.evidence for outcome in faults),
+            not_covered=tuple(self._not_covered()),
+        )
 
     @property
     def _tried(self) -> list[Outcome]:
         return [outcome for outcome in self.outcomes if not outcome.skipped]
+
+    def opening(self) -> str:
+        """Return the first line of a run, which states its faults, its timing and how it judges."""
+        options, service = self.options, self.options.service
+        if options.is_counted:
+            judged_by = [f"an output in {choice.replace(',', ' or ')} for each input" for choice in service.writes]
+        else:
+            expected = (f"an output in {rule.outputs} for each record of {rule.inputs}" for rule in options.expect)
+            judged_by = ["its requests", *expected]
+        if options.check:
+            judged_by.append("the check")
+        elif options.judging is Judging.CHECK:
+            judged_by.append("which cannot pass it without a check")
+        faults = ", ".join(options.faults)
+        return opening_line(
+            faults=faults, timing=options.cluster.timing, judged_by=judged_by, accepted=service.accepted
+        )
 
     def header(self) -> str:
         first, second = ("inputs", "outputs") if self.options.is_counted else ("written", "read")
@@ -92,24 +137,25 @@ class Report:
     def _numbers(self, outcome: Outcome) -> str:
         count, activity = outcome.count, outcome.findings.activity
         wait = "-" if outcome.longest_wait_ms is None else f"{outcome.longest_wait_ms / 1000:.2f} s"
+        lost = "-" if outcome.lost is None else outcome.lost
         if count is not None:
-            lost = outcome.lost if outcome.is_loss_known else "-"
-            twice = outcome.duplicates if outcome.shows_duplicates else "-"
-            return _row(outcome.fault, count.inputs, count.outputs, lost, twice, wait)
+            repeated = "-" if outcome.duplicates is None else outcome.duplicates
+            return _row(outcome.fault, count.inputs, count.outputs, lost, repeated, wait)
         if self.options.is_counted or outcome.fault == CHECK:
             return _row(outcome.fault, *"-----")
         if activity.longest_wait is not None and not activity.longest_wait.is_over:
             wait = f"> {wait}"
         twice = outcome.findings.stored_twice + activity.read_twice
-        return _row(outcome.fault, activity.acked, activity.read, outcome.lost, twice, wait)
+        return _row(outcome.fault, activity.acked, activity.read, lost, twice, wait)
 
     def _status(self, outcome: Outcome) -> str:
         if not outcome.is_judged:
             return self.paint("not judged", "warn")
         if outcome.failed:
             return self.paint("FAILED", "bad")
-        is_warning = outcome.outage_warning or outcome.findings.at_risk or outcome.findings.lost
-        return self.paint("warning", "warn") if is_warning else self.paint("survived", "good")
+        if accepted := outcome.evidence.accepted_findings:
+            return self.paint(f"accepted: {', '.join(accepted)}", "warn")
+        return self.paint("survived", "good")
 
     def remarks(self) -> Iterator[str]:
         """Yield the lines below the table: how outputs were matched, and what may be different on Apache Kafka."""
@@ -117,16 +163,14 @@ class Report:
         # The last comparison has seen the most records, so its choice of identifier is the best.
         for method in next((outcome.matched for outcome in reversed(tried) if outcome.matched), ()):
             yield f"expect   {method}"
-        for control in dict.fromkeys(outcome.control for outcome in tried if outcome.control):
+        for control in dict.fromkeys(outcome.decision.control for outcome in tried if outcome.decision.control):
             yield f"control  {control}"
         if self._is_inexact or self.verdict is Verdict.NOT_JUDGED:
-            for hint in [outcome.exact_matching for outcome in tried if outcome.exact_matching][-1:]:
+            for hint in [outcome.decision.hint for outcome in tried if outcome.decision.hint][-1:]:
                 yield f"hint     {hint}"
         for warning in self._portability_warnings:
             yield f"{self.paint('warning', 'warn')}  {warning}"
-        if rates := [
-            outcome.fed_per_s for outcome in tried if outcome.fed_per_s and outcome.fed_per_s < options.feed_per_s
-        ]:
+        if rates := [rate for outcome in tried if (rate := outcome.feeding.per_s) and rate < options.feed_per_s]:
             yield f"note     it lagged without a fault, so it got {rates[0]:.1f} inputs a second"
         if self._is_throttled:
             yield f"{self.paint('warning', 'warn')}  {THROTTLED}"
@@ -141,11 +185,13 @@ class Report:
     @property
     def _is_inexact(self) -> bool:
         """True if outputs were only counted, so that a duplicate could have hidden a loss."""
-        return any(outcome.is_only_counted for outcome in self.outcomes)
+        return any(outcome.coverage.is_only_counted for outcome in self.outcomes)
 
     @property
     def _is_throttled(self) -> bool:
-        return any(outcome.is_throttled for outcome in self.outcomes) or bool(self.drill and self.drill["throttled_ms"])
+        return any(outcome.feeding.is_throttled for outcome in self.outcomes) or bool(
+            self.drill and self.drill["throttled_ms"]
+        )
 
     @property
     def _portability_warnings(self) -> list[Advice]:
@@ -154,63 +200,67 @@ class Report:
 
     def verdict_text(self) -> str:
         """Return the verdict with its reason, such as `FAILED: it lost records in kill_leader_ahead`."""
-        verdict, doubt = verdict_on(self.outcomes)
-        if verdict is Verdict.FAILED:
-            return f"{self.paint('FAILED', 'bad')}: {on_failures(self.outcomes)}"
-        if verdict is Verdict.NOT_JUDGED:
-            return f"{self.paint('not judged', 'warn')}: {doubt}"
-        text = self.paint("passed", "good")
-        if warnings := "; ".join(self._warnings()):
-            text += f", with a warning: {warnings}"
-        counted = ["its outputs were only counted"] if self._is_inexact else []
-        exact = [outcome.count for outcome in self.outcomes if outcome.count and outcome.count.is_exact]
-        if omitted := sum(count.without_output for count in exact):
-            counted.append(f"it omits the output of {plural(omitted, 'input')}, as it does without a fault")
-        return "; ".join([text, *counted, *self._unseen()])
+        result = self.result
+        if result.verdict is Verdict.FAILED:
+            text = f"{self.paint('FAILED', 'bad')}: {on_failures(self.outcomes)}"
+        elif result.verdict is Verdict.NOT_JUDGED:
+            text = f"{self.paint('not judged', 'warn')}: {self.doubt}"
+        else:
+            text = "; ".join([self.paint("passed", "good"), *self._notes(), *self._omissions()])
+        return text + qualifications(result)
 
-    def _warnings(self) -> Iterator[str]:
-        if warning := on_outages(self.outcomes):
-            yield warning
-        if early := sum(len(outcome.findings.at_risk) for outcome in self.outcomes):
-            yield f"it committed {plural(early, 'input')} before the output was safe, so a crash can lose records"
-        if topics := sorted({batch.partition.topic for outcome in self.outcomes for batch in outcome.findings.lost}):
-            yield f"it lost writes to {' and '.join(topics)}, whose records are not counted"
+    def _notes(self) -> Iterator[str]:
         if rejected := sum(outcome.count.rejected for outcome in self.outcomes if outcome.count):
             yield f"it rejected {plural(rejected, 'input')}"
         if self._is_throttled:
             yield THROTTLED
 
-    def _unseen(self) -> Iterator[str]:
-        """Yield what a pass does not cover."""
-        options = self.options
-        if options.cluster.external and (skipped := [outcome.fault for outcome in self.outcomes if outcome.skipped]):
-            yield f"{' and '.join(skipped)} could not be tried"
-        if any(outcome.is_left_to_check for outcome in self.outcomes):
-            yield "only the check has judged its outputs"
-        unnumbered = [topic for topic, feed in options.other_feeds.items() if not feed.is_numbered]
-        if options.is_counted and unnumbered:
-            yield f"the records of {' and '.join(unnumbered)} were not counted"
-        if options.is_counted or options.expect or options.check:
+    def _omissions(self) -> list[str]:
+        """Return what the latest fault says about the inputs that rightly have no output."""
+        counted = [outcome for outcome in self.outcomes if outcome.count]
+        return [outcome.decision.omission for outcome in counted[-1:] if outcome.decision.omission]
+
+    def _not_covered(self) -> Iterator[str]:
+        """Yield what a pass says nothing about."""
+        options, service = self.options, self.options.service
+        coverages = [outcome.coverage for outcome in self.outcomes]
+        if skipped := [outcome.fault for outcome in self.outcomes if outcome.skipped]:
+            yield f"{listed(skipped)}, which could not be tried"
+        if not options.is_counted:
+            yield from self._not_in_requests()
+            return
+        if any(coverage.is_left_to_check for coverage in coverages):
+            yield "its outputs, which only the check has judged"
+        if self._is_inexact:
+            yield "which input each output belongs to, as its outputs were only counted"
+        yield from dict.fromkeys(coverage.uncompared for coverage in coverages if coverage.uncompared)
+        if service.reads and any(outcome.at_risk is None for outcome in self.outcomes if outcome.count):
+            yield "early commits"
+        if unnumbered := [topic for topic in service.reads[1:] if not service.feeds[topic].is_numbered]:
+            yield f"the records of {listed(unnumbered)}, which were not counted"
+
+    def _not_in_requests(self) -> Iterator[str]:
+        if self.options.expect or self.options.check:
             return
         if any(outcome.findings.activity.acked for outcome in self.outcomes):
-            yield "records that it never sent cannot be seen without --writes and an input of ours"
-        elif options.reads:
-            yield "what it did with its input cannot be seen without --writes or --check"
+            yield "records that it never sent, which cannot be seen without --writes and an input of ours"
+        else:
+            yield "what it did with its input, which cannot be seen without --writes or --check"
 
     def as_json(self) -> dict[str, Any]:
         """Return the output of `certify --json`."""
-        unknown = dict.fromkeys(_FROM_REQUESTS if self.options.cluster.lacks(REQUEST_LOGS) else ())
+        result, has_request_logs = self.result, not self.options.cluster.lacks(REQUEST_LOGS)
         return {
             "command": shown_command(self.options.command),
             "survived": self.verdict is Verdict.PASSED,
             "verdict": self.verdict.value,
-            "faults": [outcome.as_json() | unknown for outcome in self._tried],
+            "result": result.as_json(),
+            "faults": [outcome.as_json(has_request_logs=has_request_logs) for outcome in self._tried],
             "skipped_faults": [
                 {"fault": outcome.fault, "why": outcome.skipped} for outcome in self.outcomes if outcome.skipped
             ],
             "warnings": [warning._asdict() for warning in self._portability_warnings],
-            "outage_warning": on_outages(self.outcomes) or None,
-            "unseen": list(self._unseen()),
+            "unseen": list(result.not_covered),
             "directory": str(self.directory),
             **({"throttled": self._is_throttled} if self.options.cluster.has_quotas else {}),
             **({} if self.drill is None else {"drill": self.drill}),
@@ -219,22 +269,20 @@ class Report:
     def certified(self) -> Certified:
         """Return the result of the fixture."""
         counts = [outcome.count for outcome in self._tried if outcome.count]
-        shows_duplicates = all(outcome.shows_duplicates for outcome in self._tried)
+        result = self.result
+        not_covered = (f"not covered: {what}" for what in result.not_covered)
         waits_ms = [outcome.longest_wait_ms for outcome in self._tried if outcome.longest_wait_ms is not None]
-
-        def total(of: Callable[[Count], int]) -> int | None:
-            return sum(map(of, counts)) if counts else None
-
         return Certified(
-            inputs=total(lambda count: count.inputs),
-            rejected=total(lambda count: count.rejected),
-            outputs=total(lambda count: count.outputs or 0),
-            lost=total(lambda count: len(count.missing)),
-            duplicates=total(lambda count: len(count.duplicates)) if shows_duplicates else None,
+            inputs=total(count.inputs for count in counts),
+            rejected=total(count.rejected for count in counts),
+            outputs=total(count.outputs for count in counts),
+            lost=result.lost if counts else None,
+            duplicates=result.duplicates if counts else None,
             longest_wait_ms=max(waits_ms, default=None),
             faults={outcome.fault: count for outcome in self._tried if (count := outcome.as_count())},
             skipped={outcome.fault: outcome.skipped for outcome in self.outcomes if outcome.skipped},
-            warnings=[*self._warnings(), *self._unseen(), *map(str, self._portability_warnings)],
+            warnings=[*self._notes(), *not_covered, *map(str, self._portability_warnings)],
+            result=result,
         )
 
 

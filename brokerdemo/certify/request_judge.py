@@ -1,6 +1,7 @@
 """Judges a program by its requests and the brokers' logs. That needs neither an input of ours nor an output topic."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import trio
 
@@ -8,6 +9,7 @@ from brokerdemo.certify import hints
 from brokerdemo.certify.deployment import Deployment
 from brokerdemo.certify.faults import STOP_PROGRAM, Used
 from brokerdemo.certify.judge import add_findings, explain, missed_weak_write, save_events
+from brokerdemo.certify.options import Judging
 from brokerdemo.certify.outcome import Fed, Outcome
 from brokerdemo.certify.targets import used_in
 from brokerdemo.client import real_time as time
@@ -50,6 +52,8 @@ class RequestJudge:
         do = "check the names of its topics" if BOOTSTRAP in deployment.options.command else hints.GIVE_ADDRESS
         if not deployment.options.feed_per_s:
             do += ", and give it records with --topic t --feed 100/s"
+        if code is None and not self._history.requests:
+            do = f"{hints.on_slow_start(deployment.options, deployment.start_within_s)}; otherwise {do}"
         why = self._program.excerpt() or "it printed nothing"
         return ClusterError(Code.SCENARIO_BROKEN, f"the program {what} and neither wrote nor read a record", why, do)
 
@@ -64,7 +68,10 @@ class RequestJudge:
     async def used(self) -> Used:
         feeder = self._deployment.feeder
         self._fed = Fed(len(feeder.accepted), feeder.rejected)
-        return used_in(self._history)
+        used, named = used_in(self._history), self._deployment.options.service.output_topics
+        latest = {batch.partition.topic: batch.partition for batch in self._history.writes.batches}
+        outputs = [latest[topic] for topic in named if topic in latest]
+        return replace(used, partition=outputs[0], other_outputs=tuple(outputs[1:])) if outputs else used
 
     async def await_new_leaders(self, used: Used) -> None:
         moved_ns, writes = time.monotonic_ns(), self._history.writes
@@ -93,32 +100,37 @@ class RequestJudge:
 
     async def judge(self, outcome: Outcome, used: Used, since: int) -> None:
         deployment, runs, until_ns = self._deployment, self._program.runs(), time.monotonic_ns()
-        is_flushed = runs and not outcome.missing and not await self._await_retries(until_ns)
+        is_flushed = runs and not outcome.conduct.not_resumed and not await self._await_retries(until_ns)
         if is_flushed:  # SIGTERM is its last chance to write the records that it holds
             deployment.note_last_output(outcome)
             await self._program.stop(deployment.stop_within_s)
             await deployment.empty_groups()
-        elif runs and not outcome.ended:
+        elif runs and not outcome.conduct.ended:
             deployment.note_exit(outcome)
         await add_findings(deployment, outcome, until_ns, may_retry=self._program.runs())
         events = await save_events(deployment, since)
         explain(deployment, outcome, events)
-        # A warning is evidence in itself, and after SIGTERM the program has nothing to resume.
-        if not outcome.not_judged and not outcome.outage_warning and outcome.fault != STOP_PROGRAM:
+        # An exit or a stall is evidence in itself, and after SIGTERM the program has nothing to resume.
+        if not outcome.not_judged and not outcome.conduct.has_broken_down and outcome.fault != STOP_PROGRAM:
             outcome.not_judged = self._lack_of_evidence(outcome.fault, used, events, runs=runs)
-        if deployment.options.is_sink:
+        is_sink = deployment.options.judging is Judging.CHECK
+        if is_sink or not (deployment.options.expect or self._history.writes.batches):
+            # The requests show the input that it has skipped, but not what it has done with the rest.
+            outcome.coverage.shows_losses = bool(outcome.findings.gone)
+        if is_sink:
             feeder = deployment.feeder
-            outcome.fed = Fed(len(feeder.accepted) - self._fed.inputs, feeder.rejected - self._fed.rejected)
-        if outcome.lost:
+            outcome.feeding.fed = Fed(len(feeder.accepted) - self._fed.inputs, feeder.rejected - self._fed.rejected)
+        if outcome.findings.lost_records:
             self._retry_within_s = deployment.late_output_s  # the verdict is certain
-        if outcome.missing:
+        if outcome.conduct.not_resumed:
             deployment.note_last_output(outcome)
             await self._program.stop(1)  # or it would fail every later fault for the same reason
-        if is_flushed or outcome.missing:
+        if is_flushed or outcome.conduct.not_resumed:
             self._history.killed(time.monotonic_ns())
 
     async def _await_retries(self, until_ns: int) -> bool:
         """Wait for the records that a retry may still deliver, because its back-off is unknown. False on a timeout."""
+        self._deployment.progress.activity = "waiting for the retries of failed writes"
         deadline_s = trio.current_time() + self._retry_within_s
         while self._program.runs() and (await self._deployment.logs.preview(until_ns, lambda _: True)).may_be_retried:
             if trio.current_time() > deadline_s:

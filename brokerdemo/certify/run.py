@@ -23,13 +23,16 @@ from brokerdemo.certify.faults import (
     Used,
 )
 from brokerdemo.certify.judge import Judge
-from brokerdemo.certify.outcome import CHECK, Outcome
+from brokerdemo.certify.outcome import CHECK, Conduct, Coverage, Outcome
 from brokerdemo.certify.placement import kept_off, separate_output_leader
 from brokerdemo.certify.second_instance import scale_out_and_in
-from brokerdemo.certify.targets import reason_to_skip, topics_that_must_flow
+from brokerdemo.certify.targets import reason_to_skip, targets_of, topics_that_must_flow
 from brokerdemo.client import real_time as time
 from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
 from brokerdemo.kafka.errors import KafkaError
+
+NOT_INJECTED = "the program had ended before the fault"
+"""Why a fault is not judged even if the user accepts a crash."""
 
 
 class Run:
@@ -42,6 +45,7 @@ class Run:
         self._cluster = deployment.cluster
         self._program = deployment.program
         self._history = deployment.history
+        self._progress = deployment.progress
         self._needs_start = True
         """True if the program must be started before the next fault."""
 
@@ -60,18 +64,25 @@ class Run:
             notify(outcome)
             if not is_started:
                 return
-            awaits_control |= outcome.awaits_control
+            awaits_control |= outcome.decision.awaits_control
         if self._options.check or awaits_control:
             await self._finish_input()
         if self._options.check:
+            self._progress.activity = "running the check"
             failure = await failure_of_check(self._deployment)
-            notify(Outcome(CHECK, check_failure=failure, last_output=self._program.excerpt(since=0)))
+            conduct = Conduct(last_output=self._program.excerpt(since=0))
+            notify(Outcome(CHECK, check_failure=failure, conduct=conduct, coverage=Coverage(shows_losses=False)))
 
     async def _try_fault(self, name: str, *, is_first: bool) -> tuple[Outcome, bool]:
         """Start the program if necessary, and inject a fault. Return the outcome, and whether the program started."""
-        outcome = Outcome(name, allows_duplicates=not self._options.once)
+        service = self._options.service
+        outcome = Outcome(name, allows_duplicates=not service.once, accepted=service.accepted)
+        self._progress.stage = name
         if is_started := await self._start(outcome, is_first=is_first):
             await self._go_through(outcome)
+        else:
+            outcome.coverage.shows_losses = False
+            outcome.not_judged = outcome.not_judged or NOT_INJECTED
         return outcome, is_started
 
     def _has_finished_too_early(self, outcome: Outcome) -> bool:
@@ -87,6 +98,7 @@ class Run:
 
     async def _finish_input(self) -> None:
         """End the feed, let the program finish its input, and stop it."""
+        self._progress.stage, self._progress.activity = "the end", "waiting for the program to finish its input"
         await self._deployment.feeder.pause()
         if self._options.feed_per_s:
             await self._judge.drain_input()
@@ -103,6 +115,7 @@ class Run:
         # A script that has finished, even during its warm-up, is started again, so that the fault finds it at work.
         while self._needs_start or self._is_finished_script:
             self._needs_start = False
+            self._progress.activity = "waiting for the program to start"
             await deployment.start()
             if not await judge.await_start():
                 if is_first:
@@ -112,6 +125,7 @@ class Run:
                 return False
             if deployment.is_short:
                 return True
+            self._progress.activity = "observing the program without a fault"
             await judge.warm_up()
             if self._program.exit_code:
                 deployment.note_exit(outcome, " before the fault began")
@@ -132,10 +146,11 @@ class Run:
         self._history.begin(time.monotonic_ns())
         if not program.runs() and not deployment.may_end:
             deployment.note_exit(outcome, " before the fault began")
+            outcome.not_judged = NOT_INJECTED
         elif outcome.fault == STOP_PROGRAM:
             self._history.stopped_ns = time.monotonic_ns()
             await deployment.stop_cleanly(program, outcome, "it")
-            outcome.exit_code = program.exit_code
+            outcome.conduct.exit_code = program.exit_code
         else:
             await self._inject(outcome, used)
             if outcome.skipped:  # only the attempt can show that a program cannot run twice
@@ -145,8 +160,6 @@ class Run:
         await self._judge.judge(outcome, used, since)
         deployment.note_last_output(outcome)
         deployment.reported_bytes = program.output_bytes
-        if deployment.only_warns(outcome.fault) and outcome.not_judged and not outcome.failed:
-            outcome.skipped = outcome.not_judged  # as an exit there is only a warning, so is a lack of evidence
         self._needs_start = not program.runs()
         if self._needs_start and (outcome.fault in OUTAGES or self._options.is_counted):
             await deployment.empty_groups()
@@ -156,9 +169,13 @@ class Run:
         deployment, within_s = self._deployment, self._deployment.within_s
         if outcome.fault in (KILL_PROGRAM, SECOND_INSTANCE) and self._options.within_ms is None:
             within_s += deployment.takeover_s  # an instance has ended, and `--within` sets no fixed limit
-        if not outcome.missing:  # it may already have stalled beside its second instance
-            outcome.missing, outcome.waited_s = await self._judge.await_resumption(within_s), within_s
-        if not outcome.ended:
+        self._progress.activity = f"waiting up to {within_s:.0f} s for the program to resume its work"
+        if not outcome.conduct.not_resumed:  # it may already have stalled beside its second instance
+            outcome.conduct.not_resumed, outcome.conduct.waited_s = (
+                await self._judge.await_resumption(within_s),
+                within_s,
+            )
+        if not outcome.conduct.ended:
             deployment.note_exit(outcome)
         if FAULTS[outcome.fault].hits_brokers and not self._program.runs():
             if deployment.exited_ns is None:  # it has exited only after the broker's fault was healed
@@ -170,6 +187,7 @@ class Run:
     async def _inject(self, outcome: Outcome, used: Used) -> None:
         """Inject a fault into the program or the brokers, and return when it is over."""
         deployment = self._deployment
+        self._progress.activity = "the fault is in effect"
         if outcome.fault == KILL_PROGRAM:
             await self._program.kill()
             deployment.logs.read()
@@ -182,13 +200,24 @@ class Run:
             deployment.exited_ns = None
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._note_time_of_exit)
-                await self._inject_into_brokers(outcome, used)
+                await self._inject_for_each_output(outcome, used)
                 nursery.cancel_scope.cancel()
 
     async def _note_time_of_exit(self) -> None:
         """Record when the program exits, because the advice depends on how long it lasted in an outage."""
         await self._program.wait()
         self._deployment.exited_ns = time.monotonic_ns()
+
+    async def _inject_for_each_output(self, outcome: Outcome, used: Used) -> None:
+        """Inject a fault of the brokers for each of its targets, until the program exits or an injection fails."""
+        for index, target in enumerate(targets_of(outcome.fault, used, self._history)):
+            if index > 0:
+                await self._judge.await_new_leaders(target)
+                if not self._program.runs():
+                    outcome.not_judged = f"{NOT_INJECTED} reached {target.partition.topic}"
+            if outcome.not_judged:
+                return
+            await self._inject_into_brokers(outcome, target)
 
     async def _inject_into_brokers(self, outcome: Outcome, used: Used) -> None:
         """Move the replicas that would keep a broker's fault from meeting traffic, and inject that fault."""
@@ -204,11 +233,9 @@ class Run:
                     await self._judge.await_new_leaders(used)
                 if self._program.runs() or deployment.may_end:
                     await self._fail_and_heal(outcome, used, needs_input=bool(topics))
-                elif deployment.only_warns(fault) and has_reassigned:
-                    outcome.skipped = "it exited when its partitions moved to other brokers, before the outage began"
-                    await deployment.stop_for_restart()
                 else:
                     deployment.note_exit(outcome, " when its partitions moved to other brokers, before the fault began")
+                    outcome.not_judged = NOT_INJECTED
         except (NotInTime, KafkaError) as error:
             outcome.not_judged = f"the program's replicas could not be moved: {str(error).splitlines()[0]}"
 

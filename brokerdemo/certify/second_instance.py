@@ -44,13 +44,18 @@ async def _run_beside_first(second: Program, deployment: Deployment, judge: Judg
         await second.stop(deployment.stop_within_s)
         return
     elif second.runs():
-        outcome.missing, outcome.waited_s = await judge.await_resumption(deployment.within_s), deployment.within_s
+        outcome.conduct.not_resumed, outcome.conduct.waited_s = (
+            await judge.await_resumption(deployment.within_s),
+            deployment.within_s,
+        )
 
     if second.runs():
         await deployment.stop_cleanly(second, outcome, "the second instance")
     elif second.exit_code or not deployment.may_end:
-        outcome.ended = f"the second instance ended with exit code {second.exit_code} after it had joined the group"
-        outcome.last_output = second.excerpt()
+        outcome.conduct.ended = (
+            f"the second instance ended with exit code {second.exit_code} after it had joined the group"
+        )
+        outcome.conduct.last_output = second.excerpt()
 
 
 async def _await_work(second: Program, deployment: Deployment, started_ns: int) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import NamedTuple
 
 from brokerdemo.certify.ledger import Ledger
@@ -27,17 +28,27 @@ class Stage:
     """The number of outputs at its end."""
     after_recovery: list[TopicRecord] = field(default_factory=list)
     """The inputs that came when the service had resumed its work."""
+    has_relay: bool = False
+    """True if the service may have saved inputs in other topics, so that a late output shows no early commit."""
     advise: Callable[[Findings], list[Advice]] = lambda findings: []
 
 
 class Observed(NamedTuple):
-    """A finished run."""
+    """A run up to the end of its latest stage."""
 
     options: CertifyOptions
     identifiers: Identifiers
     ledger: Ledger
     stages: list[Stage]
     all_inputs: list[TopicRecord]
+    index_of: Callable[[TopicRecord], int | None]
+    """Returns the index of an input in the feed, if that is known."""
+
+    @property
+    def inputs_by_stage(self) -> list[list[TopicRecord]]:
+        """The inputs of all topics in each stage."""
+        ends = [stage.fed for stage in self.stages]
+        return [self.all_inputs[begin:end] for begin, end in pairwise([0, *ends])]
 
 
 class Plan(NamedTuple):
@@ -47,8 +58,12 @@ class Plan(NamedTuple):
     speed: float
     ends_with_sigterm: bool
     """False for SIGKILL, after which Kafka Streams with exactly-once discards its local state at the next start."""
-    is_complete: Callable[[Records], bool] = lambda outputs: False
-    """Returns True if further outputs could change nothing."""
+    is_complete: Callable[[int, Records], bool]
+    """Gets the index of a stage and the outputs so far, and returns True if no further output is to be expected."""
+    is_enough: Callable[[int, Records], bool] = lambda stage, outputs: False
+    """Like `is_complete`, but applies only once the service has committed its input."""
+    is_futile: Callable[[int, Records], bool] = lambda stage, outputs: False
+    """Returns True if a stage has ended with outputs that make the later stages useless."""
 
 
 class Control(NamedTuple):

@@ -1,9 +1,12 @@
 """Decides whether a fault applies to a program, what it is to hit, and what it must leave working."""
 
+from collections.abc import Sequence
+from dataclasses import replace
+
 from brokerdemo.certify.faults import FAULTS, SECOND_INSTANCE, Used
-from brokerdemo.certify.options import CertifyOptions
-from brokerdemo.external.requirements import commands_for
+from brokerdemo.certify.options import CertifyOptions, Judging
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.records import SentBatch
 from brokerdemo.kafka.api.produce import ACKS_ALL
 
 
@@ -12,12 +15,11 @@ def used_in(history: ProgramHistory) -> Used:
     newest_first = history.writes.batches[::-1]
     partition = newest_first[0].partition if newest_first else history.progress.last_read
     assert partition is not None, "the program counts as started only when it has written or read"
-    weak_writes = [batch for batch in newest_first if batch.acks != ACKS_ALL]
     ends = (entry for entry in reversed(history.requests) if entry.api == "EndTxn" and not entry.error)
     return Used(
         partition=partition,
         coordinator=max((group.coordinator for group in history.routine.groups), default=-1),
-        weakest_write=next(iter(weak_writes or newest_first), None),
+        weakest_write=_weakest(newest_first),
         inputs=tuple(position for position in history.progress.positions if position.topic != partition.topic),
         last_read=history.progress.last_read,
         transaction_coordinator=next((entry.broker for entry in ends), -1),
@@ -25,16 +27,32 @@ def used_in(history: ProgramHistory) -> Used:
     )
 
 
+def _weakest(newest_first: Sequence[SentBatch]) -> SentBatch | None:
+    weak_writes = [batch for batch in newest_first if batch.acks != ACKS_ALL]
+    return next(iter(weak_writes or newest_first), None)
+
+
+def targets_of(fault: str, used: Used, history: ProgramHistory) -> list[Used]:
+    """Return the target of each injection of a fault. One that aims at a leader gets each output topic in turn."""
+    if not FAULTS[fault].aims_at_leader or not used.other_outputs:
+        return [used]
+    targets = [replace(used, partition=partition) for partition in (used.partition, *used.other_outputs)]
+    if fault != "kill_leader_ahead":
+        return targets
+    # This fault waits for a write, so it needs the topics that the program has written to.
+    weakest = {used.weakest_write.partition.topic: used.weakest_write} if used.weakest_write else {}
+    for topic in (target.partition.topic for target in targets):
+        if batch := _weakest([batch for batch in history.writes.batches[::-1] if batch.partition.topic == topic]):
+            weakest[topic] = batch
+    return [replace(used, weakest_write=batch) for batch in weakest.values()]
+
+
 def reason_to_skip(fault: str, used: Used, options: CertifyOptions, history: ProgramHistory, started_ns: int) -> str:
     """Return why a fault does not apply to the program, or an empty string if it does."""
-    needs = FAULTS[fault].cluster_needs
-    if any(map(options.cluster.lacks, needs)):
-        return "it needs the brokers of brokerdemo"
-    if external := options.cluster.external:
-        if lacking := [f"--{name}" for name in commands_for(needs) if not external.command(name)]:
-            return f"it needs {' and '.join(lacking)}"
-        if fault == "coordinator_outage" and used.coordinator < 0:
-            return "no consumer group was found; a transaction coordinator needs the brokers of brokerdemo"
+    if obstacle := options.obstacle_to(fault):
+        return obstacle
+    if options.cluster.external and fault == "coordinator_outage" and used.coordinator < 0:
+        return "no consumer group was found; a transaction coordinator needs the brokers of brokerdemo"
     if (need := FAULTS[fault].need) is not None and not need.is_met(used):
         return need.reason_to_skip
     if fault == SECOND_INSTANCE and not any(group.members for group in history.routine.groups):
@@ -46,10 +64,12 @@ def reason_to_skip(fault: str, used: Used, options: CertifyOptions, history: Pro
 
 def topics_that_must_flow(fault: str, used: Used, options: CertifyOptions) -> list[str]:
     """Return the topics that a fault must not stall, or the program would have nothing to write or to commit."""
-    fed = list(options.feeds) if options.feed_per_s and not options.deliver else options.input_topics
+    service = options.service
     is_slow_pause = fault == "pause_leader" and options.cluster.fails_over_slowly
-    if fed and fault == "coordinator_outage" and options.is_short_form:
-        return [topic.name for topic in options.topics]
-    if used.partition.topic not in fed and used.is_output and (fault == "output_outage" or is_slow_pause):
-        return fed
+    if service.reads and fault == "coordinator_outage" and options.judging is not Judging.REQUESTS:
+        return [topic.name for topic in service.topics]
+    if used.partition.topic not in service.reads and used.is_output and (fault == "output_outage" or is_slow_pause):
+        # A service that waits for a write to one topic would write nothing to the topic at which the fault aims.
+        other_outputs = [topic for topic in service.output_topics if topic != used.partition.topic]
+        return [*service.reads, *other_outputs]
     return []

@@ -37,14 +37,14 @@ class Traffic:
         self.group = ""
         """The group that reads the input, once that is known."""
         self.committed: dict[PartitionKey, int] = {}
-        self.is_group_expected = bool(options.reads)
+        self.is_group_expected = bool(options.counted_topic)
         """While this is true, all groups are examined until one reads the input."""
         self._commits_s: list[float] = []
         self._options = options
         self._bootstrap = bootstrap
         self._login = login
         self._admin = admin
-        self._topics = [*options.input_topics, *options.output_topics]
+        self._topics = [*options.service.reads, *options.service.output_topics]
 
     async def follow_topics(self) -> None:
         """Read the topics until cancelled, including the partitions that the service adds."""
@@ -64,11 +64,11 @@ class Traffic:
         def enter(_broker: int, records: Iterator[tuple[int, Record]]) -> None:
             for partition, fetched in records:
                 record = TopicRecord.of(topic, partition, fetched)
-                if topic not in self._options.input_topics:
+                if topic not in self._options.service.reads:
                     self.outputs_ns.setdefault(record, time.monotonic_ns())
                     continue
                 self.timestamps_ms[record] = fetched.timestamp_ms
-                if topic == self._options.reads:
+                if topic == self._options.counted_topic:
                     self.inputs_ns.setdefault(record, time.monotonic_ns())
 
         async with connected(self._bootstrap, self._login) as (connections, _):
@@ -93,8 +93,8 @@ class Traffic:
     async def read_group(self) -> None:
         """Update `group` and `committed`. Of several groups that read the input, the first to commit is chosen."""
         with suppress(KafkaError, ConnectionEnded):  # the brokers are being killed
-            if self.committed or self._options.group:
-                await self._examine(self._options.group or self.group)
+            if self.committed or self._options.service.group:
+                await self._examine(self._options.service.group or self.group)
                 return
             for listed in await self._admin.groups():
                 with suppress(KafkaError):  # it may have ended, or be somebody else's
@@ -103,7 +103,7 @@ class Traffic:
                     return
 
     async def _examine(self, name: str) -> None:
-        group, reads = await self._admin.group(name), self._options.reads
+        group, reads = await self._admin.group(name), self._options.counted_topic
         is_assigned = any(topic == reads for member in group.members for topic, _ in member.partitions)
         has_committed = any(topic == reads for topic, _ in group.offsets)
         if is_assigned or has_committed:

@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 FEED_FROM_RATE = "100/s"
 _HELP_SECTIONS = {
     "Topics and Input": "--reads --writes --topic --feed --feed-from --feed-command --key-delimiter --header --encode",
-    "Verdict": "--once --expect --id --id-field --decode --group --check --within --stop-within --script",
+    "Verdict": "--once --filter --accept --check --within --stop-within --script",
+    "Matching": "--expect --id --id-field --decode --group",
     "Faults": "--fault --brokers",
     **help_sections.BEHAVIOUR,
     **help_sections.NETWORK,
@@ -59,15 +60,11 @@ def add(app: typer.Typer) -> None:
 @opt.with_option_groups
 def certify(
     command: program_options.Command,
-    reads: Annotated[
-        list[str] | None,
-        typer.Option("--reads", metavar="TOPIC[:PARTS]", help="Create the service's input, and feed it. Repeatable."),
-    ] = None,
-    writes: Annotated[
-        list[str] | None,
-        typer.Option("--writes", metavar="TOPIC[,DLQ]", help="Create its output, and count the records. Repeatable."),
-    ] = None,
+    reads: program_options.Reads = None,
+    writes: program_options.Writes = None,
     once: program_options.Once = False,
+    is_filter: Annotated[bool, typer.Option("--filter", help="Declare that the service drops some inputs.")] = False,
+    accept: program_options.Accept = None,
     topic: Annotated[
         list[str] | None, typer.Option("--topic", metavar="NAME:PARTS:RF", help="Create a topic first. Repeatable.")
     ] = None,
@@ -77,12 +74,8 @@ def certify(
     feed_from: Annotated[list[str] | None, program_options.FEED_FROM] = None,
     feed_command: program_options.FeedCommand = "",
     key_delimiter: program_options.KeyDelimiter = "",
-    header: Annotated[
-        list[str] | None, typer.Option("--header", metavar="NAME=VALUE", help="Give each input a header. Repeatable.")
-    ] = None,
-    encode: Annotated[
-        str, typer.Option("--encode", metavar="COMMAND", help="Command that turns an input's text into bytes.")
-    ] = "",
+    header: program_options.Headers = None,
+    encode: program_options.Encode = "",
     fault: Annotated[
         list[str] | None, typer.Option("--fault", metavar="NAME", help="Inject only this fault. Repeatable.")
     ] = None,
@@ -90,15 +83,10 @@ def certify(
         list[str] | None,
         typer.Option("--expect", metavar="OUTPUT=INPUT", help="Require an output for each input. Repeatable."),
     ] = None,
-    id_places: Annotated[
-        list[str] | None,
-        typer.Option("--id", metavar="[TOPIC=]PLACE", help="A record's id: key, value, header:NAME or field:PATH."),
-    ] = None,
-    decode: Annotated[
-        str, typer.Option("--decode", metavar="COMMAND", help="Command that turns a record's value into text.")
-    ] = "",
+    id_places: program_options.Ids = None,
+    decode: program_options.Decode = "",
     id_field: program_options.IdField = "",
-    group: Annotated[str, typer.Option("--group", metavar="NAME", help="Consumer group of the service.")] = "",
+    group: program_options.Group = "",
     check: Annotated[
         str, typer.Option("--check", metavar="COMMAND", help="Command that verifies the end (exit 0 = ok).")
     ] = "",
@@ -124,58 +112,78 @@ def certify(
     """
     from brokerdemo.certify import certification
     from brokerdemo.certify.faults import TITLES
-    from brokerdemo.certify.options import CertifyOptions, short_form
+    from brokerdemo.certify.options import CertifyOptions, for_service
     from brokerdemo.certify.report import Report
     from brokerdemo.harness.clients.watch import expectations, parse_expect
     from brokerdemo.harness.control.cluster_spec import ClusterSpec
-    from brokerdemo.judge.identifiers import IdPlaces
+    from brokerdemo.harness.programs.service_spec import ServiceSpec
 
     program_options.check_commands(command, check, feed_command, encode, decode)
     if external := external_flags.parse():
         flags = behaviour._asdict() | listeners._asdict() | {"tls": listeners.tls or None}
         external_options.refuse_for_running_cluster("--bootstrap", **flags)
     chosen = chosen_behaviour(**behaviour._asdict())
-    is_short_form = bool(reads or writes or feed_command or external)
-    paths = feed_from or [""]
-    if len(",".join(reads or ()).split(",")) == 1:
-        paths = paths[-1:]  # as with any option that takes one value, the last one counts
-    headers = tuple(map(_header, header or ()))
-    feeds = [replace(program_options.feed(path, key_delimiter), headers=headers) for path in paths]
-    stop_within_ms = opt.duration_ms(stop_within, "--stop-within")
-    options = CertifyOptions(
-        command=command,
-        brokers=opt.whole(brokers, "--brokers", 3),
-        topics=tuple(TopicSpec.parse(text) for text in topic or ()),
-        feed_per_s=parse_load(feed or (FEED_FROM_RATE if paths[0] and not is_short_form else "0")),
-        faults=tuple(fault or ()),
-        within_ms=opt.duration_ms(within, "--within"),
-        expect=(),
-        feed=feeds[0],
-        stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,
-        check=check,
-        is_script=script,
-        cluster=ClusterSpec(program_options.cluster_options(*listeners, chosen, like_kafka=is_short_form), external),
+    names_service = bool(reads or writes or feed_command or external)
+    topics = tuple(TopicSpec.parse(text) for text in topic or ())
+    feed_per_s = parse_load(feed or (FEED_FROM_RATE if feed_from and not names_service else "0"))
+    if names_service and expect:
+        outputs, _, inputs = expect[0].partition("=")
+        do = f"--reads {inputs} --writes {outputs}, and --topic for any other topic"
+        raise opt.usage("--expect cannot be combined with counting", do)
+    if not names_service and (id_places or decode):
+        do = "name the service's topics with --reads and --writes"
+        raise opt.usage("--id and --decode describe the records that are counted", do)
+    if not names_service and feed_per_s:
+        if not topics:
+            raise opt.usage("--feed needs a topic to write to", opt.with_arguments("--topic", "orders"))
+        reads = [topics[0].name]
+    broker_count = opt.whole(brokers, "--brokers", 3)
+    service = ServiceSpec.parse(
+        reads=reads or (),
+        writes=writes or (),
+        topics=topics,
+        brokers=broker_count,
+        feeds=program_options.feeds(feed_from or (), reads or (), key_delimiter, header or ()),
         deliver=feed_command,
         key_delimiter=key_delimiter,
-        once=once,
-        id_field=id_field,
-        id_of=IdPlaces(id_places) if id_places else None,
         encode=encode,
         decode=decode,
+        id_of=id_places or (),
+        id_field=id_field,
         group=group,
+        once=once,
+        accept=accept or (),
     )
-    if is_short_form:
-        if expect:
-            what = "--expect cannot be combined with counting"
-            raise opt.usage(what, "--reads orders --writes invoices, and --topic for any other topic")
-        options = short_form(options, reads or (), writes or (), feeds)
-    elif id_places or decode:
-        raise opt.usage("--id and --decode describe the records that are counted", "--reads orders --writes invoices")
-    elif options.feed_per_s and not options.topics:
-        raise opt.usage("--feed needs a topic to write to", opt.with_arguments("--topic", "orders"))
+    cluster = ClusterSpec(program_options.cluster_options(*listeners, chosen, like_kafka=names_service), external)
+    within_ms = opt.duration_ms(within, "--within")
+    if names_service:
+        options = for_service(
+            command,
+            service,
+            cluster,
+            brokers=broker_count,
+            faults=fault or (),
+            feed_per_s=feed_per_s,
+            check=check,
+            is_filter=is_filter,
+            within_ms=within_ms,
+        )
     else:
-        expected = expectations([parse_expect(text) for text in expect or ()], id_field, group)
-        options = replace(options, faults=options.faults or tuple(TITLES), expect=tuple(expected))
+        options = CertifyOptions(
+            command=command,
+            service=service,
+            cluster=cluster,
+            brokers=broker_count,
+            faults=tuple(fault or TITLES),
+            are_faults_chosen=bool(fault),
+            expect=tuple(expectations([parse_expect(text) for text in expect or ()], id_field, group)),
+            check=check,
+            is_filter=is_filter,
+            feed_per_s=feed_per_s,
+            within_ms=within_ms,
+        )
+    stop_within_ms = opt.duration_ms(stop_within, "--stop-within")
+    options = replace(options, is_script=script, stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms)
     directory = state_dir.home() / "runs" / f"certify-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
     report = Report(options, directory, screen.look().paint)
     _run_and_print(report, junit, screen.say if as_json else screen.out)
@@ -184,27 +192,19 @@ def certify(
     raise typer.Exit(program_options.exit_code(report.verdict))
 
 
-def _header(text: str) -> tuple[str, bytes]:
-    name, has_value, value = text.partition("=")
-    if not name or not has_value:
-        raise opt.usage(f"--header {text!r} is not NAME=VALUE", "--header __TypeId__=com.example.Order")
-    return name, os.fsencode(value)
-
-
 def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], None]) -> None:
     """Run the certification, and print each fault's row when it is known. Save JUnit XML also after an error."""
     from brokerdemo.certify import certification
-    from brokerdemo.certify.outcome import verdict_on
     from brokerdemo.external.supervisor import DrillInterrupted
     from brokerdemo.observe.junit import junit_xml
 
+    print_line(report.opening())
     print_line(report.header())
     began_s = time.monotonic()
 
     def xml(error: str) -> str:
         cases = (outcome.as_junit() for outcome in report.outcomes)
-        _, doubt = verdict_on(report.outcomes)
-        return junit_xml("brokerdemo.certify", cases, time.monotonic() - began_s, error or doubt)
+        return junit_xml("brokerdemo.certify", cases, time.monotonic() - began_s, error or report.doubt)
 
     def show(outcome: "Outcome") -> None:
         report.outcomes.append(outcome)

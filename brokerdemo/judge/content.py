@@ -233,7 +233,7 @@ def result_fields(samples: Sequence[Groups]) -> set[Field]:
     # The first run stands for all, because only the fields on which all runs agree are returned.
     records = sum(map(len, samples[0].values()))
     columns = {name: {text for _, text in column} for name, column in _columns(samples[0]).items()}
-    results = {name for name, texts in columns.items() if len(texts) > 1 and not _is_running_number(texts, records)}
+    results = {name for name, texts in columns.items() if len(texts) > 1 and not is_running_number(texts, records)}
     return {name for name in stable_fields(samples) if name in results or name.mode == "present"}
 
 
@@ -246,7 +246,7 @@ def _columns(groups: Groups) -> Mapping[Field, set[tuple[Hashable, bytes]]]:
     return columns
 
 
-def _is_running_number(texts: set[bytes], records: int) -> bool:
+def is_running_number(texts: set[bytes], records: int) -> bool:
     """Return whether these values are a running number, such as `INV-007` to `INV-018` for 12 `records`."""
     # `int` rejects a number with thousands of digits, so only the last 18 count, which is ample for a running number.
     # A text without digits counts as 0.

@@ -1,4 +1,4 @@
-"""`Certify`: the object that the fixture `certify` provides. It runs the short form of the command in a test."""
+"""`Certify`: the object that the fixture `certify` provides. It runs the command of that name in a test."""
 
 import inspect
 import os
@@ -15,7 +15,7 @@ import trio
 
 from brokerdemo.certify.certification import certify_on
 from brokerdemo.certify.deployment import FIRST
-from brokerdemo.certify.options import CertifyOptions, short_form
+from brokerdemo.certify.options import for_service
 from brokerdemo.certify.report import Certified, Report
 from brokerdemo.cluster.up_options import by_precedence, parse_load
 from brokerdemo.durations import parse_ms
@@ -27,7 +27,8 @@ from brokerdemo.harness.fixtures.evidence_folder import folder_for
 from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RunVariables
-from brokerdemo.judge.identifiers import IdPlaces, Message
+from brokerdemo.harness.programs.service_spec import ServiceSpec
+from brokerdemo.judge.identifiers import Message
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
@@ -75,6 +76,8 @@ class Certify:
         feed: str | Callable[[bytes], object] = "",
         check: str | Callable[[list[bytes]], object] | Callable[[list[Message], list[Message]], object] = "",
         once: bool = False,
+        filters: bool = False,
+        accept: str | Sequence[str] = (),
         faults: str | Sequence[str] = (),
         within: str | None = None,
         id_field: str = "",
@@ -103,6 +106,8 @@ class Certify:
                 returning False. If it needs two arguments, it gets the inputs and the outputs as lists of `Message`,
                 and otherwise the list of accepted records as bytes. A command gets files, as `--check` does.
             once: Fail if an output is written twice.
+            filters: Declare that the service drops some inputs. Only the default `records`, plain numbers, need that.
+            accept: The findings that do not fail the test: `"lost"`, `"at-risk"`, `"crashed"` or `"stuck"`.
             faults: The names of the faults to try, instead of the usual four.
             within: How long the service may stall, or hold an output back. The default is `"60s"`.
             id_field: The JSON field that links an output to its input. Inferred by default.
@@ -128,16 +133,34 @@ class Certify:
                 for of_topic in _records_by_topic(records, _tuple(reads))
             ]
             cluster = options_of(shape)
-            given = CertifyOptions(
-                command=command if isinstance(command, str) else shlex.join(map(str, command)),
-                brokers=cluster.brokers, topics=cluster.topics or (), feed_per_s=parse_load(str(rate or 0)),
-                faults=_tuple(faults), within_ms=None if within is None else parse_ms(str(within)), expect=(),
-                feed=feeds[0], check=check, deliver=feed, is_fixture=True,
-                key_delimiter=key_delimiter, once=once, id_field=id_field, group=group, encode=encode, decode=decode,
-                id_of=id_of if callable(id_of) else IdPlaces(_tuple(id_of), "id_of=") if id_of else None,
-                cluster=ClusterSpec(cluster, external_options(self._item.config, "brokers")),
-            )  # fmt: skip
-            options = short_form(given, _tuple(reads), _tuple(writes), feeds)
+            service = ServiceSpec.parse(
+                reads=reads,
+                writes=writes,
+                topics=cluster.topics or (),
+                brokers=cluster.brokers,
+                feeds=feeds,
+                deliver=feed,
+                key_delimiter=key_delimiter,
+                encode=encode,
+                decode=decode,
+                id_of=id_of,
+                id_field=id_field,
+                group=group,
+                once=once,
+                accept=accept,
+                is_fixture=True,
+            )
+            options = for_service(
+                command if isinstance(command, str) else shlex.join(map(str, command)),
+                service,
+                ClusterSpec(cluster, external_options(self._item.config, "brokers")),
+                brokers=cluster.brokers,
+                faults=_tuple(faults),
+                feed_per_s=parse_load(str(rate or 0)),
+                check=check,
+                is_filter=filters,
+                within_ms=None if within is None else parse_ms(str(within)),
+            )
         except (ClusterError, ValueError) as error:
             raise pytest.fail.Exception(f"certify: {error}", pytrace=False) from None
         return self._run(Report(options, directory), shape)
@@ -156,12 +179,13 @@ class Certify:
 
     def _run(self, report: Report, shape: Mapping[str, Any]) -> Certified:
         options, trouble = report.options, ""
-        initial_topics = () if options.cluster.lacks(START_OPTIONS) else options.topics
+        initial_topics = () if options.cluster.lacks(START_OPTIONS) else options.service.topics
         topics = {topic.name: (topic.partitions, topic.rf) for topic in initial_topics}
+        _show(report.opening())
         with self._new_cluster({**shape, "topics": topics}) as brokers:
             self.bootstrap = brokers.bootstrap
             try:
-                certify_on(brokers.aio, options, report.directory, report.outcomes.append, self._variables)
+                certify_on(brokers.aio, options, report.directory, report.outcomes.append, self._variables, _show)
             except ClusterError as error:
                 trouble = str(error)
         if trouble or report.verdict is not Verdict.PASSED:
@@ -191,6 +215,11 @@ def _records_by_topic(records: Records | Mapping[str, Records], reads: Sequence[
     if records.keys() != {*topics}:
         raise ValueError(f"a dict of records needs the topics of reads as its keys: {', '.join(topics)}")
     return [records[topic] for topic in topics]
+
+
+def _show(text: str) -> None:
+    """Print a line at once, so that `pytest -s` shows the progress."""
+    print(visible_lines(text), flush=True)
 
 
 def _table(report: Report) -> list[str]:

@@ -21,7 +21,6 @@ PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/tour/test_readme.py",
     "certify.md": "tests/brokerdemo/certify/test_examples.py",
-    "certify-requests.md": "tests/brokerdemo/certify/test_certify.py",
     "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
     "discovery.md": "tests/coordination/recipes/test_docs.py",
     "guarantees.md": "tests/docs/test_examples.py",

@@ -1,4 +1,4 @@
-"""End-to-end tests of `brokerdemo certify` with the example in docs/certify-requests.md, and with planted bugs."""
+"""End-to-end tests of `brokerdemo certify` with the example in docs/certify.md, and with planted bugs."""
 
 import json
 import re
@@ -13,7 +13,7 @@ import pytest
 from bench import verdicts
 from brokerdemo.certify.faults import TITLES
 
-PAGE = Path(__file__).parents[3] / "docs" / "certify-requests.md"
+PAGE = Path(__file__).parents[3] / "docs" / "certify.md"
 
 
 @pytest.fixture
@@ -80,12 +80,12 @@ def test_a_static_member_that_seeks_to_the_end_and_quits_on_errors_fails_for_bot
 
 
 @pytest.mark.processes
-def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path, run_command) -> None:
+def test_a_crash_is_reported_with_its_output_and_no_loss(careful: Path, run_command) -> None:
     careful.write_text(careful.read_text().replace("print(message.value())", "sys.exit('not JSON')"))
     code, found = certify(careful, "--topic", "invoices", "--expect", "invoices=orders", run=run_command)
     (crashed,) = found["faults"]
     assert code == 10
-    assert crashed["gone"] == 0
+    assert crashed["gone"] is None, "no fault was tried"
     assert crashed["advice"] == []
     assert crashed["notes"][0].startswith("it crashed")
     assert "not JSON" in "".join(crashed["notes"])
@@ -168,25 +168,16 @@ for number in itertools.count():
 @pytest.mark.parametrize(
     ("style", "options", "code", "line"),
     [
-        ("exits", [], 0, "passed, with a warning: it exits if a failover takes 4s; check delivery.timeout.ms"),
-        pytest.param(
-            "exits",
-            ["--like-kafka"],
-            10,
-            "verdict  FAILED: it did not run or end properly in output_outage",
-            marks=pytest.mark.long,
-        ),
+        ("exits", [], 10, "verdict  FAILED: it did not run or end properly in output_outage"),
+        pytest.param("exits", ["--accept=crashed"], 0, "verdict  passed; accepted: crashed", marks=pytest.mark.long),
         pytest.param("ignores", [], 10, "given up by the producer", marks=pytest.mark.long),
     ],
 )
-def test_an_exit_in_an_outage_is_a_warning_and_a_loss_is_a_failure(
-    careful, monkeypatch, run_command, style, options, code, line
-):
+def test_an_exit_or_a_loss_in_an_outage_is_a_failure(careful, monkeypatch, run_command, style, options, code, line):
     monkeypatch.setattr("brokerdemo.certify.faults.OUTAGE_MS", 4000)
     careful.write_text(IMPATIENT_PRODUCER)
     command = f"{sys.executable} {careful} {{bootstrap}} {style}"
-    faults = ["--fault=input_outage", "--fault=coordinator_outage", "--fault=output_outage"]
-    done = run_command("certify", command, "--topic", "orders:1", *faults, *options)
+    done = run_command("certify", command, "--topic", "orders:1", "--fault=output_outage", *options)
     assert done.returncode == code, done.stdout + done.stderr
     assert line in done.stdout
     assert "delivery.timeout.ms" in done.stdout

@@ -1,10 +1,12 @@
 """A missing output is a loss only if a control has it. The services and their clusters are simulated."""
 
+import io
 import json
 import uuid
 from collections import Counter
 from pathlib import Path
 
+import fastavro
 import pytest
 import trio
 
@@ -120,7 +122,7 @@ class Anonymous(Shop):
 )
 @pytest.mark.parametrize("is_lossy", [False, True])
 def test_a_filter_or_an_aggregate_fails_only_if_it_is_lossy(cluster, service, lines, control, is_lossy):
-    code = certify(cluster, lossy(service) if is_lossy else service, lines=lines)
+    code = certify(cluster, lossy(service) if is_lossy else service, "" if lines else "--filter", lines)
     assert code == (FAILED if is_lossy else PASSED)
     assert control in faults(cluster)[0]["control"]
     assert ("delivery.timeout.ms" in cluster.err) <= is_lossy
@@ -136,8 +138,65 @@ def test_only_the_inputs_that_a_filter_lets_through_are_lost(cluster):
 
 
 def test_the_verdict_on_a_filter_counts_the_inputs_without_an_output(cluster):
-    certify(cluster, OddOnly)
+    certify(cluster, OddOnly, "--filter")
     assert f"passed; it omits the output of {faults(cluster)[0]['without_output']} inputs, as it" in cluster.err
+
+
+@pytest.mark.parametrize("is_anonymous", [False, True])
+def test_plain_numbers_without_an_output_are_not_judged_until_a_filter_is_declared(cluster, is_anonymous):
+    class Drops(OddOnly, Anonymous if is_anonymous else Shop):
+        pass
+
+    assert certify(cluster, Drops) == NOT_JUDGED
+    assert json.loads(cluster.out)["result"]["lost"] is None
+    assert is_anonymous or "declare that with --filter" in cluster.err
+
+
+def test_the_verdict_names_the_lines_of_the_feed_that_never_get_an_output(cluster):
+    class Bills(Shop):
+        def write(self, orders):
+            for order in orders:
+                if '"coupon": 1' in order:
+                    self.cluster.write("invoices", json.dumps({"order": json.loads(order)["id"]}), key=None)
+
+    Path("orders.jsonl").write_text('{"id": {n}, "coupon": 1}\n{"id": {n}, "coupon": null}\n<html>{n}</html>')
+    assert certify(cluster, Bills, "--feed-from orders.jsonl") == PASSED
+    assert """passed; lines 2, 3 of the feed never get an output: '{"id": {n}, "coupon": null}', '<h""" in cluster.err
+    (fault,) = faults(cluster)
+    assert (fault["inputs"], cluster.controls) == (fault["outputs"] + fault["without_output"], [])
+
+
+def test_a_line_that_gets_an_output_later_needs_one_from_then_on(cluster):
+    class Warms(PaidOnly):
+        def write(self, orders):
+            is_warm = len(self.cluster.orders) > 40
+            Shop.write(self, orders) if is_warm else super().write(orders)
+
+    certify(cluster, Warms, lines=["paid {n}", "cancelled {n}"])
+    assert "never get" not in cluster.err
+    assert cluster.controls
+
+
+@pytest.mark.parametrize("service", [Shop, Anonymous])
+def test_acknowledged_records_that_are_gone_need_no_control(cluster, service):
+    class Loses(service):
+        def write(self, orders):
+            if len(orders) > 10 and self.cluster.faults:
+                lost, orders = orders[:3], orders[3:]
+                Shop.write(self, [uuid.uuid4() for _ in lost] if service is Anonymous else lost, acks=1, stored=False)
+            super().write(orders)
+
+    assert certify(cluster, Loses) == FAILED
+    assert (faults(cluster)[0]["lost"], cluster.controls) == (3, [])
+
+
+def test_many_losses_in_one_fault_and_none_elsewhere_need_no_control(cluster):
+    class LosesBacklog(Shop):
+        def write(self, orders):
+            super().write([] if self.cluster.faults and len(orders) > 10 else orders)
+
+    assert certify(cluster, LosesBacklog, "--fault kill_leader") == FAILED
+    assert (faults(cluster)[0]["lost"] > 30, cluster.controls) == (True, [])
 
 
 def test_a_wrong_total_is_blamed_on_the_fault_since_which_it_has_lasted(cluster):
@@ -165,14 +224,15 @@ def test_a_healthy_service_with_one_output_for_each_input_needs_no_control(clust
     ("service", "lines", "code"),
     [
         (lossy(Shop), (), FAILED),
-        (PaidOnly, RARELY_CANCELLED, PASSED),
+        (PaidOnly, RARELY_CANCELLED, NOT_JUDGED),
+        (PaidOnly, RARELY_CANCELLED[12:46], PASSED),
         (lossy(PaidOnly), RARELY_CANCELLED, FAILED),
         (OddOnly, (), NOT_JUDGED),
         (lossy(Anonymous), (), NOT_JUDGED),
     ],
 )
 def test_the_run_alone_decides_if_a_database_spoils_the_control(cluster, service, lines, code):
-    assert certify(cluster, with_database(service), lines=lines) == code
+    assert certify(cluster, with_database(service), "--feed 5/s", lines) == code
     (fault,) = faults(cluster)
     assert fault["control"].startswith("it decides nothing, because the new instance")
     assert (fault["lost"] is None) == (code == NOT_JUDGED)
@@ -184,7 +244,7 @@ def test_the_run_alone_decides_if_a_database_spoils_the_control(cluster, service
 def test_an_aggregate_that_keeps_its_totals_between_runs_needs_a_check(cluster, check, code):
     assert certify(cluster, with_shared_totals(), check, CUSTOMERS) == code
     assert ("name that by $BROKERDEMO_RUN" in cluster.err) == (code == NOT_JUDGED)
-    assert ("only the check has judged its outputs" in cluster.err) == (code == PASSED)
+    assert ("its outputs, which only the check has judged" in cluster.err) == (code == PASSED)
 
 
 def test_an_aggregate_that_began_with_old_totals_is_not_judged(cluster):
@@ -216,8 +276,8 @@ def test_a_filter_that_drops_most_lines_of_a_repeating_file_is_no_idempotent_con
 @pytest.mark.parametrize(("service", "lines"), [(Anonymous, ()), (Shop, ["ann", "bob", "eve"])])
 def test_outputs_that_are_only_counted_say_so_and_fail_only_by_a_control(cluster, service, lines):
     assert certify(cluster, service, lines=lines) == PASSED
-    assert "verdict  passed; its outputs were only counted" in cluster.err
-    assert ("put {n} into the id" if lines else "--id orders=value --id invoices=header:order") in cluster.err
+    assert cluster.err.endswith("as its outputs were only counted\n")
+    assert ("put {n} into the id" if lines else "invoices repeat the number of its input in orders") in cluster.err
 
 
 @pytest.mark.parametrize(("service", "lines"), [(Anonymous, ()), (Shop, ["ann", "bob", "eve"])])
@@ -267,6 +327,97 @@ def test_the_rows_of_an_interrupted_run_are_not_judged(cluster):
     assert certify(cluster, Breaks) == 130
     assert "3 inputs had no output of their own" in cluster.err
     assert "FAILED" not in cluster.err
+
+
+# --- the contents of outputs that name their inputs
+
+
+def billing(fields, after_outage=lambda shop: None):
+    """Return a service that writes an invoice with `fields(shop)` for each order, and reacts to an outage."""
+
+    class Billing(Shop):
+        billed, status = 0, "paid"
+
+        def write(self, orders):
+            if len(orders) > 10 and self.cluster.faults:
+                orders = after_outage(self) or orders
+            for self.order in orders:
+                self.billed += 1
+                self.cluster.write("invoices", json.dumps({"order": self.order, **fields(self)}), key=b"shop")
+
+    return Billing
+
+
+def total(shop):
+    return {"total": 5 * shop.billed}
+
+
+def backlog(shop):
+    return shop.cluster.orders[shop.cluster.committed : shop.position]
+
+
+@pytest.mark.parametrize(
+    ("fields", "after_outage", "code", "text"),
+    [
+        (total, lambda shop: None, PASSED, "verdict  passed\n"),
+        (total, lambda shop: backlog(shop)[::-1], PASSED, "verdict  passed\n"),
+        (total, lambda shop: setattr(shop, "billed", 0), FAILED, "has the field total '5' instead of"),
+        (total, lambda shop: setattr(shop, "billed", 0) or backlog(shop)[::-1], FAILED, "total of the key 'shop' has"),
+        (total, lambda shop: backlog(shop) * 2, NOT_JUDGED, "it may have processed inputs twice"),
+        (lambda shop: {"status": shop.status}, lambda shop: setattr(shop, "status", "open"), FAILED, "'open' instead"),
+        (lambda shop: {"number": f"INV-{shop.billed:04}"}, lambda shop: backlog(shop) * 2, PASSED, "passed\n"),
+        (lambda shop: {"attempt": 1 + shop.cluster.faults}, lambda shop: None, PASSED, "passed\n"),
+        (
+            lambda shop: {"ref": uuid.uuid4().hex[:6]},
+            lambda shop: None,
+            PASSED,
+            "not covered: the field ref in invoices",
+        ),
+        (lambda shop: {"uptime": int(shop.cluster.now_s)}, lambda shop: None, PASSED, "not covered: the field uptime"),
+    ],
+)
+def test_contents_fail_only_if_they_differ_because_of_a_fault(cluster, fields, after_outage, code, text):
+    assert certify(cluster, billing(fields, after_outage)) == code
+    assert text in cluster.err
+    assert (json.loads(cluster.out)["result"]["lost"] == 0) == (code == PASSED)
+
+
+def test_timestamps_and_random_ids_need_no_control(cluster):
+    service = billing(lambda shop: {"id": str(uuid.uuid4()), "at": 1_700_000_000_000 + shop.cluster.now_ms})
+    assert (certify(cluster, service), cluster.controls) == (PASSED, [])
+
+
+@pytest.mark.parametrize("changes", [False, True])
+def test_binary_outputs_with_a_timestamp_need_a_control_only_if_something_else_changes(cluster, changes):
+    class Encodes(Shop):
+        def write(self, orders):
+            for order in orders:
+                numbers = [int(order), 1_700_000_000_000 + self.cluster.now_ms, changes * self.cluster.faults]
+                self.cluster.write("invoices", b"\0\0\0\0\1" + b"".join(map(avro_long, numbers)), key=None)
+
+    assert certify(cluster, Encodes) == PASSED
+    assert bool(cluster.controls) == ("not covered: part of the value in invoices" in cluster.err) == changes
+
+
+def avro_long(number):
+    fastavro.schemaless_writer(data := io.BytesIO(), "long", number)
+    return data.getvalue()
+
+
+def test_the_verdict_says_if_a_database_keeps_the_contents_from_being_compared(cluster):
+    assert certify(cluster, with_database(billing(total))) == PASSED
+    assert "passed; not covered: the contents of the outputs, because in a control" in cluster.err
+
+
+def test_totals_that_name_no_input_are_compared_although_each_input_has_an_update(cluster):
+    class Resets(Counts):
+        def write(self, orders):
+            if len(orders) > 10 and self.cluster.faults:
+                self.totals.clear()
+            for order in orders:
+                super().write([order])
+
+    assert certify(cluster, Resets, lines=CUSTOMERS) == FAILED
 
 
 # --- what the user can say

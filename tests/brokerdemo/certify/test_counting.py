@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.certify.options import SHORT_FAULTS
+from brokerdemo.certify.options import SLOW_FAULTS
 
 SHOP = f"{sys.executable} {Path(__file__).with_name('shop.py')} {{bootstrap}}"
 OUTAGE = {"writes": "invoices", "faults": "output_outage", "like_kafka": False}
@@ -39,7 +39,7 @@ def send(port, order):
 @pytest.mark.timeout(300)
 def test_the_one_line_passes_a_healthy_service_with_kafkas_timing(certify):
     result = certify(SHOP, reads="orders", writes="invoices")
-    assert tuple(result.faults) == SHORT_FAULTS
+    assert tuple(result.faults) == SLOW_FAULTS
     assert (result.lost, result.rejected, result.warnings) == (0, 0, [])
     assert result.outputs >= result.inputs > 1000
     assert result.faults["pause_leader"].longest_wait_ms > 7000
@@ -90,7 +90,7 @@ def test_the_inputs_that_come_during_a_drain_are_counted_too(certify):
 def test_a_late_retry_is_no_loss_without_a_feed_either(run_command):
     done = run_command("certify", f"{SHOP} invents retries", "--topic=invoices:1", "--fault=output_outage")
     assert done.returncode == 0, done.stdout
-    assert "verdict  passed; records that it never sent cannot be seen" in done.stdout
+    assert "verdict  passed; not covered: records that it never sent" in done.stdout
 
 
 @pytest.mark.processes
@@ -127,8 +127,10 @@ def test_an_exit_fails_the_test_and_its_uncommitted_input_is_not_lost(certify):
 
 
 @pytest.mark.long
-def test_an_early_commit_without_a_loss_is_a_warning(certify):
-    assert "a crash can lose records" in certify(f"{SHOP} commits_first", reads="orders", **OUTAGE).warnings[0]
+def test_an_early_commit_fails_unless_it_is_accepted(certify):
+    assert "committed before the copy in invoices" in failure(certify, "commits_first", reads="orders", **OUTAGE)
+    result = certify(f"{SHOP} commits_first", reads="orders", accept="at-risk", **OUTAGE).result
+    assert (result.lost, result.accepted) == (0, ("at-risk",))
 
 
 @pytest.mark.long
@@ -138,7 +140,7 @@ def test_a_slow_service_is_fed_slowly(certify):
 
 @pytest.mark.long
 def test_a_filter_passes_by_its_control(certify):
-    result = certify(f"{SHOP} filters", reads="orders", within="10s", **OUTAGE)
+    result = certify(f"{SHOP} filters", reads="orders", filters=True, within="10s", **OUTAGE)
     assert result.faults["output_outage"].without_output == result.inputs - result.outputs > 0
 
 
@@ -191,8 +193,10 @@ def test_a_service_that_does_not_start_fails_the_test(certify):
         ({"reads": "a", "writes": "b", "id_of": "order_id"}, "'order_id' is no place in a record"),
         ({"reads": "a", "writes": "b", "id_of": "order_id"}, "try: id_of=key, value"),
         ({"reads": "a", "writes": "b", "id_of": "key", "id_field": "id"}, "try: leave out id_field="),
-        ({"writes": "a", "records": "x"}, 'try: reads="orders", or feed=COMMAND'),
+        ({"writes": "a", "records": "x"}, "try: reads=TOPIC, or feed=COMMAND"),
         ({"reads": "a", "faults": ["flood"]}, "try: faults= kill_leader"),
+        ({"reads": "a", "filters": True}, "a filter needs an input of ours and an output"),
+        ({"reads": "a", "accept": "all"}, "there is no finding 'all' to accept"),
         ({"reads": "a b"}, "'a b' is not a topic"),
         ({"writes": "a", "records": "x"}, "neither a topic nor a command"),
         ({"reads": "a", "records": __file__}, "pass a pathlib.Path"),

@@ -31,7 +31,7 @@ def shipping(batch):
     for record in batch:
         if record.key() in unmatched:
             producer.produce("parcels", b"shipped", record.key())
-        unmatched.add(record.key())
+        unmatched.symmetric_difference_update([record.key()])
 
 def billing(batch):
     for order in batch:
@@ -59,7 +59,8 @@ while not stopped:
     if batch := [record for record in consumer.consume(100, 0.2) if not record.error()]:
         handle(batch)
         producer.flush()
-        consumer.commit()
+        if not unmatched:  # a crash would lose what only the memory holds
+            consumer.commit()
 consumer.close()
 """
 API = """
@@ -97,7 +98,7 @@ def _services(tmp_path, monkeypatch):
 
 
 def test_each_example_has_a_service():
-    assert len({*map(example_for, SERVICES)}) == len(blocks("certify.md"))
+    assert len({*map(example_for, SERVICES)}) == sum("def test_" in block for block in blocks("certify.md"))
 
 
 @pytest.mark.processes

@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.certify.outcome import Outcome, on_failures, verdict_on
+from brokerdemo.certify.outcome import Conduct, Outcome, on_failures, verdict_on
 from brokerdemo.judge.suggestion import Advice
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, Clients
 
@@ -10,9 +10,9 @@ OUTCOMES = {
     "kill": Outcome("kill"),
     "blind": Outcome("blind", not_judged="it was idle"),
     "skipped": Outcome("skipped", skipped="it has no group"),
-    "stuck": Outcome("stuck", missing=["to read"], not_judged="it was idle"),
-    "crashed": Outcome("crashed", ended="it exited", last_output="KeyError"),
-    "silent": Outcome("silent", ended="it exited"),
+    "stuck": Outcome("stuck", conduct=Conduct(["to read"]), not_judged="it was idle"),
+    "crashed": Outcome("crashed", conduct=Conduct(ended="it exited", last_output="KeyError")),
+    "silent": Outcome("silent", conduct=Conduct(ended="it exited")),
     "check": Outcome("check"),
     "wrong": Outcome("check", check_failure="one is missing"),
 }
@@ -81,11 +81,13 @@ def test_the_report_counts_each_kind_of_loss():
     clients.write("audit", "d")
     clients.commit(5)
     clients.write("invoices", "invoice 104")
-    outcome = Outcome("kill", clients.findings(), exit_code=3, advice=[Advice("acks=all", "it is safer")])
+    outcome = Outcome(
+        "kill", clients.findings(), conduct=Conduct(exit_code=3), advice=[Advice("acks=all", "it is safer")]
+    )
     report = outcome.as_json()
     assert outcome.failed
     assert on_failures([outcome]) == "it lost records in kill"
-    counts = {"lost": 1, "given_up": 2, "skipped": 3, "not_copied": 5, "gone": 7, "at_risk": 1, "written": 3, "read": 7}
+    counts = {"lost": 7, "given_up": 2, "skipped": 3, "not_copied": 5, "gone": 7, "at_risk": 1, "written": 3, "read": 7}
     rest = {"stored_twice": 0, "read_twice": 0, "still_waits": False, "missing": [], "exit_code": 3}
     assert {name: report[name] for name in counts | rest} == counts | rest
     assert [record["offset"] for record in report["gone_records"]] == [0, 1, 2, 3, 0, None, None]

@@ -1,6 +1,7 @@
 """The promises of docs/certify.md, with simulated services. Most tests feed slowly, which keeps them cheap."""
 
 import json
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,9 @@ from brokerdemo.certify.feeder import Feeder
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.report import Report
 from brokerdemo.client.connection import ON_THROTTLE
-from brokerdemo.errors import Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observation.waiting import NotInTime
+from brokerdemo.harness.programs.service_spec import ServiceSpec
 from brokerdemo.harness.programs.user_commands import failure_of
 from tests.brokerdemo.certify.simulation import Shop, Simulation
 from tests.brokerdemo.judge.clients import NOT_LEADER
@@ -63,6 +65,33 @@ class LosesAuditRecord(Drops):
     def drop(self, order):
         self.write([order])
         self.write([order], "audit", acks=1, stored=False)
+
+
+class GivesUpAuditRecord(Drops):
+    def drop(self, order):
+        self.write([order])
+        self.write([order], "audit", error=NOT_LEADER)
+        self.write(["later"], "audit")
+
+
+class RetriesAuditRecord(GivesUpAuditRecord):
+    def drop(self, order):
+        super().drop(order)
+        self.cluster.nursery.start_soon(self.retry, order)
+
+    async def retry(self, order):
+        await trio.sleep(7)
+        self.write([order], "audit")
+
+
+class Repartitions(Shop):
+    """Commits an order when it is saved in a topic of its own, as Kafka Streams does, and bills it afterwards."""
+
+    async def handle(self, orders):
+        await self.cluster.available.wait()
+        self.write(orders, "shop-store-changelog")
+        self.commit()
+        self.write(orders)
 
 
 class Crashes(Shop):
@@ -202,12 +231,18 @@ class CrashesOnSigterm(Shop):
     ("service", "arguments", "code", "text"),
     [
         (Drops, KILL, FAILED, "verdict  FAILED: it lost records in kill_leader"),
-        (FlushesAtExit, KILL, PASSED, "verdict  passed"),
+        (FlushesAtExit, KILL, FAILED, "1 record was committed before the copy in invoices was acknowledged"),
+        (FlushesAtExit, f"{KILL} --accept at-risk", PASSED, "verdict  passed; accepted: at-risk"),
+        (Drops, f"{KILL} --accept at-risk", FAILED, "it lost records in kill_leader"),
+        (Drops, f"{KILL} --accept lost", PASSED, "verdict  passed; accepted: lost"),
         (Repeats, KILL, PASSED, "it wrote 1 duplicate output"),
         (Repeats, f"{KILL} --once", FAILED, "FAILED: it wrote duplicates in kill_leader"),
-        (CommitsFirst, KILL, PASSED, "passed, with a warning: it committed"),
-        (CommitsFirst, "--fault kill_program", FAILED, "it lost records in kill_program"),
-        (LosesAuditRecord, KILL, PASSED, "passed, with a warning: it lost writes to audit,"),
+        (CommitsFirst, KILL, FAILED, "FAILED: it committed inputs before their outputs were safe in kill_leader"),
+        (Repartitions, KILL, PASSED, "verdict  passed\n"),
+        (LosesAuditRecord, KILL, FAILED, "1 record was acknowledged and then lost: audit/0"),
+        (GivesUpAuditRecord, KILL, FAILED, "1 record was given up by the producer: audit/0"),
+        (RetriesAuditRecord, KILL, PASSED, "verdict  passed\n"),
+        (Crashes, f"{KILL} --accept crashed", PASSED, "verdict  passed; accepted: crashed"),
         (Crashes, "--fault output_outage --no-like-kafka", FAILED, "it crashed: it ended with exit code 3"),
         (RepeatsWithoutIds, KILL, NOT_JUDGED, "surplus outputs may hide a loss"),
         (WritesElsewhere, KILL, NOT_JUDGED, "wrote 0 records to invoices, but some to bills"),
@@ -230,8 +265,8 @@ def test_the_verdict_of_a_count(cluster, service, arguments, code, text):
     ("service", "topics", "code", "text"),
     [
         (UsesDeadLetters, "--reads orders --writes invoices,rejected", PASSED, "1 output in invoices or rejected"),
-        (Sink, "--reads orders", PASSED, "cannot be seen without --writes or --check"),
-        (Api, "--feed-command true --writes invoices", PASSED, "passed, with a warning: it rejected 2 inputs"),
+        (Sink, "--reads orders", NOT_JUDGED, "cannot be seen without --writes or --check"),
+        (Api, "--feed-command true --writes invoices", PASSED, "passed; it rejected 2 inputs"),
         (CarelessApi, "--feed-command true --writes invoices", FAILED, "accept an input only when its record is"),
         (ClosedApi, "--feed-command true --writes invoices", NOT_JUDGED, "the feed: connection refused"),
     ],
@@ -245,14 +280,16 @@ def test_the_verdict_on_other_shapes_of_services(cluster, service, topics, code,
     ("service", "arguments", "code", "text"),
     [
         (Shop, KILL, PASSED, "no failover took as long as on Apache Kafka"),
-        (Drops, KILL, PASSED, "records that it never sent cannot be seen"),
+        (Drops, KILL, PASSED, "not covered: records that it never sent"),
         (Drops, "--fault output_outage --expect invoices=orders", FAILED, "it lost records in output_outage"),
-        (CommitsFirst, f"{KILL} --expect invoices=orders", FAILED, "it lost records in kill_leader"),
+        (CommitsFirst, f"{KILL} --expect invoices=orders", FAILED, "before their outputs were safe in kill_leader"),
         (Crashes, KILL, FAILED, "| its last line"),
-        (Crashes, "--fault output_outage", PASSED, "with a warning: it exits if a failover takes 10s"),
-        (GivesUp, "--fault output_outage", PASSED, "as on Apache Kafka; check delivery.timeout.ms"),
-        (Hangs, "--fault input_outage --within 3s", PASSED, "with a warning: it stalls if a failover takes 10s"),
-        (Crashes, "--fault output_outage --like-kafka", FAILED, "it did not run or end properly in output_outage"),
+        (Crashes, "--fault output_outage", FAILED, "it did not run or end properly in output_outage"),
+        (GivesUp, "--fault output_outage", FAILED, "delivery.timeout.ms"),
+        (GivesUp, "--fault output_outage --accept crashed", PASSED, "passed; accepted: crashed"),
+        (Hangs, "--fault input_outage --within 3s", FAILED, "it did not resume its work in input_outage"),
+        (Hangs, "--fault input_outage --within 3s --accept stuck", PASSED, "passed; accepted: stuck"),
+        (NeverRestarts, f"{KILL} --fault cut_leader --accept crashed", NOT_JUDGED, "no evidence for cut_leader"),
         (Hangs, f"{KILL} --fault cut_leader --within 3s", FAILED, "it did not resume its work in kill_leader\n"),
         (NeverRestarts, f"{KILL} --fault cut_leader", FAILED, "it crashed when it was started again"),
         (Quits, KILL, FAILED, "a service must keep running"),
@@ -260,15 +297,15 @@ def test_the_verdict_on_other_shapes_of_services(cluster, service, topics, code,
         (Script, f"{KILL} --fault cut_leader", PASSED, "survived"),
         (IgnoresSigterm, "--fault stop_program", FAILED, "it had not ended 30s after SIGTERM"),
         (CrashesOnSigterm, "--fault second_instance", FAILED, "the second instance ended with exit code 1 after"),
-        (StaticMember, f"--fault second_instance {KILL}", PASSED, "every instance uses group.instance.id=shop-1"),
-        (HasFixedPort, f"--fault second_instance {KILL}", PASSED, "skipped: it cannot run twice"),
+        (StaticMember, f"--fault second_instance {KILL}", NOT_JUDGED, "every instance uses group.instance.id=shop-1"),
+        (HasFixedPort, f"--fault second_instance {KILL}", NOT_JUDGED, "skipped: it cannot run twice"),
         (Script, "--fault second_instance", NOT_JUDGED, "skipped: it is not a member of a consumer group"),
         (Script, "--fault kill_coordinator", NOT_JUDGED, "skipped: it has no consumer group"),
         (Script, "--fault coordinator_outage", NOT_JUDGED, "skipped: it has neither a consumer group nor"),
         (Script, "--fault input_outage", NOT_JUDGED, "skipped: it reads no record"),
         (Sink, "--fault output_outage", NOT_JUDGED, "skipped: it writes no record"),
         (WritesOnce, KILL, NOT_JUDGED, "not judged\n    it did nothing regularly before the fault"),
-        (WritesOnce, "--fault output_outage", NOT_JUDGED, "skipped: it did nothing regularly before the fault"),
+        (WritesOnce, "--fault output_outage", NOT_JUDGED, "not judged\n    it did nothing regularly before the fault"),
         (
             Idle,
             "--within 3s",
@@ -293,6 +330,46 @@ def test_the_table_and_the_json_have_the_same_numbers(cluster, form, columns):
     assert row[1:5] == [*(str(fault[name]) for name in (*columns.split(), "gone")), "0"]
     assert row[5] == f"{fault['longest_wait_ms'] / 1000:.2f}"
     assert fault["duplicates"] == (0 if form == COUNTED else None)
+
+
+@pytest.mark.parametrize(
+    ("service", "arguments", "numbers"),
+    [
+        (Shop, COUNTED, ("passed", 0, 0, 0)),
+        (Drops, COUNTED, ("failed", 1, 0, 0)),
+        (FlushesAtExit, COUNTED, ("failed", 0, 1, 0)),
+        (LosesAuditRecord, COUNTED, ("failed", 1, 0, 0)),
+        (Drops, f"{BY_REQUESTS} --expect invoices=orders", ("failed", 1, 0, 0)),
+        (Shop, BY_REQUESTS, ("passed", 0, None, None)),
+        (Sink, BY_REQUESTS, ("passed", None, None, None)),
+        (Sink, "--reads orders --feed 2/s --check true", ("passed", None, None, None)),
+    ],
+)
+def test_a_number_of_the_result_is_right_or_null(cluster, service, arguments, numbers):
+    cluster.certify(f"{arguments} {KILL} --json", service)
+    result = json.loads(cluster.out)["result"]
+    assert (result["verdict"], result["lost"], result["at_risk"], result["duplicates"]) == numbers
+    assert first_fault(cluster)["lost"] == result["lost"]
+    (row,) = (line.split() for line in cluster.err.splitlines() if line.startswith("kill_leader  "))
+    assert row[3] == ("-" if result["lost"] is None else str(result["lost"]))
+
+
+def test_a_failed_check_leaves_the_number_of_losses_unknown(cluster):
+    cluster.check_failure = "a row is missing"
+    assert cluster.certify(f"{COUNTED} {KILL} --check true --json") == FAILED
+    assert json.loads(cluster.out)["result"]["lost"] is None
+
+
+@pytest.mark.parametrize(
+    ("arguments", "timing", "judged_by"),
+    [
+        (COUNTED, "Apache Kafka's, with failovers after 9s", "an output in invoices for each input"),
+        (f"{BY_REQUESTS} --accept stuck", "quick failovers", "its requests; accepts: stuck"),
+    ],
+)
+def test_the_first_line_states_the_faults_the_timing_and_the_judge(cluster, arguments, timing, judged_by):
+    cluster.certify(f"{arguments} {KILL}")
+    assert cluster.out.startswith(f"faults: kill_leader; timing: {timing}; judged by: {judged_by}\n")
 
 
 def test_the_result_of_the_fixture_sums_the_faults(cluster):
@@ -351,6 +428,20 @@ def test_the_short_form_keeps_the_input_flowing_through_four_faults(cluster):
 def test_each_fault_hits_its_target_and_a_healthy_service_survives_it(cluster, fault, service, steps):
     assert cluster.certify(f"{BY_REQUESTS} --fault {fault}", service) == PASSED
     assert cluster.log.startswith(f"start shop; {steps}")
+
+
+@pytest.mark.parametrize("writes", ["invoices,audit", "audit --writes invoices"])
+@pytest.mark.parametrize(
+    ("fault", "verb"), [("output_outage", "kill"), ("pause_leader", "pause"), ("cut_leader", "cut")]
+)
+def test_a_fault_reaches_the_leader_of_every_output_topic(cluster, writes, fault, verb):
+    class Audits(Shop):
+        def write(self, orders):
+            super().write(orders)
+            super().write(orders if "," not in writes else [], "audit")
+
+    assert cluster.certify(f"--reads orders --writes {writes} --feed 2/s --fault {fault}", Audits) == PASSED
+    assert [len(cluster.times_s(f"{verb} leader:{topic}/0")) for topic in ("invoices", "audit")] == [1, 1]
 
 
 @pytest.mark.parametrize(("service", "warm_up_s"), [(Shop, 1), (WritesOnce, 15)])
@@ -448,13 +539,43 @@ def test_a_new_instance_also_gets_its_session_timeout_to_resume(cluster, argumen
     assert cluster.steps[-1].at_s - cluster.steps[-2].at_s == pytest.approx(waited_s, abs=1)
 
 
-def test_a_missing_output_gets_60_s_and_after_the_last_fault_15_s(cluster):
+def test_the_next_fault_does_not_wait_for_an_output_that_later_ones_have_overtaken(cluster):
     assert cluster.certify(f"{SHORT} --feed 1/s --fault rolling_restart {KILL} {KILL} --json", Drops) == FAILED
-    healed_s, (stopped_s,) = cluster.times_s("restart"), cluster.times_s("stop shop")
-    assert 60 < cluster.times_s("kill")[1] - healed_s[0] < 75
-    assert 15 < stopped_s - healed_s[1] < 25
+    assert cluster.times_s("kill")[1] - cluster.times_s("restart")[0] < 10
     assert [fault["lost"] for fault in json.loads(cluster.out)["faults"]] == [0, 1, 1]
     assert f"'{cluster.shop.lost_order}'" in cluster.err
+
+
+@pytest.mark.parametrize(
+    ("service", "arguments", "waited_s"),
+    [
+        (Drops, "", 0),
+        (Drops, "--accept at-risk", 60),
+        (type("NeverCommits", (Drops,), {"commit": lambda _: None}), "", 60),
+    ],
+)
+def test_a_missing_output_gets_60_s_unless_its_input_is_committed(cluster, service, arguments, waited_s):
+    assert cluster.certify(f"{SHORT} --feed 1/s {KILL} --fault rolling_restart {arguments}", service) == FAILED
+    assert waited_s < cluster.times_s("stop shop")[0] - cluster.times_s("restart")[0] < waited_s + 15
+
+
+def test_no_wait_is_silent_for_long(cluster, monkeypatch):
+    times_s = [0]
+    monkeypatch.setattr("brokerdemo.cli.screen.say", lambda _: times_s.append(cluster.now_s))
+    assert cluster.certify(f"{SHORT} --feed 1/s {KILL} --json", Hangs) == FAILED
+    assert times_s[-1] > 60
+    assert max(later - earlier for earlier, later in pairwise(times_s)) < 17
+
+
+@pytest.mark.parametrize("form", [COUNTED, BY_REQUESTS])
+def test_a_program_that_may_still_be_starting_is_told_how_to_get_more_time(cluster, form):
+    class Starts(Shop):
+        async def work(self):
+            await trio.sleep(100)
+            await super().work()
+
+    assert cluster.certify(f"{form} {KILL}", Starts) == NOT_JUDGED
+    assert "it may still be starting, and --within 3m gives it more time" in " ".join(cluster.err.split())
 
 
 @pytest.mark.parametrize(("late_orders", "lost"), [(1, 0), (1, 1), (2, 1)])
@@ -465,13 +586,13 @@ def test_the_inputs_that_come_during_a_drain_are_drained_in_turn(cluster, late_o
         kept, due_s, taken = (), 0, 0
 
         def write(self, orders):
-            if cluster.faults and orders and cluster.now_s > self.due_s:
+            if self.cluster.faults and orders and cluster.now_s > self.due_s:
                 previous = self.kept if self.taken <= late_orders else ()
                 self.kept = [orders.pop()] if self.taken < late_orders + lost else ()
                 orders, self.taken, self.due_s = [*previous, *orders], self.taken + 1, cluster.now_s + 9
             super().write(orders)
 
-    cluster.certify(f"{COUNTED} {KILL} --json", Recovers)
+    cluster.certify(f"{COUNTED} {KILL} --accept at-risk --json", Recovers)
     assert first_fault(cluster)["lost"] == lost
 
 
@@ -540,7 +661,7 @@ def test_a_busy_event_loop_does_not_lower_the_rate(cluster):
 
 
 async def test_a_feed_function_gets_each_record_once_and_rejects_it_by_an_exception_or_false():
-    options = CertifyOptions(command="", brokers=3, topics=(), feed_per_s=1000, faults=(), within_ms=None, expect=())
+    options = CertifyOptions(command="", service=ServiceSpec(), feed_per_s=1000, faults=())
     feeder, refusals = Feeder(options, within_s=60), []
     results = {b"100001": None, b"100002": False, b"100004": 0}
 
@@ -558,24 +679,23 @@ async def test_a_feed_function_gets_each_record_once_and_rejects_it_by_an_except
 
 
 def test_an_external_cluster_is_counted_and_lists_what_it_cannot_try(cluster):
-    faults = "--fault coordinator_outage --fault pause_leader --fault cut_leader --fault rolling_restart"
-    assert cluster.certify(f"{COUNTED} {EXTERNAL} {faults} --json", CommitsFirst) == PASSED
+    assert cluster.certify(f"{COUNTED} {EXTERNAL} --json", CommitsFirst) == PASSED
     assert cluster.log.startswith("create orders:3:3; create invoices:1:3; start shop")
     assert "roll all;" in cluster.log
     assert cluster.settings == {}
     assert json.loads(cluster.out)["skipped_faults"] == [
         {"fault": "pause_leader", "why": "it needs --pause and --resume"},
-        {"fault": "cut_leader", "why": "it needs the brokers of brokerdemo"},
     ]
     assert first_fault(cluster)["at_risk"] is None
     assert "skipped  advice and the check for early commits" in cluster.err
-    assert "passed; pause_leader and cut_leader could not be tried" in cluster.err
+    assert "passed; not covered: pause_leader, which could not be tried; early commits" in cluster.err
 
 
 @pytest.mark.parametrize("fault", ["kill_leader_ahead", "kill_two_brokers", "second_instance"])
-def test_a_fault_that_needs_our_brokers_is_skipped_on_an_external_cluster(cluster, fault):
-    cluster.certify(f"{COUNTED} {EXTERNAL} --fault {fault} --json", CommitsFirst)
-    assert json.loads(cluster.out)["skipped_faults"] == [{"fault": fault, "why": "it needs the brokers of brokerdemo"}]
+def test_a_fault_that_needs_our_brokers_is_refused_on_an_external_cluster(cluster, fault):
+    assert cluster.certify(f"{COUNTED} {EXTERNAL} {KILL} --fault {fault}") == Code.USAGE
+    assert f"{fault} cannot be tried, because it needs the brokers of brokerdemo" in cluster.err
+    assert cluster.steps == []
 
 
 def test_a_loss_on_an_external_cluster_is_found_without_requests(cluster):
@@ -594,7 +714,7 @@ def test_a_quota_that_throttles_our_client_is_named_in_the_result(cluster):
 
     assert cluster.certify(f"{COUNTED} {EXTERNAL} {KILL} --json", BesideAQuota) == PASSED
     assert json.loads(cluster.out)["throttled"]
-    assert "passed, with a warning: a quota" in cluster.err
+    assert "passed; a quota" in cluster.err
 
 
 def test_a_topic_that_exists_on_an_external_cluster_is_refused(cluster):
@@ -617,7 +737,7 @@ def test_a_topic_that_exists_on_an_external_cluster_is_refused(cluster):
 )
 def test_the_topics_and_faults_of_the_short_form(cluster, arguments, topics, first_faults):
     cluster.certify(f"{arguments} --within 1s", Idle)
-    assert [f"{topic.name}:{topic.partitions}:{topic.rf}" for topic in cluster.options.topics] == topics.split()
+    assert [f"{topic.name}:{topic.partitions}:{topic.rf}" for topic in cluster.options.service.topics] == topics.split()
     assert cluster.options.faults == (*first_faults, "pause_leader", "rolling_restart")
 
 
@@ -626,6 +746,8 @@ def test_the_topics_and_faults_of_the_short_form(cluster, arguments, topics, fir
     [
         ("--fault flood", "there is no fault 'flood'"),
         ("--feed 5/s", "--feed needs a topic"),
+        ("--reads payments --once", "--reads payments --writes"),
+        ("--topic orders --filter", "a filter needs an input of ours and an output"),
         ("--feed-command true", "needs the topic that the service reads or writes"),
         ("--reads orders --writes orders", "both the input and an output"),
         ("--writes invoices --feed 5/s", "neither a topic nor a command"),
@@ -646,3 +768,8 @@ def test_the_topics_and_faults_of_the_short_form(cluster, arguments, topics, fir
 def test_contradictory_options_are_a_usage_error(cluster, arguments, message):
     assert cluster.certify(arguments) == Code.USAGE
     assert message in cluster.err
+
+
+def test_a_failover_with_one_broker_is_refused_before_the_run():
+    with pytest.raises(ClusterError, match="kill_leader cannot be tried, because it needs a second broker"):
+        CertifyOptions(command="", service=ServiceSpec(), brokers=1, faults=("kill_leader",))

@@ -51,6 +51,8 @@ def session(cluster: Behaviour, seconds: float) -> Behaviour:
     return cluster._replace(session_timeout_ms=round(seconds * 1000))
 
 
+KILL = "true,{broker}"
+"""Stands for the commands without which `certify` could try no fault on an external cluster. It is never run."""
 SCENARIO, CERTIFY, SHORT_FORM = "scenario run scenarios/mine.py", "certify true", "certify true --reads in --writes out"
 EXPLORED = session(OURS, 10)
 ROWS = [
@@ -95,7 +97,11 @@ ROWS = [
     Row("pytest -k certified --brokers-like-kafka", OURS, 0, declared="like_kafka=False"),
     Row("pytest -k certified", session(KAFKAS, 2), 14_000, declared="session_timeout='2s'"),
     Row("pytest -k quickly", OURS, 0, declared="like_kafka=True"),
-    Row(f"pytest -k certified --brokers-bootstrap {BOOTSTRAP}", NOT_STARTED, EXTERNAL_MS),
+    Row(
+        f"pytest -k certified --brokers-bootstrap {BOOTSTRAP} --brokers-kill {KILL} --brokers-restart {KILL}",
+        NOT_STARTED,
+        EXTERNAL_MS,
+    ),
     # The command `certify` always has a minimum. Only its short form has Kafka's timing by default.
     Row(CERTIFY, OURS, 10_500, file=SLOW_SESSION),
     Row(f"{CERTIFY} --session-timeout 2s", session(OURS, 2), 14_000),
@@ -105,7 +111,12 @@ ROWS = [
     Row(SHORT_FORM, OURS, 10_500, file="like-kafka = false"),
     Row(SHORT_FORM, KAFKAS._replace(kafka_version=3), 63_000, variable="BROKERDEMO_KAFKA_VERSION=3"),
     Row(f"{SHORT_FORM} --certificates", KAFKAS._replace(certificates=True), 63_000),
-    Row(f"{SHORT_FORM} --bootstrap {BOOTSTRAP}", NOT_STARTED, EXTERNAL_MS, file="like-kafka = false"),
+    Row(
+        f"{SHORT_FORM} --bootstrap {BOOTSTRAP} --kill {KILL} --restart {KILL}",
+        NOT_STARTED,
+        EXTERNAL_MS,
+        file="like-kafka = false",
+    ),
     # The command `explore` has its own session timeout, and no minimum.
     Row("explore true", EXPLORED, 0, file=SLOW_SESSION),
     Row("explore true --no-certificates", EXPLORED._replace(certificates=False), 0),

@@ -14,7 +14,7 @@ from xml.etree import ElementTree
 import pytest
 
 from brokerdemo.certify import certification
-from brokerdemo.certify.outcome import Outcome
+from brokerdemo.certify.outcome import Conduct, Outcome
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.dashboard import server as dashboard_server
 from brokerdemo.harness.control import fresh_cluster
@@ -118,9 +118,12 @@ def test_explore_feeds_a_file_and_resumes_with_the_same_options(passed: Passed) 
 
 
 CERTIFY = below("cluster.options", LISTENERS) | {
-    "--topic orders:2:1 --feed 7/s": {"topics": ORDERS, "feed_per_s": 7},
-    "--topic orders --feed-from orders.txt --key-delimiter :": {"feed.templates": ((b"k", b"v"),), "feed_per_s": 100},
-    "--fault kill_leader": {"faults": ("kill_leader",)},
+    "--topic orders:2:1 --feed 7/s": {"service.topics": ORDERS, "feed_per_s": 7},
+    "--topic orders --feed-from orders.txt --key-delimiter :": {
+        "service.feed.templates": ((b"k", b"v"),),
+        "feed_per_s": 100,
+    },
+    "--fault kill_leader": {"faults": ("kill_leader",), "are_faults_chosen": True},
     "--check true": {"check": "true"},
     "--brokers 4": {"brokers": 4},
     "--within 7s --stop-within 9s": {"within_ms": 7000, "stop_within_ms": 9000},
@@ -146,7 +149,7 @@ def test_expectations_reach_certify_and_watch(fake: Fake, passed: Passed) -> Non
     [
         (Outcome("check"), 0, "passed", []),
         (Outcome("check", check_failure="a row is missing"), 10, "failed", ["failure"]),
-        (Outcome("kill_program", missing=["to write a record"]), 10, "failed", ["failure"]),
+        (Outcome("kill_program", conduct=Conduct(["to write a record"])), 10, "failed", ["failure"]),
         (Outcome("kill_program", not_judged="nothing was read"), 11, "not judged", ["error", "skipped"]),
     ],
 )

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from brokerdemo.certify.outcome import Outcome
+from brokerdemo.certify.outcome import Conduct, Outcome
 from brokerdemo.judge.known_bugs import hangs_by_chance, known_bug, stalled_transaction
 from brokerdemo.judge.libraries import Library
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
@@ -328,5 +328,5 @@ def test_certify_names_a_stalled_transaction(clients, software, requests, is_nam
             clients.history.begin(clients.now_ns)
         else:
             clients.ask(request)
-    outcome = Outcome("rolling_restart", missing=["to write"], client_bug=stalled_transaction(clients.history))
+    outcome = Outcome("rolling_restart", conduct=Conduct(["to write"], client_bug=stalled_transaction(clients.history)))
     assert ("stalls after AddOffsetsToTxn" in outcome.notes()[-1]) is is_named
