@@ -14,6 +14,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import chosen_behaviour
+from brokerdemo.judge.verdict import ACCEPTABLE
 from brokerdemo.redaction import shown_command
 
 if TYPE_CHECKING:
@@ -27,9 +28,10 @@ BAR_WIDTH = 24
 _STARTING = "running the program without a fault ..."
 _STOPPED = "\nStopped; the program and its clusters are gone."
 _HELP_SECTIONS = {
-    "Topics and Input": "--topic --feed --feed-from --key-delimiter --feed-command --odd-input",
-    "Verdict": "--once --ordered --id-field --check --accept --strict --within",
-    "Runs and Faults": "--setup --instances --destination --at --first --list --resume --jobs",
+    "Topics and Input": "--reads --writes --topic --feed --feed-from --feed-command --key-delimiter --header --encode "
+    "--odd-input",
+    "Verdict": "--once --ordered --id --id-field --decode --group --check --accept --strict --within --stop-within",
+    "Runs and Faults": "--setup --instances --destination --at --first --list --resume --jobs --brokers",
     **help_sections.BEHAVIOUR,
     **help_sections.NETWORK,
 }
@@ -39,14 +41,13 @@ def add(app: typer.Typer) -> None:
     app.command(
         cls=help_sections.with_sections(_HELP_SECTIONS),
         epilog=opt.examples(
-            "brokerdemo explore 'python billing.py {bootstrap}' \\",
-            "    --topic orders:2 --topic invoices:2 --feed 12 --once",
-            "brokerdemo explore './pay {bootstrap}' --topic payments:1 --first",
-            "brokerdemo explore 'java -jar ledger.jar' --topic orders \\",
+            "brokerdemo explore './shop {bootstrap}' --reads orders --writes invoices",
+            "brokerdemo explore './pay {bootstrap}' --writes payments --once --first",
+            "brokerdemo explore 'java -jar ledger.jar' --reads orders \\",
             "    --feed-from orders.jsonl --check ./balanced.sh",
-            "brokerdemo explore './sink {destination}' --topic orders --feed 12 \\",
+            "brokerdemo explore './sink {destination}' --reads orders \\",
             "    --destination 127.0.0.1:5432 --setup ./reset.sh --check ./all.sh",
-            "brokerdemo explore './master {zookeeper}' --instances 2",
+            "brokerdemo explore './master {zookeeper}' --instances 2 --check ./one.sh",
         ),
     )(explore)
 
@@ -54,15 +55,22 @@ def add(app: typer.Typer) -> None:
 @opt.with_option_groups
 def explore(
     command: Annotated[str | None, program_options.COMMAND] = None,
+    reads: program_options.Reads = None,
+    writes: program_options.Writes = None,
     topic: Annotated[
         list[str] | None,
         typer.Option("--topic", metavar="NAME:PARTS:RF", help="Create this topic for each run. Repeatable."),
     ] = None,
-    feed: Annotated[str, typer.Option("--feed", metavar="N", help="Write N records to the first topic.")] = "",
-    feed_from: program_options.FeedFrom = "",
+    feed: Annotated[str, typer.Option("--feed", metavar="N", help="Feed N records (default: 12).")] = "",
+    feed_from: Annotated[list[str] | None, program_options.FEED_FROM] = None,
     key_delimiter: program_options.KeyDelimiter = "",
     feed_command: program_options.FeedCommand = "",
+    header: program_options.Headers = None,
+    encode: program_options.Encode = "",
+    id_places: program_options.Ids = None,
     id_field: program_options.IdField = "",
+    decode: program_options.Decode = "",
+    group: program_options.Group = "",
     once: program_options.Once = False,
     ordered: Annotated[bool, typer.Option("--ordered", help="Fail if the outputs of a key change order.")] = False,
     odd_input: Annotated[
@@ -93,15 +101,24 @@ def explore(
     ] = "",
     accept: Annotated[
         list[str] | None,
-        typer.Option("--accept", metavar="POINT", help="Ignore failures here (* = wildcard). Repeatable."),
+        typer.Option("--accept", metavar="NAME", help=f"Tolerate {', '.join(ACCEPTABLE)}, or a point."),
     ] = None,
-    strict: Annotated[bool, typer.Option("--strict", help="Fail on known client bugs and one-off failures.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", help="Fail on a failure that is not reproduced.")] = False,
     within: Annotated[
         str, typer.Option("--within", metavar="DURATION", help="Time without progress that counts as stuck.")
     ] = "15s",
     jobs: Annotated[
         str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (by CPU use; 1 with only --check).")
     ] = "",
+    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", help="Number of brokers.")] = "3",
+    stop_within: Annotated[
+        str, typer.Option("--stop-within", metavar="DURATION", help="Time to exit after SIGTERM (default: 5s).")
+    ] = "",
+    # The remaining options of `certify`. `--script` needs no code, because a clean run shows whether a program exits.
+    expect: Annotated[list[str] | None, typer.Option("--expect", hidden=True)] = None,
+    script: Annotated[bool, typer.Option("--script", hidden=True)] = False,
+    fault: Annotated[list[str] | None, typer.Option("--fault", hidden=True)] = None,
+    bootstrap: Annotated[str, typer.Option("--bootstrap", hidden=True)] = "",
     *,
     behaviour_flags: program_options.BehaviourFlags,
     listeners: program_options.ListenerFlags,
@@ -138,8 +155,9 @@ def explore(
 
     ### When a failure counts
 
-    `explore` tries to reproduce a loss, a failed check or a stall at least five times, and any other failure at least
-    twice. If it cannot, a loss or a failed check is not judged (exit code 11), and any other failure is a warning.
+    A record that is certainly lost fails at once. `explore` tries to reproduce missing output, a failed check or a
+    stall at least five times, and any other failure at least twice. If it cannot, the program is not judged (exit code
+    11).
 
     A quiet program may only be backing off. So before `explore` fails it for missing records or a failed check, it
     repeats the run and waits for the whole of `--within`. If the program commits nothing, `explore` waits a minute more
@@ -153,16 +171,8 @@ def explore(
     wait meanwhile even if their own leader is alive, because the dead broker is still in the ISR, as it would be on
     three brokers of Kafka. A program that exits is restarted after the outage.
 
-    | in the outage, the program | result | with `--like-kafka` |
-    |---|---|---|
-    | loses records, fails the check, or violates `--once` or `--ordered` | failed | failed |
-    | exits or stalls, and loses nothing | a warning, also with `--strict` | failed |
-    | refuses a call of `--feed-command`, as with HTTP status 503, which loses nothing | a warning | a warning |
-
-    A warning leaves the exit code at 0, and is also in the JSON field `outage_warning`. The setting that it names can
-    be a guess: requests show the program's transaction timeout and session timeout, but not its `delivery.timeout.ms`.
-    The warning names `delivery.timeout.ms` whenever the program gave up while a write was waiting, although the real
-    cause can also be a short `flush()`.
+    The program fails if it loses records, exits or stalls. It may refuse a call of `--feed-command`, as with HTTP
+    status 503, which loses nothing. The verdict's line and the JSON field `outage_warning` then say so.
 
     ### Which files a command gets
 
@@ -183,8 +193,13 @@ def explore(
     ### Options of explore
 
     Args:
-        --topic: If you declare topics besides the input, the program must write to at least one of them, unless all of
-            them are named like dead-letter or internal topics, such as `orders-dlq`.
+        --reads: A command line of `certify` works here too, unless it has `--fault` or `--bootstrap`. Each further
+            input topic gets a record whenever the first does.
+        --writes: The clean runs must write to each item. All topics that the program writes are compared.
+        --topic: Without `--reads`, a feed goes to the first one. Without `--writes`, the program must write to at least
+            one of the others, unless all are named like dead-letter or internal topics, such as `orders-dlq`.
+        --feed: A rate such as `20/s`, which `certify` takes, leaves the default.
+        --id: It ties outputs to their inputs, and their contents are still compared. With `--id-field` they are not.
         --feed-from: A file with fewer than 12 records is repeated until there are 12, or as many as `--feed` says.
             Without `{n}`, the repeated records are identical. In a file named `.json`, each value is a record, and
             malformed JSON is refused. An array gives its elements, unless it is one line among others. In any other
@@ -205,7 +220,10 @@ def explore(
             stays parallel only if they share no state. The first points may run during the experiment, and are
             discarded if it finds shared state. Those runs, and two runs of the experiment, call the setup but not
             always the check, so do not rely on the check to clean up.
-        --check: If the check also passes without the program, the program is judged only if it has an output topic.
+        --check: If the check also passes without the program, the program is not judged. The check gets
+            `$BROKERDEMO_FED`, `$BROKERDEMO_INPUTS` and `$BROKERDEMO_OUTPUTS`, as that of `certify` does.
+        --accept: It is repeatable. A finding is tolerated at every point. A point, in which `*` is a wildcard, is
+            tolerated with whatever fails there, and at any request number.
         --destination: There is at most one. If none of its faults is reached, the program is not judged. Error replies
             of the server, and outages of more than 4 s, are not tried. A server that never replies, such as syslog, has
             only the request `#1`. A client that follows redirects, as with Redis Cluster, bypasses the proxy.
@@ -221,23 +239,31 @@ def explore(
         --resume: It repeats the clean runs, and tries the remaining points with the same options. Only `--jobs` and
             `--proxy-host` may change, and `--sasl` must be given again. It does not notice a changed program. The
             folder is private, because `progress.json` holds your commands in full.
-        --strict: If librdkafka stalls in its known bug after `NOT_COORDINATOR` at OffsetFetch, a run normally ends
-            after 3 s without progress. With `--strict`, it waits for the whole of `--within`.
+        --strict: A tree of ZooKeeper that differs after a crash or an expiry then fails too.
         --jobs: By default, up to four runs share each core. Runs that mostly wait, for example for a commit every 5 s,
             need little CPU time. On Linux, up to 32 of them are active, as far as the CPU time of the clean runs and
             half of the free memory allow. That many programs can exhaust the connections of your database, so after the
             first failure `explore` returns to four runs per core, and repeats the failed point. If the point now
-            passes, the failure counts as not reproduced. The automatic increase is off with `--jobs`, `--at` or
+            passes, an exit or a stall that such a server may have caused is dismissed, and any other failure
+            counts as not reproduced. The automatic increase is off with `--jobs`, `--at` or
             `--strict`, and for a program that uses ZooKeeper.
     """
     from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
+    from brokerdemo.explore import report
 
+    if fault:
+        raise opt.usage("--fault names a fault of certify, and explore has points", "--list, and then --at POINT")
+    if bootstrap:
+        raise opt.usage("explore starts its own brokers, because it fails single requests", "leave out --bootstrap")
     behaviour = chosen_behaviour(**behaviour_flags._asdict())
+    reads, writes = _with_expectations(reads or [], writes or [], expect or [])
     options = Options(
-        command=command or "", topic=topic or [], feed=feed, feed_from=feed_from, key_delimiter=key_delimiter,
+        command=command or "", topic=topic or [], reads=reads, writes=writes, feed=feed, feed_from=feed_from or [],
+        key_delimiter=key_delimiter, header=header or [], encode=encode, decode=decode, id=id_places or [], group=group,
         feed_command=feed_command, id_field=id_field, once=once, ordered=ordered, odd_input=odd_input, setup=setup,
         check=check, destination=destination, instances=instances, at=at or [], accept=accept or [], strict=strict,
-        within=within, jobs=jobs, proxy_host=proxy_host, **listeners._asdict(),
+        within=within, stop_within=stop_within, brokers=brokers, jobs=jobs, proxy_host=proxy_host,
+        **listeners._asdict(),
     )  # fmt: skip
     if resume:
         typed = {name: setting for name, setting in behaviour.items() if f"--{name}" in setting.origin}
@@ -248,6 +274,8 @@ def explore(
         options = options.with_behaviour(behaviour)
         exploration = new_exploration(options)
     exploration.first, exploration.only_lists = first, only_lists
+    if not only_lists:
+        (screen.say if as_json else screen.out)(report.opening(exploration))
     _warn_about_variables(exploration)
     _show_rewritten_commands(exploration)
     if only_lists:
@@ -255,6 +283,16 @@ def explore(
         return
     _explore(exploration, options, junit, as_json=as_json)
     raise typer.Exit(program_options.exit_code(exploration.verdict))
+
+
+def _with_expectations(reads: list[str], writes: list[str], expect: list[str]) -> tuple[list[str], list[str]]:
+    """Return `--reads` and `--writes` with the topics of `--expect`. An input that is also an output is not fed."""
+    from brokerdemo.harness.clients.watch import parse_expect
+
+    pairs = [parse_expect(text) for text in expect]
+    outputs = [output for output, _ in pairs]
+    inputs = [topic for _, topic in pairs if topic not in ",".join(outputs).split(",")]
+    return [*reads, *dict.fromkeys(inputs)], [*writes, *dict.fromkeys(outputs)]
 
 
 def _warn_about_variables(exploration: "Exploration") -> None:

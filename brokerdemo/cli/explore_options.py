@@ -15,18 +15,20 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.up_settings import Setting, chosen_behaviour
 from brokerdemo.client.connection import Address
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.cluster.up_options import TopicSpec, parse_load
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore import saved_progress
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.destination import DESTINATION, parse_destination, parse_point
-from brokerdemo.explore.execution import Subject
+from brokerdemo.explore.execution import STOP_WITHIN_S, Subject
 from brokerdemo.explore.exploration import Exploration
-from brokerdemo.explore.offers import offered_records
+from brokerdemo.explore.outcomes import split_accepted
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.saved_progress import SavedProgress
+from brokerdemo.explore.service_input import ServiceInput
 from brokerdemo.harness.control.cluster_spec import ClusterSpec
+from brokerdemo.harness.programs.service_spec import ServiceSpec
 from brokerdemo.kafka.request_faults import INPUT, Point
 from brokerdemo.listeners import LOOPBACK
 from brokerdemo.settings.assignments import parse_assignments
@@ -50,8 +52,17 @@ class Options:
 
     command: str = ""
     topic: list[str] = field(default_factory=list)
+    reads: list[str] = field(default_factory=list)
+    writes: list[str] = field(default_factory=list)
     feed: str = ""
-    feed_from: str = ""
+    feed_from: list[str] = field(default_factory=list)
+    header: list[str] = field(default_factory=list)
+    encode: str = ""
+    decode: str = ""
+    id: list[str] = field(default_factory=list)
+    group: str = ""
+    brokers: str = str(BROKERS)
+    stop_within: str = ""
     key_delimiter: str = ""
     feed_command: str = ""
     id_field: str = ""
@@ -96,6 +107,7 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
     subject = _subject(options, origin, has_slow_failovers=cluster.fails_over_slowly)
     points = list(dict.fromkeys(map(_point, options.at)))
     _check_points(points, options, subject.plan)
+    accepted, patterns = split_accepted(options.accept)
     jobs_max = min(JOBS_MAX, JOBS_PER_CORE * _cores())
     takes_turns = options.check and not subject.needs_isolation
     return Exploration(
@@ -103,7 +115,7 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
         points=points, are_chosen=bool(points), needs_crash=not points,
         needs_destination=bool(options.destination) and not points,
-        accept=tuple(map(_pattern, options.accept)), strict=options.strict, like_kafka=cluster.has_kafka_timing,
+        accept=tuple(map(_pattern, patterns)), accepted=accepted, strict=options.strict,
         jobs=opt.whole_if_given(options.jobs, "--jobs", 1) or (1 if takes_turns else jobs_max),
         zookeeper_jobs=1 if options.jobs or re.search(r"\bcd ", options.command) else jobs_max,
         are_jobs_chosen=bool(options.jobs), cores=_cores(), odd_input=options.odd_input,
@@ -143,7 +155,7 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
     options = replace(options, **{name: getattr(given, name) or getattr(options, name) for name in _MAY_CHANGE})
     exploration = new_exploration(options, None if given.command else saved.origin)
     if _input_digest(exploration) != saved.input_digest:
-        what = f"--resume: {options.feed_from} has changed since that exploration"
+        what = f"--resume: {' or '.join(options.feed_from)} has changed since that exploration"
         raise ClusterError(Code.USAGE, what, "", "restore the input, or explore without --resume")
     exploration.directory, exploration.points, exploration.outcomes = directory, saved.points, saved.outcomes
     return exploration, options
@@ -165,7 +177,9 @@ def save_progress(exploration: Exploration, options: Options) -> None:
 
 def _input_digest(exploration: Exploration) -> str:
     digest = hashlib.sha256()
-    for key, value in exploration.subject.feed.templates:
+    service = exploration.subject.service
+    feeds = list(service.feeds.values()) or [service.feed]
+    for key, value in (template for feed in feeds for template in feed.templates):
         digest.update(b"%r %d " % (key, len(value)))
         digest.update(value)
     return digest.hexdigest()
@@ -176,55 +190,109 @@ def _cluster(options: Options) -> ClusterSpec:
         options.host, options.advertise, options.tls, options.sasl, options.behaviour,
         session_timeout_ms=SESSION_TIMEOUT_MS,
     )  # fmt: skip
-    return ClusterSpec(cluster).changed(brokers=BROKERS, topics=(), base_port=0, logs_requests=True)
+    return ClusterSpec(cluster).changed(brokers=_brokers(options), topics=(), base_port=0, logs_requests=True)
+
+
+def _brokers(options: Options) -> int:
+    if (brokers := opt.whole(options.brokers, "--brokers")) < BROKERS:
+        raise opt.usage(f"explore kills brokers, so it needs at least {BROKERS}", "leave out --brokers")
+    return brokers
+
+
+def _service(options: Options, origin: Path | None) -> ServiceSpec:
+    """Return the service that the options describe. Without `--reads`, a feed goes to the first `--topic`."""
+    topics, reads = [TopicSpec.parse(text) for text in options.topic], options.reads
+    has_feed = options.feed_from or options.feed not in ("", "0")
+    if has_feed and not reads and not options.feed_command:
+        reads = [topic.name for topic in topics[:1]]
+        if not reads:
+            raise opt.usage("the feed needs a topic to write to", "--reads TOPIC")
+    paths = [os.fspath(origin / path) if origin else path for path in options.feed_from]
+    service = ServiceSpec.parse(
+        reads=reads,
+        writes=options.writes,
+        topics=topics,
+        brokers=_brokers(options),
+        feeds=program_options.feeds(paths, reads, options.key_delimiter, options.header),
+        deliver=options.feed_command,
+        key_delimiter=options.key_delimiter,
+        encode=options.encode,
+        decode=options.decode,
+        id_of=options.id,
+        id_field=options.id_field,
+        group=options.group,
+        once=options.once,
+    )
+    if too_wide := [topic.name for topic in service.topics if topic.rf > _brokers(options)]:
+        what = f"topic {too_wide[0]} cannot have more replicas than the {_brokers(options)} brokers"
+        raise opt.usage(what, "leave out its replication factor")
+    if not service.reads and (service.encode or service.feed.headers):
+        raise opt.usage("--encode and --header describe an input topic, and there is none", service.example)
+    return service
 
 
 def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool) -> Subject:
-    program_options.check_commands(options.command, options.check, options.setup, options.feed_command)
-    topics = tuple(TopicSpec.parse(text) for text in options.topic)
-    if too_wide := [spec for spec in topics if spec.rf > BROKERS]:
-        raise opt.usage(
-            f"topic {too_wide[0].name} cannot have more replicas than the {BROKERS} brokers", "--topic orders:2"
-        )
-    feed_from = os.fspath(origin / options.feed_from) if origin and options.feed_from else options.feed_from
-    feed = program_options.feed(feed_from, options.key_delimiter)
-    records = _records(options, len(feed.templates))
+    program_options.check_commands(
+        options.command, options.check, options.setup, options.feed_command, options.encode, options.decode
+    )
+    service = _service(options, origin)
+    given = ServiceInput(service, _records(options, service))
     within_ms = opt.duration_ms(options.within, "--within")
     if not within_ms:
         raise opt.usage("--within must be greater than 0", "--within 15s")
     plan = Plan(
-        topics=[spec.name for spec in topics], within_ns=within_ms * NS_PER_MS, once=options.once,
-        ordered=options.ordered, strict=options.strict, instances=_instances(options.instances),
-        has_check=bool(options.check), has_setup=bool(options.setup), has_feed_command=bool(options.feed_command),
-        has_destination=bool(options.destination), has_slow_failovers=has_slow_failovers,
-    )  # fmt: skip
+        topics=[topic.name for topic in service.topics],
+        writes=service.writes,
+        group=service.group,
+        has_ids=service.id_of is not None,
+        within_ns=within_ms * NS_PER_MS,
+        once=service.once,
+        ordered=options.ordered,
+        instances=_instances(options.instances),
+        has_check=bool(options.check),
+        has_setup=bool(options.setup),
+        has_feed_command=bool(options.feed_command),
+        has_destination=bool(options.destination),
+        has_slow_failovers=has_slow_failovers,
+    )
     if options.feed_command:
-        plan = replace(plan, inputs=offered_records(feed.record(index) for index in range(records)))
-    elif records:
-        inputs = feed.records(topics[0].name, topics[0].partitions, records)
-        plan = replace(plan, inputs=inputs, partitions=topics[0].partitions, topics=plan.topics[1:])
+        plan = replace(plan, inputs=given.offered())
+    elif given.records:
+        inputs, *other_inputs = given.of_topics()
+        partitions = service.topics[0].partitions
+        plan = replace(plan, inputs=inputs, other_inputs=other_inputs, partitions=partitions, topics=plan.topics[1:])
+    stop_within_ms = opt.duration_ms(options.stop_within, "--stop-within")
     return Subject(
-        command=options.command, plan=plan, topics=topics, feed=feed, key_delimiter=options.key_delimiter,
-        check=options.check, setup=options.setup, feed_command=options.feed_command,
+        command=options.command,
+        plan=plan,
+        service=service,
+        feeds=given.feeds,
+        comparable=given.comparable,
+        stop_within_s=STOP_WITHIN_S if stop_within_ms is None else stop_within_ms / 1000,
+        check=options.check,
+        setup=options.setup,
+        feed_command=options.feed_command,
         destination=_destination(options.destination),
         host=LOOPBACK if options.host in ("", "localhost") else options.host,
-        proxy_host=options.proxy_host or LOOPBACK, origin=origin or Path.cwd(),
-    )  # fmt: skip
+        proxy_host=options.proxy_host or LOOPBACK,
+        origin=origin or Path.cwd(),
+    )
 
 
-def _records(options: Options, templates: int) -> int:
-    """Return the number of records that each run is fed."""
+def _records(options: Options, service: ServiceSpec) -> int:
+    """Return the number of records that each run is fed. A rate, as `certify` takes it, leaves the default."""
     records = 0
-    if options.feed:
+    if options.feed.endswith("/s"):
+        parse_load(options.feed)
+    if options.feed and not options.feed.endswith("/s"):
         records = opt.whole(options.feed, "--feed")
-    elif options.feed_from or options.feed_command:
-        records = max(RECORDS_DEFAULT, templates)
+    elif service.reads or service.deliver:
+        records = max(RECORDS_DEFAULT, len(service.feed.templates))
     if records > RECORDS_MAX:
         raise opt.usage(f"each run can be fed at most {RECORDS_MAX} records", f"--feed {RECORDS_DEFAULT}")
-    if options.feed_command and not records:
-        raise opt.usage("--feed-command needs at least one record", f"--feed {RECORDS_DEFAULT}")
-    if records and not options.topic and not options.feed_command:
-        raise opt.usage("the feed needs a topic to write to", "brokerdemo explore ... --topic orders --feed 12")
+    if not records and (options.feed_command or options.reads):
+        option = "--feed-command" if options.feed_command else "--reads"
+        raise opt.usage(f"{option} needs at least one record", f"--feed {RECORDS_DEFAULT}")
     return records
 
 
@@ -242,7 +310,7 @@ def _check_points(points: list[Point], options: Options, plan: Plan) -> None:
         if options.feed_command:
             raise opt.usage("odd input cannot be fed through --feed-command", "put odd records into --feed-from")
         if not plan.inputs:
-            raise opt.usage("odd input needs input to go between", "brokerdemo explore ... --topic orders --feed 12")
+            raise opt.usage("odd input needs input to go between", "--reads TOPIC")
     if DESTINATION in requests and not options.destination:
         raise opt.usage("--at names a fault of the destination, and there is none", "--destination 127.0.0.1:5432")
 

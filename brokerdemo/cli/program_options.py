@@ -31,7 +31,6 @@ Command = Annotated[str, COMMAND]
 FEED_FROM = typer.Option(
     "--feed-from", metavar="PATH", help="Feed a file's lines, in which {n} is a counter, or a folder's files."
 )
-FeedFrom = Annotated[str, FEED_FROM]
 FeedCommand = Annotated[
     str, typer.Option("--feed-command", metavar="COMMAND", help="Command that delivers the record on its stdin.")
 ]

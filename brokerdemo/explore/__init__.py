@@ -48,6 +48,7 @@ These modules run the program:
     controls.py            makes the clean runs, and the control experiments that test them
     runner_pool.py         starts clusters, and lets runs take turns
     capacity.py            how many runs the CPUs and the memory allow
+    service_input.py       encodes the input, and decodes and tags the records for their comparison
     execution.py           carries out the steps of one run, with `working_directory.py`
     project_files.py       rewrites the relative paths in a command
     run_files.py           gives the commands the user's files, or copies of them

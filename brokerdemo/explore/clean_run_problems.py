@@ -19,7 +19,15 @@ def problem_of(run: Run) -> ClusterError | None:
 
     The rules go from causes to their effects. For example, a program that has crashed fails its check too.
     """
-    for rule in (_crashed, _refused_input, _sent_no_request, _did_not_finish, _bypassed_destination, _failed_check):
+    for rule in (
+        _crashed,
+        _refused_input,
+        _sent_no_request,
+        _is_starting,
+        _did_not_finish,
+        _bypassed_destination,
+        _failed_check,
+    ):
         if problem := rule(run):
             do = hint_for_missed_file(run.missed_file) if run.missed_file else problem.do
             return ClusterError(Code.SCENARIO_BROKEN, problem.what, f"{problem.output}\nsee {run.directory}", do)
@@ -49,6 +57,8 @@ def _refused_input(run: Run) -> _Problem | None:
     what = f"input {len(offers.accepted) + 1} was not accepted without any fault,{_waited(run)}"
     output = _with_program_output(offers.refusal or "the feed command had not ended", run)
     do = "--feed-command gets a record on stdin and must exit with 0; let a service listen on $BROKERDEMO_PORT"
+    if run.timeout and not offers.accepted:
+        do += f"; if it is still starting, give it more time with {_more_time(run)}"
     return _Problem(what, output, do)
 
 
@@ -58,8 +68,26 @@ def _sent_no_request(run: Run) -> _Problem | None:
         return None
     do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS, {zookeeper} or $ZOOKEEPER_CONNECT"
     if run.timeout:
-        do += ", or allow more time with --within"
+        do = f"if it is still starting, give it more time with {_more_time(run)}; otherwise {do}"
     return _Problem(f"the program sent no request{_waited(run)}", _program_output(run), do)
+
+
+def _is_starting(run: Run) -> _Problem | None:
+    """Report a service that has reached the brokers, but has not begun its work in time."""
+    history = run.kafka.history
+    has_begun = bool(
+        history.reads.groups or history.progress.positions or history.writes.batches or run.zookeeper.is_used
+    )
+    if not run.is_stuck or has_begun:
+        return None
+    what = f"the program was still starting: it had connected, but not joined a group, fetched or written{_waited(run)}"
+    return _Problem(what, _program_output(run), f"give it more time with {_more_time(run)}")
+
+
+def _more_time(run: Run) -> str:
+    """Return the option that doubles the time for which a run has waited in vain."""
+    assert run.timeout is not None
+    return f"--within {2 * (run.timeout.waited_ns // NS_PER_S)}s"
 
 
 def _did_not_finish(run: Run) -> _Problem | None:
@@ -69,11 +97,11 @@ def _did_not_finish(run: Run) -> _Problem | None:
     if topics := run.kafka.input.topics:
         # A feed command may write to several topics. `min` only picks the same one of them every time.
         what = f"the program did not read all of {min(topics)} without any fault,{_waited(run)}"
-        do = "name its input in the first --topic, or allow more time with --within"
+        do = "name its input with --reads, or allow more time with --within"
     else:
         what = f"the program did not end without any fault,{_waited(run)}"
         do = (
-            "give a service input with --topic orders --feed 12, or allow more time with --within; "
+            "give a service input with --reads TOPIC, or allow more time with --within; "
             "test an endless producer with brokerdemo certify"
         )
     return _Problem(what, _program_output(run), do)

@@ -15,10 +15,11 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import RunState
 from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
+from brokerdemo.explore.zookeeper.ownership import UsualOwnership
 from brokerdemo.explore.zookeeper.tree import TreeReference
 from brokerdemo.judge.content import masked
 from brokerdemo.judge.expectations import Comparison, Expectation, compare_commits, outputs_in
-from brokerdemo.judge.matching import Match, Matching, TopicRecord, UnknownFieldError
+from brokerdemo.judge.matching import ID_TAG, Match, Matching, TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import BY_CHECK, BY_COUNTING, Reference
 from brokerdemo.kafka.request_faults import CONTROLLER_REQUESTS, Point
 from brokerdemo.plurals import some
@@ -27,7 +28,7 @@ PROBE_SAMPLE = 1
 """The number of the clean run that shows which requests to the destination one record causes."""
 CHECK_CANNOT_FAIL = (
     "the check showed nothing, because it passes although the program was never started: "
-    "state survives between runs, or the check tests too little"
+    "reset its state with --setup, or make it require the program's results"
 )
 
 
@@ -117,6 +118,22 @@ class CleanRuns:
         self.baseline = replace(self.baseline, runs_alone=self._why_it_runs_alone())
         self.references = self.references_for(self.plan.inputs)
 
+    def check_description(self) -> None:
+        """Raise ClusterError (usage) if the clean runs contradict `--id` or `--group`."""
+        written = (records for run in self._runs for records in run.kafka.output.findings.outputs.values())
+        outputs = [record for records in written for record in records if record.topic in self.plan.expected_outputs]
+        if self.plan.has_ids and outputs and _ids(outputs).isdisjoint(_ids(self.plan.inputs)):
+            examples = (
+                f"{record} has {some(_ids([record]), 1) or 'none'}" for record in (self.plan.inputs[0], outputs[0])
+            )
+            raise ClusterError(
+                Code.USAGE, "--id: no output has the id of an input", "\n".join(examples), "leave it out"
+            )
+        groups = sorted({group for run in self._runs for group in run.kafka.history.reads.groups})
+        if self.plan.group and self.plan.group not in groups:
+            what = f"--group: the program has no group {self.plan.group!r}"
+            raise ClusterError(Code.USAGE, what, f"its groups: {', '.join(groups) or 'none'}", "leave it out")
+
     def _why_it_runs_alone(self) -> str:
         """Return why no fault may start a second instance of the program, or an empty string if one may."""
         # A program that uses ZooKeeper runs as exactly `--instances` instances, even if that is 1.
@@ -185,6 +202,30 @@ class CleanRuns:
                     compare_commits(expectation, matching, outputs, kafka.history, kafka.output.compared_ns)
                 )
         return comparisons
+
+    def early_commits(self) -> int | None:
+        """Return the most inputs that a clean run committed before their output was safe, or None if none can tell.
+
+        The input of a program that has topics of its own may be safe in one of those, as in a repartition topic.
+        With several input topics, an output may belong to the record of another one.
+        """
+        for run in self._runs:
+            self.compare(run)
+        findings = [run.kafka.output.findings for run in self._runs]
+        if self._internal_topics - self._input_topics or self.plan.other_inputs:
+            return None
+        if not any(found.comparisons for found in findings):
+            return None
+        return max(len(found.at_risk) for found in findings)
+
+    @property
+    def _input_topics(self) -> set[str]:
+        return {topic for run in self._runs for topic in run.kafka.input.topics}
+
+    @property
+    def shows_duplicates(self) -> bool:
+        """True if a repeated record would be noticed in every output topic."""
+        return bool(self.outputs) and all(reference.shows_duplicates for reference in self.outputs)
 
     @property
     def runs(self) -> Sequence[Run]:
@@ -329,31 +370,23 @@ class CleanRuns:
         if self.plan.ordered and not any(reference.shows_order for reference in required):
             return "the order cannot be checked: no key has two outputs that can be told apart in one partition"
 
-        if self._is_check_evidence:
-            return ""
-        if self.relies_on_check or any(reference.method == BY_CHECK for reference in required):
-            return CHECK_CANNOT_FAIL
+        if empty := [choice for choice in self.plan.writes if self.methods.keys().isdisjoint(choice.split(","))]:
+            return f"no clean run wrote to {empty[0]}"
+
+        if self.plan.has_check:
+            return "" if self.baseline.can_check_fail else CHECK_CANNOT_FAIL
 
         if self._are_declared_outputs_empty:
-            return f"no clean run wrote to {', '.join(sorted(self._declared_outputs))}; name each output with --topic"
+            return f"no clean run wrote to {', '.join(sorted(self._declared_outputs))}; name each output with --writes"
         if self.outputs:
             return ""
 
         if self.zookeeper.tree:
-            return _doubt_about_tree(self.zookeeper.tree)
+            return _doubt_about_tree(self.zookeeper.tree) or _doubt_about_locks(self.zookeeper.baseline.ownership)
 
         if self.methods:
             return f"it wrote only to topics of its own: {', '.join(self.methods)}"
         return "it wrote no record"
-
-    @property
-    def _is_check_evidence(self) -> bool:
-        """True if there is a check, and it counts when it passes.
-
-        Normally it must have failed in a run without the program, or it could not notice a lost input either. A program
-        that works only in ZooKeeper has no input to lose, so a check that passes without it only causes a warning.
-        """
-        return self.plan.has_check and (self.baseline.can_check_fail or self._works_only_in_zookeeper)
 
     @property
     def _are_declared_outputs_empty(self) -> bool:
@@ -382,14 +415,18 @@ class CleanRuns:
             notes.append(f"some outputs come {self.output_delay_ns / NS_PER_S:.1f} s late, so the runs wait for them")
         elif self.output_delay_ns is not None:
             notes.append(f"no further output came in {format_ms(self.plan.within_ns / NS_PER_MS)} (--within)")
-        if not self.baseline.can_check_fail:
-            notes.append(f"warning: {CHECK_CANNOT_FAIL}")
+        if self._runs and self.doubt:
+            notes.append(f"the exploration can fail, but not pass: {self.doubt}")
         if files := sorted({file for run in self._runs for file in run.outside_files}):
             notes.append(
                 f"warning: the program writes {files[0]}, so its state may leak from one run into the next; give it a "
                 "relative path (Kafka Streams: state.dir=state)"
             )
         return notes + self.zookeeper.notes
+
+
+def _ids(records: Sequence[TopicRecord]) -> set[str]:
+    return {data.decode() for record in records for name, data in record.headers if name == ID_TAG and data}
 
 
 def _doubt_about_tree(tree: TreeReference) -> str:
@@ -399,6 +436,14 @@ def _doubt_about_tree(tree: TreeReference) -> str:
     if not tree.size:
         return "it left no znode and wrote no record; judge its effects with --check"
     return ""
+
+
+def _doubt_about_locks(ownership: UsualOwnership) -> str:
+    """Return why the final tree is too little evidence for a program with a lock, or an empty string without one."""
+    if not ownership.locks:
+        return ""
+    locks = some(sorted(ownership.locks), 3)
+    return f"it holds a lock or a leadership at {locks}, and the tree does not show two holders; judge it with --check"
 
 
 def _status_topics(run: Run) -> set[str]:

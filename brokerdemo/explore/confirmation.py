@@ -5,7 +5,8 @@ A point is run until its result is established, or until it has used up the runs
 * A void run shows nothing about the point, so it is repeated, up to `VOID_RUNS_MAX` runs in all.
 * A failure is confirmed when a second run shows one of the same symptoms. The point gets up to `CHANCES` more runs for
   that, or `RACING_RUNS` if it lost records, failed the check or stalled. A timeout is confirmed while no other run is
-  active, because the load of parallel runs may have caused it.
+  active, because the load of parallel runs may have caused it. A failure that is not confirmed is not judged.
+* A record that is certainly lost fails its point at once. One more run looks for a shorter reproducer.
 * A failure at a point that the user has named with `--at` counts at once, unless it needs a control (see below) or is a
   timeout beside other runs. It then gets up to `SPARE_RUNS` more runs if it lost records or stalled.
 * If the program survives a point that the user has named with `--at`, a race may have hidden the bug. So the point gets

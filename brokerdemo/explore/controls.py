@@ -85,6 +85,7 @@ class Controls:
             clean.forget_runs()
             runs = await self._two_clean_runs()
             self._add(runs)
+        clean.check_description()
         if clean.plan.has_check:
             control = clean.new_run(None, 0)
             await self._pool.check_without_program(self._pool.runners[0], control)
@@ -98,10 +99,10 @@ class Controls:
         if any(clean.methods.values()) or clean.plan.has_check or clean.zookeeper.tree:
             return
         what = "a loss could not be noticed in this program's output"
-        why = "\n".join([clean.doubt, *clean.notes, *run.last_output.splitlines()])
+        why = "\n".join([*clean.notes, *run.last_output.splitlines()])
         do = "judge its effects with --check COMMAND"
         if not clean.plan.inputs:
-            do += ", or give it input with --topic orders --feed 12"
+            do += ", or give it input with --reads TOPIC"
         raise ClusterError(Code.SCENARIO_BROKEN, what, why, do)
 
     def _add(self, runs: Sequence[Run]) -> None:

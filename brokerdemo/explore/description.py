@@ -8,7 +8,6 @@ from brokerdemo.explore.failure_details import (
     affected,
     committed_in_outage,
     details,
-    outage_warning,
     symptoms,
 )
 from brokerdemo.explore.failure_diagram import diagram
@@ -16,7 +15,6 @@ from brokerdemo.explore.outcomes import Outcome
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.outages import OutageWarning
 from brokerdemo.observe.sequence_diagram import Message
 
 RECORDS_IN_JSON = 20
@@ -35,7 +33,6 @@ class Description:
     """The name of the run's folder within that of the exploration."""
     fields: dict[str, Any]
     """The element of `points` in the JSON result."""
-    warning: OutageWarning | None = None
 
 
 def described(outcome: Outcome[Run]) -> Outcome[Description]:
@@ -46,7 +43,6 @@ def described(outcome: Outcome[Run]) -> Outcome[Description]:
         diagram=diagram(outcome) if outcome.evidence.failures else [],
         folder=outcome.run.directory.name,
         fields=_point_json(outcome),
-        warning=outage_warning(outcome),
     )
     return replace(cast("Outcome[Description]", outcome), run=description)
 
@@ -63,7 +59,7 @@ def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
         "twice": evidence.twice,
         "unexpected": evidence.changed,
         "reordered": evidence.reordered,
-        "stuck": "stuck" in failures,
+        "stuck": "stuck" in evidence.symptoms,
         "crashed": evidence.has_crashed,
         "check_failed": evidence.check_failed,
         "exit_codes": outcome.run.instances[FIRST].exit_codes,

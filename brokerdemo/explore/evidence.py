@@ -20,16 +20,20 @@ def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
     is_finished = not has_failed and not has_work_left and not run.needed_restart
     wrong_values = sum(len(difference.changed) for difference in findings.differences)
     changed = wrong_values + len(surplus(run)) + len(run.wrong_znodes)
+    # A crash or a stall hides what these would have shown. That matters if the user accepts the crash or the stall.
+    is_cut_short = has_failed and (bool(run.check_failure) or run.zookeeper.is_used)
+    has_crashed = run.fault.second_has_crashed or not all(crash.is_allowed for crash in run.crashes)
+    is_hidden = is_cut_short or (has_crashed and not is_finished)
     return Evidence(
         is_triggered=run.is_triggered and not run.fault.skipped,
         is_finished=is_finished,
-        is_compared=is_compared and not doubts(run),
+        is_compared=is_compared and not doubts(run) and not is_hidden,
         lost=len(findings.gone),
         twice=len(twice(run)),
         changed=changed if is_finished else 0,  # the last values of an unfinished run are out of date
         reordered=len(run.kafka.output.reordered),
         check_failed=bool(run.check_failure) and not has_failed,  # a crash or a stall explains a failed check
-        has_crashed=run.fault.second_has_crashed or not all(crash.is_allowed for crash in run.crashes),
+        has_crashed=has_crashed,
     )
 
 
@@ -94,6 +98,22 @@ def has_crashed_after_early_commit(run: Run) -> bool:
         for violation in comparison.at_risk
         if violation.output  # an input that is at risk always has one
     )
+
+
+def has_recovered_early_commit(run: Run) -> bool:
+    """Return whether the program, after it was killed, wrote the output of an input that it had already committed."""
+    killed_ns = run.kafka.history.killed_ns
+    return any(
+        violation.committed_ns < killed_ns < violation.output.batch.first_sent_ns
+        for comparison in run.kafka.output.findings.comparisons
+        for violation in comparison.at_risk
+        if violation.output and violation.output.batch
+    )
+
+
+def duplicates(run: Run) -> int:
+    """Return the number of outputs that a run has repeated, whether or not it may."""
+    return sum(len(difference.twice) for difference in run.kafka.output.findings.differences)
 
 
 def may_depend_on_timing(run: Run) -> bool:

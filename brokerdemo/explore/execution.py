@@ -15,7 +15,6 @@ import trio
 
 from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.client.connection import Address
-from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_run_problems import hint_for_missed_file
@@ -39,13 +38,16 @@ from brokerdemo.harness.clients.request_log_reader import POLL_S
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, CONNECT_VARIABLES, Program, run_check
 from brokerdemo.harness.programs.program_output import PORT_IN_USE, has_error
+from brokerdemo.harness.programs.record_files import save_records
 from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables
+from brokerdemo.harness.programs.service_spec import DELIVERED, ServiceSpec
+from brokerdemo.judge.records import Convert
 from brokerdemo.judge.reference import Reference
 from brokerdemo.listeners import ALL_ADDRESSES, LOOPBACK
 from coordination.connect_string import host_and_port
 
 STOP_WITHIN_S = 5.0
-"""The time between SIGTERM and SIGKILL at the end of a run.
+"""The default time between SIGTERM and SIGKILL at the end of a run.
 
 It is short because a program that ignores SIGTERM makes every run this much longer.
 """
@@ -60,13 +62,16 @@ class SetupError(ClusterError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subject:
-    """The program under test, with its topics, input and check. The first topic gets `plan.inputs`, from `feed`."""
+    """The program under test, with its topics, input and check. `cli/explore_options.py` derives it."""
 
     command: str
     plan: Plan
-    topics: tuple[TopicSpec, ...] = ()
-    feed: Feed = field(default_factory=Feed)
-    key_delimiter: str = ""
+    service: ServiceSpec = field(default_factory=ServiceSpec)
+    feeds: Mapping[str, Feed] = field(default_factory=dict)
+    """What our producer writes to each input topic."""
+    comparable: Convert | None = field(default=None, compare=False)
+    """Converts a stored record to the form that `plan.inputs` have."""
+    stop_within_s: float = STOP_WITHIN_S
     check: str = ""
     setup: str = ""
     feed_command: str = ""
@@ -101,7 +106,7 @@ class Subject:
         return RunFiles(self.origin, directory / "work", directory / "files", helpers=helpers, programs=programs)
 
     def stdin_of(self, index: int) -> bytes:
-        return self.feed.line(index, self.key_delimiter)
+        return self.service.feed.line(index, self.service.key_delimiter)
 
 
 class Execution:
@@ -281,10 +286,12 @@ class Execution:
         work = directory / "work"
         return Program(line, bootstrap, directory / output, directory=work, environment=environment, rewrite=rewrite)
 
-    async def _run_to_end(self, command: str, name: str) -> str:
+    async def _run_to_end(self, command: str, name: str, files: Mapping[str, str] | None = None) -> str:
         """Run the setup or the check in the program's working directory. Return its output if it fails, else ""."""
         within_s = max(CHECK_WITHIN_S, self._run.plan.within_ns / NS_PER_S)
-        failure = await run_check(self._helper(command, name, self._kafka.access()), within_s, f"the {name}")
+        bootstrap, environment = self._kafka.access()
+        helper = self._helper(command, name, (bootstrap, {**environment, **(files or {})}))
+        failure = await run_check(helper, within_s, f"the {name}")
         await self._instances.close_sessions(name)
         return failure
 
@@ -537,7 +544,7 @@ class Execution:
             # If nothing that the program does at SIGTERM can change the verdict, there is no need to wait for it.
             may_shutdown_matter = run.plan.once or run.plan.has_check or not is_right
             # That is also so if one instance has crashed for good: the run has failed, whatever the others do.
-            await self._stop(STOP_WITHIN_S if may_shutdown_matter and not run.gave_up else 0)
+            await self._stop(self._subject.stop_within_s if may_shutdown_matter and not run.gave_up else 0)
             self._kafka.read_requests()
             if not is_right:
                 await self._compare()
@@ -555,7 +562,7 @@ class Execution:
         while run.may_have_stalled and self._first.runs() and time.monotonic_ns() < deadline_ns:
             await trio.sleep(QUIET_NS / NS_PER_S)
             await self._compare()
-        await self._instances.stop(STOP_WITHIN_S)
+        await self._instances.stop(self._subject.stop_within_s)
         await self._compare()
         run.needed_restart = not run.may_have_stalled
 
@@ -580,4 +587,25 @@ class Execution:
     async def _check(self) -> str:
         """Run `--check`, if there is one. Return its output if it fails, and otherwise an empty string."""
         check = self._copies.for_program(self._subject.check)
-        return await self._run_to_end(check, "check") if check else ""
+        if not check:
+            return ""
+        files = await trio.to_thread.run_sync(self._save_records)
+        return await self._run_to_end(check, "check", files)
+
+    def _save_records(self) -> dict[str, str]:
+        """Write the files that the check of `certify` gets too, and return the variables that name them."""
+        kafka, directory = self._run.kafka, self._run.directory.absolute()
+        fed = kafka.input.records_fed
+        service = self._subject.service
+        lines = (service.feed.line(index, service.key_delimiter, end=b"") for index in range(fed))
+        (directory / "fed.txt").write_bytes(b"".join(line + b"\n" for line in lines))
+        inputs = [record for records in (kafka.input.records, *kafka.plan.other_inputs) for record in records[:fed]]
+        inputs = [record._replace(topic=DELIVERED) if record.partition < 0 else record for record in inputs]
+        written = kafka.output.findings.outputs
+        topics = sorted(kafka.plan.expected_outputs if kafka.plan.writes else written)
+        outputs = [record for topic in topics for record in written.get(topic, ())]
+        return {
+            "BROKERDEMO_FED": str(directory / "fed.txt"),
+            "BROKERDEMO_INPUTS": str(save_records(inputs, directory / "inputs.ndjson")),
+            "BROKERDEMO_OUTPUTS": str(save_records(outputs, directory / "outputs.ndjson")),
+        }

@@ -23,8 +23,10 @@ from brokerdemo.explore.controls import ISOLATION_RUNNERS, Controls
 from brokerdemo.explore.description import Description, described
 from brokerdemo.explore.evidence import (
     doubts,
+    duplicates,
     evidence_of,
     has_crashed_after_early_commit,
+    has_recovered_early_commit,
     is_void,
     refusals_in_outage,
     rests_on_timeout,
@@ -89,6 +91,10 @@ class Exploration(Results[Description]):
     seconds: float = 0
     head_start_s: float = 0
     """How long the first points had been running when progress was first reported."""
+
+    @property
+    def doubt_before_points(self) -> str:
+        return self.clean.doubt if self.clean.runs else ""
 
 
 Notify = Callable[[Outcome[Description] | None], None]
@@ -161,6 +167,7 @@ class _Explorer:
         pool.uses_kafka = self._clean.uses_kafka
         pool.uses_zookeeper = self._clean.zookeeper.tree is not None
         exploration.derived = self._points(clean_run)
+        exploration.early_commits = self._clean.early_commits()
         if exploration.only_lists:
             if not exploration.points:
                 exploration.points = [point for point in exploration.derived if await self._applies(point)]
@@ -376,9 +383,20 @@ class _Explorer:
         if result.needs_control and self._clean.grace_period != grace_at_start:
             return await self._try_point(runner, point)  # from the beginning, with the longer wait
         if was_oversubscribed and result.status is Status.NOT_REPEATED:
+            if self._is_due_to_load(first) and all(again.status is Status.SURVIVED for again in outcomes[1:]):
+                return replace(outcomes[-1], point=point, runs=len(outcomes))
             hint = f"more than {self._usual_jobs} runs were active; --jobs helps if a server limits its connections"
             return replace(result, cause=result.cause or hint)
         return result
+
+    def _is_due_to_load(self, failure: Outcome[Run]) -> bool:
+        """Return whether an oversubscribed run may only have found no free connection at the user's own server.
+
+        Without a check or a destination, the sign of such a server is that the program's restart has failed too.
+        """
+        uses_server = self._clean.plan.has_check or self._clean.plan.has_destination or failure.run.gave_up
+        is_only_unavailable = failure.evidence.symptoms in (["crashed"], ["stuck"])
+        return uses_server and is_only_unavailable and not failure.point.outage_ms
 
     async def _repeat_point(self, runner: Runner, first: Outcome[Run], grace: GracePeriod) -> list[Outcome[Run]]:
         """Repeat a point until its result is established, and return all of its outcomes, beginning with `first`.
@@ -473,12 +491,12 @@ class _Explorer:
         if clean.methods != self._methods and not self._exploration.only_lists:
             self._methods = clean.methods
             self._notify(None)
-        evidence = evidence_of(run, is_compared=not clean.doubt)
+        evidence = replace(evidence_of(run, is_compared=not clean.doubt), accepted=self._exploration.accepted)
         is_invalid = await self._is_void(runner, point, run, evidence)
         # The directory is kept only if the user may need it: for a failure, or for a loss that could go unnoticed.
         if not evidence.failures and not doubts(run):
             shutil.rmtree(run.directory, ignore_errors=True)
-        bug = known_bug(run.kafka.history, evidence.failures, run.last_output)
+        bug = known_bug(run.kafka.history, evidence.symptoms, run.last_output) if evidence.symptoms else ""
         outcome = self._exploration.outcome(point, evidence, run, bug)
         outcome = replace(
             outcome,
@@ -486,6 +504,9 @@ class _Explorer:
             is_void=is_invalid,
             was_alone=run.was_alone,
             was_late=run.kafka.grace.was_late,
+            early_commits=len(run.kafka.output.findings.at_risk),
+            has_recovered_early_commit=has_recovered_early_commit(run),
+            duplicates=duplicates(run) if clean.shows_duplicates else None,
         )
         if outcome.status is Status.SURVIVED and refusals_in_outage(run):
             return replace(outcome, status=Status.WARNING)
@@ -510,7 +531,7 @@ class _Explorer:
         # The other early-commit points are at the destination, whose writes we cannot match with their input. A point
         # of `--at` only names a request, and does not have to hit the gap.
         is_aimed_at_write = point in self._early_commits and point.request == "Produce"
-        if not is_aimed_at_write or self._exploration.are_chosen or evidence.failures:
+        if not is_aimed_at_write or self._exploration.are_chosen or evidence.symptoms:
             return False
         # If the records came in another order than in the clean run, the crash has hit another write.
         return not has_crashed_after_early_commit(run)

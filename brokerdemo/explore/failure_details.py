@@ -1,6 +1,7 @@
 """Describes one failed run: its symptoms, the evidence for each, and how to reproduce it."""
 
 import shlex
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from os.path import commonprefix
 
@@ -14,8 +15,8 @@ from brokerdemo.explore.timed_commit import is_aimed_at_commit, records_fetched_
 from brokerdemo.judge.advice import advise_on_symptoms
 from brokerdemo.judge.content import FieldChange, changed_fields
 from brokerdemo.judge.findings import records_were
-from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, advise_on_outage
+from brokerdemo.judge.matching import TopicRecord, parts_of
+from brokerdemo.judge.outages import ProgramInOutage, advise_on_outage
 from brokerdemo.judge.reference import Difference
 from brokerdemo.judge.suggestion import Advice
 from brokerdemo.judge.unsent_records import Downtime
@@ -35,9 +36,8 @@ Lines = Iterator[tuple[str, str]]
 def symptoms(outcome: Outcome[Run]) -> str:
     """Return what went wrong in a few words, such as `6 records lost, the check failed`."""
     evidence = outcome.evidence
-    if warning := outage_warning(outcome):
-        # A run that has not finished does not show whether its missing records would still have come.
-        return f"it {warning.reaction}, and loses nothing" if evidence.is_finished else f"it {warning.reaction}"
+    if outcome.status is Status.WARNING:
+        return "it rejects input, and loses nothing"
     texts = {
         "lost": f"{plural(evidence.lost, 'record')} lost",
         "twice": f"{plural(evidence.twice, 'record')} twice",
@@ -48,7 +48,7 @@ def symptoms(outcome: Outcome[Run]) -> str:
     # `evidence.changed` counts these znodes too, so it is not a number of records.
     if outcome.run.wrong_znodes:
         texts["changed"] = "the tree differs"
-    return ", ".join(texts.get(name, name) for name in evidence.failures)
+    return ", ".join(texts.get(name, name) for name in evidence.symptoms)
 
 
 def details(outcome: Outcome[Run]) -> list[str]:
@@ -57,11 +57,12 @@ def details(outcome: Outcome[Run]) -> list[str]:
     # The user has named this failure with `--accept`, and so knows it already.
     if outcome.status is Status.ACCEPTED:
         return []
-    # The only warning without a failure is for a service that has refused input during an outage.
-    if outcome.status is Status.WARNING and not outcome.evidence.failures:
+    if outcome.status is Status.WARNING:
         lines = [*_on_rejected_input(run)]
     elif not outcome.evidence.failures:  # for example, the point was not reached or could not be judged
         lines = [("because", reason) for reason in (run.fault.skipped, *doubts(run))]
+        if outcome.evidence.accepted_findings:
+            lines.append(("because", "what is accepted has ended the run before its results could be compared"))
     elif outcome.repeats:
         lines = [("cause", f"the same as at {outcome.repeats}")]
     else:
@@ -104,11 +105,23 @@ def _on_wrong_content(difference: Difference) -> Lines:
     is_json = any((record.value or b"").startswith(b"{") for record in (first.written, first.in_clean_runs))
     # `--id-field` names a JSON field, and has an effect only if outputs are matched to inputs.
     if difference.matches and is_json:
-        do = "compare only an identifier with --id-field NAME"
+        do = f"compare only an identifier with --id-field {_id_field(difference)}"
     else:
         do = "give it a fixed value while you explore"
     agreed = some(dict.fromkeys(field_names), RECORDS_NAMED) or "this content"
     yield "note", f"the clean runs agree on {agreed}; if a fault may change it, as it does a lag, {do}"
+
+
+def _id_field(difference: Difference) -> str:
+    """Return a JSON field that tells the outputs apart and repeats a word of their inputs, or else `NAME`."""
+    contents: defaultdict[str, set[str]] = defaultdict(set)
+    answered = [match for match in difference.matches if match.outputs]
+    for inputs, outputs in answered:
+        words = {word for _, _, text in parts_of(inputs[0]) for word in (text, *text.split())}
+        for part, name, text in parts_of(outputs[0]):
+            if part == "field" and text in words:
+                contents[name].add(text)
+    return next((name for name, texts in contents.items() if len(texts) == len(answered)), "NAME")
 
 
 def _contrasts(record: TopicRecord, clean: TopicRecord, changes: Sequence[FieldChange]) -> list[str]:
@@ -171,21 +184,6 @@ def _on_rejected_input(run: Run) -> Lines:
     for line in refusals[0].output.splitlines():
         yield "feed", line
     yield "advice", "if callers must not get errors during a failover, wait longer for a write, as in flush(30)"
-
-
-def outage_warning(outcome: Outcome[Run]) -> OutageWarning | None:
-    """Return what the verdict's line says about a point, or None unless the point is only a warning about an outage."""
-    if outcome.status is not Status.WARNING:
-        return None
-    if outcome.evidence.has_crashed:
-        reaction = Reaction.EXITS
-    elif outcome.evidence.failures:
-        reaction = Reaction.STALLS
-    else:
-        reaction = Reaction.REJECTS_INPUT
-    # As in `_on_cause`, a known client bug takes the place of any advice on a setting.
-    setting = "" if outcome.known_bug else next((suggestion.setting for suggestion in advice(outcome)), "")
-    return OutageWarning(reaction, outcome.point.outage_ms, setting)
 
 
 def _on_destination(run: Run) -> Lines:
@@ -254,9 +252,10 @@ def _crash(run: Run) -> str:
 def _hang(run: Run) -> str:
     """Describe how a run that counts as stuck has ended."""
     if run.timeout:
-        is_cut_short = run.timeout.waited_ns < run.plan.within_ns  # a known hang of the client library
-        hint = "--strict waits longer" if is_cut_short else "--within allows more time"
-        return f"{run.timeout.reason} after {run.timeout.waited_ns / NS_PER_S:.0f} s; {hint}"
+        waited = f"after {run.timeout.waited_ns / NS_PER_S:.0f} s"
+        if not run.kafka.activity.has_sent_request and not run.zookeeper.is_used:
+            return f"it was still starting {waited}, and had sent no request; --within allows more time"
+        return f"{run.timeout.reason} {waited}; --within allows more time"
     if run.needed_restart:
         return "it fell idle, and wrote the missing records only after another start"
     if run.state is RunState.EXITED:
@@ -281,18 +280,17 @@ def _on_cause(outcome: Outcome[Run]) -> Lines:
 
 
 def _on_reproduction(outcome: Outcome[Run]) -> Lines:
-    """Yield how to run a point again, and a warning if its failure is in doubt."""
+    """Yield how to run a point again, and a note if its failure is in doubt."""
     if outcome.status is Status.NOT_REPEATED:
-        yield "warning", f"it could not be reproduced; the run that failed is in {outcome.run.directory}"
+        yield "note", f"it could not be reproduced; the run that failed is in {outcome.run.directory}"
         yield "again", f"--at {shlex.quote(str(outcome.point))}"
-    # With `--like-kafka`, a known client bug would still be only a warning, so it does not get this hint.
-    elif outcome.status is Status.WARNING and not outcome.known_bug:
-        yield "again", f"--at {shlex.quote(str(outcome.point))}; with --like-kafka this is a failure"
     elif outcome.status is Status.TREE_DIFFERS:
-        yield "warning", f"this may be harmless; decide with --check and --at {shlex.quote(str(outcome.point))}"
+        yield "note", f"this may be harmless; decide with --check and --at {shlex.quote(str(outcome.point))}"
     else:
         yield "again", f"--at {shlex.quote(str(outcome.smallest))}"
         yield "in a test", outcome.smallest.as_python()
+        if outcome.known_bug:
+            yield "tolerate", f"--accept {shlex.quote(str(outcome.point))}"
 
 
 def advice(outcome: Outcome[Run]) -> list[Advice]:

@@ -9,7 +9,6 @@ from brokerdemo.explore.feeding import commit_wait_ns, reaction_wait_ns
 from brokerdemo.explore.kafka_observations import KafkaObservations
 from brokerdemo.explore.plan import Kind, with_margin
 from brokerdemo.explore.time_limits import COMMIT_NS, FLUSH_NS, QUIET_NS, STARTUP_NS
-from brokerdemo.judge.known_bugs import HANG_NS, known_bug
 from brokerdemo.judge.records import RETRY_NS
 from brokerdemo.kafka.request_faults import Action
 
@@ -45,19 +44,7 @@ def is_overdue(kafka: KafkaObservations, now_ns: int) -> bool:
     # A clean run has yet to show the program's usual pauses, and a process without a request may still be starting.
     if kafka.point is None or not kafka.activity.has_sent_request:
         return idle_ns > max(kafka.pause_ns_max, STARTUP_NS)
-    return _is_in_known_hang(kafka, idle_ns) or idle_ns > kafka.pause_ns_max
-
-
-def _is_in_known_hang(kafka: KafkaObservations, idle_ns: int) -> bool:
-    """Return whether the program hangs in a known bug of its client library, which is not worth the full wait.
-
-    Example: librdkafka 2.16 can hang after NOT_COORDINATOR at OffsetFetch. With `--strict` that is a failure, so the
-    program gets all of its time.
-    """
-    assert kafka.point is not None
-    if kafka.plan.strict or kafka.point.request != "OffsetFetch" or idle_ns <= HANG_NS:
-        return False
-    return bool(known_bug(kafka.history, ["stuck"], ""))
+    return idle_ns > kafka.pause_ns_max
 
 
 def _has_late_request(kafka: KafkaObservations, now_ns: int) -> bool:

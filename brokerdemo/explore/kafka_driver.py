@@ -1,7 +1,7 @@
 """Carries out the steps of a run that concern its Kafka cluster: the input, the request fault, and the evictions."""
 
 import time
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -26,6 +26,7 @@ from brokerdemo.harness.observation.waiting import NotRecovered
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import client_access
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.records import Convert
 from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
 from brokerdemo.kafka.request_faults import INPUT, Action, Rule
 
@@ -78,10 +79,12 @@ async def reset_cluster(cluster: Cluster, previous: Run | None, topics: Sequence
 
 
 @asynccontextmanager
-async def kafka_driver(cluster: Cluster, run: Run, feed: Feed) -> AsyncIterator["KafkaDriver"]:
+async def kafka_driver(
+    cluster: Cluster, run: Run, feeds: Mapping[str, Feed], comparable: Convert | None
+) -> AsyncIterator["KafkaDriver"]:
     """Connect to the cluster, and make its request logs from now on the Kafka history of `run`."""
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
-        yield KafkaDriver(run, feed, cluster, admin)
+        yield KafkaDriver(run, feeds, comparable, cluster, admin)
 
 
 @dataclass(slots=True)
@@ -89,7 +92,8 @@ class KafkaDriver:
     """Acts on the cluster for one run, and keeps the run's history and logs up to date."""
 
     _run: Run
-    _feed: Feed
+    _feeds: Mapping[str, Feed]
+    _comparable: Convert | None
     _cluster: Cluster
     _admin: AdminClient
     _logs: RequestLogs = field(init=False)
@@ -102,7 +106,7 @@ class KafkaDriver:
     def begin_history(self) -> None:
         """Start recording the Kafka requests of the run, and discard earlier ones, such as those of the setup."""
         copy = self._run.directory / "requests.ndjson"
-        self._logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=copy)
+        self._logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=copy, convert=self._comparable)
         self._run.kafka.history = self._logs.history
 
     def access(self, *, is_under_test: bool = False) -> tuple[str, dict[str, str]]:
@@ -129,14 +133,18 @@ class KafkaDriver:
     async def feed(self, indexes: range) -> None:
         """Write these records of the input, and the odd record of an `Input` point among the first ones."""
         plan, point, first = self._run.plan, self._run.point, indexes.start
-        write = partial(self._feed.write, parse_bootstrap(self._cluster.bootstrap), plan.inputs[0].topic)
+        bootstrap = parse_bootstrap(self._cluster.bootstrap)
+        (topic, feed), *others = self._feeds.items()
+        write = partial(feed.write, bootstrap, topic)
         if point and point.request == INPUT and indexes.start == 0:
             first = plan.half // 2  # the odd record comes before this one; see `Plan.with_odd_input`
             await write(records=first)
             # An aborted record gets a value that no input has, so that it is not mistaken for one in the output.
-            _, unused_value = self._feed.record(len(plan.inputs))
+            _, unused_value = feed.record(len(plan.inputs))
             await write_odd_input(self._admin, point.action, plan.inputs[first], unused_value)
         async with self._feeding:  # the input batch of an outage may still be waiting for its leader
+            for other_topic, other_feed in others:
+                await other_feed.write(bootstrap, other_topic, records=len(indexes), first=indexes.start)
             await write(records=indexes.stop - first, first=first)
 
     @asynccontextmanager

@@ -10,8 +10,10 @@ from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.outcomes import Status
 from brokerdemo.explore.plan import Kind
-from brokerdemo.explore.points import OUTAGE_MS
+from brokerdemo.explore.points import OUTAGE_MS, left_out_hang
+from brokerdemo.judge.reference import BY_COUNTING
 from brokerdemo.kafka.request_faults import EXPIRED_ID, INPUT
+from brokerdemo.plurals import plural
 
 
 def not_tried(exploration: Exploration) -> list[str]:
@@ -28,6 +30,25 @@ def not_tried(exploration: Exploration) -> list[str]:
         *_faults_without_points(exploration),
         "pairs of faults",
     ]
+
+
+def not_covered(exploration: Exploration) -> list[str]:
+    """Return what limits a pass so much that the verdict's line states it: what the runs could not see."""
+    clean = exploration.clean
+    items = [f"the contents of {output.topic}" for output in clean.outputs if output.method == BY_COUNTING]
+    if clean.outputs and clean.inputs_with_output is not None:
+        unanswered = len(clean.plan.inputs) - clean.inputs_with_output
+        if unanswered:
+            items.append(f"{plural(unanswered, 'input')} that got no output in the clean runs either")
+    if clean.plan.once and not clean.shows_duplicates:
+        items.append("duplicates, which the outputs do not show")
+    if clean.zookeeper.tree and not clean.plan.has_check:
+        items.append("effects outside ZooKeeper and Kafka")
+    if exploration.are_chosen:
+        items.append("the points that --at does not name")
+    elif clean.runs and (hang := left_out_hang(clean.runs[0].kafka.history)):
+        items.append(hang)
+    return items
 
 
 def _points_and_topics(exploration: Exploration) -> Iterator[str]:

@@ -4,7 +4,7 @@ The command and the pytest marker share this module. They differ only in how the
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from fnmatch import fnmatchcase
@@ -19,7 +19,7 @@ from brokerdemo.explore.confirmation import (
     runs_allowed,
 )
 from brokerdemo.explore.destination import DESTINATION
-from brokerdemo.judge.verdict import Evidence, Verdict
+from brokerdemo.judge.verdict import RULES, Evidence, Verdict, parse_accepted
 from brokerdemo.kafka.request_faults import Action, Point
 from brokerdemo.plurals import plural
 
@@ -32,20 +32,19 @@ A = TypeVar("A")
 class Status(StrEnum):
     SURVIVED = "survived"
     FAILED = "failed"
-    KNOWN_BUG = "known client bug"
     ACCEPTED = "accepted"
     NOT_REPEATED = "not repeated"
-    """The point failed once, and the failure could not be reproduced."""
+    """The point failed once, and the failure could not be reproduced. That is neither a failure nor a pass."""
     TREE_DIFFERS = "tree differs"
-    """A crash or an expiry left surplus znodes or other values, which is harmless in many programs."""
+    """A crash or an expiry left surplus znodes or other values, and only a check could say if that is harmless."""
     WARNING = "warning"
-    """The program exited, stalled or rejected input in an outage such as `kill_broker=10s`, and lost nothing."""
+    """The program has survived an outage such as `kill_broker=10s`, but rejected input meanwhile."""
     NOT_REACHED = "not reached"
     NOT_JUDGED = "not judged"
 
 
-WARNINGS = (Status.KNOWN_BUG, Status.NOT_REPEATED, Status.TREE_DIFFERS)
-"""The warnings that `--strict` turns into failures. For `Status.WARNING`, only `--like-kafka` does that."""
+UNDECIDED = (Status.NOT_REPEATED, Status.TREE_DIFFERS)
+"""The statuses that leave an exploration not judged, and that `--strict` turns into failures."""
 NTH_SLACK = 3
 """How much higher the request number of a named point may be than that of a derived point that it stands for.
 
@@ -63,6 +62,7 @@ class Outcome(Generic[R]):
     evidence: Evidence
     run: R
     known_bug: str = ""
+    """The bug of a client library that explains a failure, if any. It does not excuse the failure."""
     cause: str = ""
     """The classic cause of a failure, if the requests show it."""
     repeats: Point | None = None
@@ -80,6 +80,12 @@ class Outcome(Generic[R]):
     """True if records arrived after an ordinary run would have ended."""
     runs: int = 1
     """How many runs the point has had."""
+    early_commits: int = 0
+    """The number of inputs that the run committed before their output was safe."""
+    has_recovered_early_commit: bool = False
+    """True if the program was killed after such a commit, and wrote the output after its restart all the same."""
+    duplicates: int | None = None
+    """The number of outputs that the run repeated, or None if its outputs do not show that."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -102,33 +108,30 @@ class Results(Generic[R]):
     """True if the exploration passes only if a fault of the destination was injected."""
     accept: Sequence[str] = ()
     """The glob patterns of `--accept`: the points at which the user knows and tolerates a failure."""
+    accepted: frozenset[str] = frozenset()
+    """The findings that `--accept` names, which are tolerated at every point."""
     strict: bool = False
-    """True if known client bugs, failures that cannot be reproduced and differing trees fail the exploration."""
-    like_kafka: bool = False
-    """True if an exit or a stall in an outage fails the exploration, as at any other death of a broker."""
+    """True if failures that cannot be reproduced and differing trees fail the exploration."""
+    early_commits: int | None = None
+    """The most inputs that a clean run committed before their output was safe, or None if the outputs do not tell."""
     spare_s: float = 0
     """How much time a named point that survives may take for further runs."""
 
     def outcome(self, point: Point, evidence: Evidence, run: A, known_bug: str) -> Outcome[A]:
         """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
-        status = self._status(point, evidence, known_bug)
-        # A failure in an outage gets `WARNING` even if a client bug explains it, and that bug is still named.
-        is_excused = status in (Status.KNOWN_BUG, Status.WARNING)
-        return Outcome(point, point, status, evidence, run, known_bug if is_excused else "")
+        evidence = replace(evidence, accepted=self.accepted)
+        return Outcome(point, point, self._status(point, evidence), evidence, run, known_bug)
 
-    def _status(self, point: Point, evidence: Evidence, known_bug: str) -> Status:
-        """Return the status of a single run. A failure has three possible excuses, which are tried in order."""
+    def _status(self, point: Point, evidence: Evidence) -> Status:
+        """Return the status of a single run. Only the user can excuse a failure, by its name or by its point."""
         if evidence.verdict is Verdict.PASSED:
-            return Status.SURVIVED
-        if not evidence.failures:
-            # Neither passed nor failed: a loss could have gone unnoticed, or the fault was never triggered.
-            return Status.NOT_JUDGED if evidence.is_triggered else Status.NOT_REACHED
+            return Status.ACCEPTED if evidence.accepted_findings else Status.SURVIVED
+        if evidence.verdict is Verdict.NOT_JUDGED:
+            # A loss could have gone unnoticed, or the fault was never triggered.
+            is_unreached = not evidence.is_triggered and not evidence.symptoms
+            return Status.NOT_REACHED if is_unreached else Status.NOT_JUDGED
         if any(_is_accepted(point, pattern) for pattern in self.accept):
             return Status.ACCEPTED
-        if point.outage_ms and evidence.is_only_unavailable and not self.like_kafka:
-            return Status.WARNING
-        if known_bug:
-            return Status.KNOWN_BUG
         return Status.FAILED
 
     def next_point(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
@@ -177,7 +180,9 @@ class Results(Generic[R]):
     def to_repeat(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
         """Return the point to run next in order to reproduce the failure of the first of `outcomes`, or None."""
         first, *repeats = outcomes
-        if self.confirmed(outcomes).status is not Status.NOT_REPEATED:
+        # A certain loss has failed its point, but one more run may find an earlier request that reproduces it.
+        may_find_reproducer = first.status is Status.FAILED and not repeats and not self._same_cause(first)
+        if self.confirmed(outcomes).status is not Status.NOT_REPEATED and not may_find_reproducer:
             return None
         if _alternates(first):
             if not is_control_due(outcomes):
@@ -190,26 +195,31 @@ class Results(Generic[R]):
         """Return the outcome of a point, given its first run and the runs that tried to reproduce its failure.
 
         The failure is confirmed if a second run shows it, or if another point has already failed with the same cause.
-        Otherwise the status is `NOT_REPEATED`.
+        A record that is certainly lost needs no confirmation. Otherwise the status is `NOT_REPEATED`.
         """
         first, last = outcomes[0], outcomes[-1]
         # Nothing needs confirming if the run has not failed, or if its failure is excused, as by `--accept`.
         if first.status is not Status.FAILED:
             return first
-        with_same_cause = [failure for failure in self.failures if failure.cause == first.cause]
-        if first.cause and with_same_cause:
-            return replace(first, repeats=with_same_cause[0].point)
+        if earlier_point := self._same_cause(first):
+            return replace(first, repeats=earlier_point)
         failed = [outcome for outcome in outcomes if outcome.status is Status.FAILED]
         if last.status is Status.FAILED and any(_confirms(last, earlier) for earlier in failed[:-1]):
             # `last` may have been made at an earlier request, which it keeps in `smallest`.
             return replace(last, point=first.point)
-        # If any run has lost records, report that one, because an unconfirmed loss keeps the exploration from passing.
+        if certain := next((outcome for outcome in failed if _is_certain_loss(outcome)), None):
+            return replace(certain, point=first.point)
         worst = next((outcome for outcome in failed if outcome.evidence.shows_loss), first)
         return replace(worst, point=first.point, status=Status.NOT_REPEATED)
 
+    def _same_cause(self, outcome: Outcome[A]) -> Point | None:
+        """Return the first point that has failed with the classic cause of an outcome, if any."""
+        same = (failure.point for failure in self.failures if outcome.cause and failure.cause == outcome.cause)
+        return next(same, None)
+
     def is_failure(self, outcome: Outcome[R]) -> bool:
         """Return whether an outcome fails the exploration."""
-        return outcome.status is Status.FAILED or (self.strict and outcome.status in WARNINGS)
+        return outcome.status is Status.FAILED or (self.strict and outcome.status in UNDECIDED)
 
     @property
     def failures(self) -> list[Outcome[R]]:
@@ -225,19 +235,27 @@ class Results(Generic[R]):
         return [outcome.point for outcome in self.outcomes if outcome.status is status]
 
     @property
+    def doubt_before_points(self) -> str:
+        """Why no point can show that the program passes, or an empty string."""
+        return ""
+
+    @property
     def doubt(self) -> str:
         """Why the exploration cannot pass even without a failure, or an empty string."""
+        if self.doubt_before_points:
+            return self.doubt_before_points
         if len(self.outcomes) < len(self.points):
             return "not all points were tried"
         if not self._reached or self._has_missed_named_point:
             return "the program never sent a request to which the fault applies"
         if unjudged := self.with_status(Status.NOT_JUDGED):
             return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
-        for outcome in self.outcomes:
-            if self._is_unconfirmed_loss(outcome):
-                # Without lost records, the check has failed, or output was missing at a point of `--at`.
-                symptom = "records were lost" if outcome.evidence.lost else "a run failed"
-                return f"{symptom} at {outcome.point}, but not reproducibly"
+        if once := self.with_status(Status.NOT_REPEATED):
+            return f"a run failed at {once[0]}, but not reproducibly"
+        if differing := self.with_status(Status.TREE_DIFFERS):
+            return (
+                f"the tree differs at {plural(len(differing), 'point')}, and only --check can say if that is harmless"
+            )
         if self.needs_destination and not any(point.request == DESTINATION for point in self._reached):
             return "no fault of the destination was injected"
         if self.needs_crash and not any(point.action is Action.KILL_CLIENT for point in self._reached):
@@ -261,16 +279,6 @@ class Results(Generic[R]):
         reached = self._reached
         return any(point not in reached and not self._is_derived(point) for point in self.points)
 
-    def _is_unconfirmed_loss(self, outcome: Outcome[R]) -> bool:
-        """Return whether a point has failed once in a way that further runs cannot refute.
-
-        Example: one run loses a record, and the next six do not. The record was lost all the same, while a single run
-        that was stuck may have been starved of CPU time. At a point of `--at`, any missing output counts as a loss.
-        """
-        if outcome.status is not Status.NOT_REPEATED:
-            return False
-        return outcome.evidence.shows_loss or (self.are_chosen and outcome.needs_control)
-
     def _is_derived(self, point: Point) -> bool:
         """Return whether `--list` could have printed a point. Its numbers vary a little with the clean runs' timing."""
         fault = _without_numbers(str(point))
@@ -279,10 +287,45 @@ class Results(Generic[R]):
         return any(point.nth <= listed.nth + NTH_SLACK for listed in same_faults)
 
     @property
+    def at_risk(self) -> int | None:
+        """The most inputs that one run committed before their output was safe, or None if the outputs do not tell.
+
+        A program may keep such an input elsewhere, as in an outbox table. No input is at risk if a crash after an early
+        commit has shown that.
+        """
+        if self.early_commits is None:
+            return None
+        is_refuted = any(outcome.has_recovered_early_commit for outcome in self.outcomes)
+        if is_refuted and not any(outcome.evidence.lost for outcome in self.outcomes):
+            return 0
+        return max([self.early_commits, *(outcome.early_commits for outcome in self.outcomes)])
+
+    @property
+    def overall(self) -> Evidence:
+        """The evidence that belongs to no single point. Who accepts a point that loses records accepts the risk too."""
+        accepts_loss = any(
+            outcome.status is Status.ACCEPTED and "lost" in outcome.evidence.failures for outcome in self.outcomes
+        )
+        return Evidence(
+            is_triggered=True,
+            is_finished=True,
+            is_compared=not self.doubt,
+            at_risk=self.at_risk or 0,
+            accepted=self.accepted | {"at-risk"} if accepts_loss else self.accepted,
+        )
+
+    @property
+    def accepted_findings(self) -> tuple[str, ...]:
+        """The symptoms that have occurred, and that the user has accepted by their name or by their point."""
+        occurred = set(self.overall.accepted_findings)
+        for outcome in self.outcomes:
+            evidence = outcome.evidence
+            occurred.update(evidence.symptoms if outcome.status is Status.ACCEPTED else evidence.accepted_findings)
+        return tuple(rule.symptom for rule in RULES if rule.symptom in occurred)
+
+    @property
     def verdict(self) -> Verdict:
-        if self.failures:
-            return Verdict.FAILED
-        return Verdict.NOT_JUDGED if self.doubt else Verdict.PASSED
+        return Verdict.FAILED if self.failures else self.overall.verdict
 
     def row(self, outcome: Outcome[R]) -> tuple[str, str]:
         """Return the point, padded to the width of its column, and the label of its outcome."""
@@ -320,6 +363,11 @@ def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
     return failures >= SHORT_FAILURES and passes >= SHORT_FAILURES
 
 
+def _is_certain_loss(outcome: Outcome[R]) -> bool:
+    """Return whether a run has lost records that no longer wait could have brought."""
+    return "lost" in outcome.evidence.failures and not outcome.needs_control and not outcome.rests_on_timeout
+
+
 def _confirms(later: Outcome[R], earlier: Outcome[R]) -> bool:
     """Return whether a later failed run confirms an earlier one.
 
@@ -344,6 +392,13 @@ def _since_failure(outcomes: Sequence[Outcome[R]]) -> list[Outcome[R]]:
     repeated = [index for index, outcome in enumerate(outcomes) if outcome.is_void][: VOID_RUNS_MAX - 1]
     valid = [outcome for index, outcome in enumerate(outcomes) if index not in repeated]
     return list(dropwhile(lambda outcome: not outcome.evidence.failures, valid))
+
+
+def split_accepted(texts: Iterable[str]) -> tuple[frozenset[str], list[str]]:
+    """Split the values of `--accept` into findings and patterns of points. Raises ClusterError for a wrong name."""
+    listed = list(texts)
+    patterns = [text for text in listed if ":" in text or "*" in text]
+    return parse_accepted(text for text in listed if text not in patterns), patterns
 
 
 def _is_accepted(point: Point, pattern: str) -> bool:

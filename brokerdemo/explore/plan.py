@@ -52,6 +52,14 @@ class Plan:
     """The number of partitions of the input topic."""
     topics: Sequence[str] = ()
     """The topics that the user has declared, other than the input."""
+    other_inputs: Sequence[Sequence[TopicRecord]] = ()
+    """The records of each further input topic, which gets one whenever the first input topic does."""
+    writes: Sequence[str] = ()
+    """The topics of `--writes`, each of which must get records. An item such as `invoices,rejected` accepts either."""
+    group: str = ""
+    """The consumer group of `--group`."""
+    has_ids: bool = False
+    """True if the user has defined the ids of the records with `--id`."""
     within_ns: int
     """`--within`: how long the program may make no progress, beyond its usual pauses."""
     once: bool = False
@@ -65,7 +73,6 @@ class Plan:
     has_destination: bool = False
     has_slow_failovers: bool = False
     """True if a dead broker is replaced only when its session has expired, as with `--like-kafka`."""
-    strict: bool = False
     instances: int = 1
 
     @property
@@ -78,8 +85,10 @@ class Plan:
         """The declared topics of which a clean run must write to at least one.
 
         A topic such as `orders-dlq` may rightly stay empty, while an empty `invoices` means that the program has not
-        done its work. No request tells these two apart, so the name decides.
+        done its work. No request tells these two apart, so the name decides, unless the user has named the outputs.
         """
+        if self.writes:
+            return {topic for choice in self.writes for topic in choice.split(",")}
         return {topic for topic in self.topics if not _MAY_STAY_EMPTY.search(topic)}
 
     @property

@@ -11,6 +11,7 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.destination import DESTINATION, REFUSED, DestinationObservations, DestinationPoint, Request
 from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.known_bugs import always_hangs_at
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.request_faults import (
     IMPLICIT_ADDS,
@@ -131,6 +132,14 @@ def points_of(
     return [point for point in dict.fromkeys(points.all()) if points.is_possible(point)]
 
 
+def left_out_hang(history: ProgramHistory) -> str:
+    """Describe the point that `points_of` leaves out because of the program's library, or return an empty string."""
+    point = Point("OffsetFetch", Action.ERROR, error="NOT_COORDINATOR")
+    if not always_hangs_at(point, history):
+        return ""
+    return f"{point}, at which every consumer of this librdkafka hangs (--at tries it)"
+
+
 def early_commit_points(history: ProgramHistory, comparisons: Sequence[Comparison]) -> list[Point]:
     """Return points that kill the program at the writes whose input a clean run had already committed.
 
@@ -209,7 +218,7 @@ class _Points:
 
     def is_possible(self, point: Point) -> bool:
         """Return whether a fault suits this program, and Kafka could produce it at one of the program's requests."""
-        if not self._suits_program(point):
+        if not self._suits_program(point) or always_hangs_at(point, self._history):
             return False
         # A short clean run may have no Heartbeat, but every member that has joined a group will send one.
         requests = self._sent("JoinGroup" if point.request == "Heartbeat" else point.request)

@@ -8,15 +8,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL
+from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.explore.description import Description
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.failure_details import RECORDS_NAMED
-from brokerdemo.explore.not_tried import not_tried
-from brokerdemo.explore.outcomes import WARNINGS, Outcome, Status
-from brokerdemo.judge.outages import headline
+from brokerdemo.explore.not_tried import not_covered, not_tried
+from brokerdemo.explore.outcomes import Outcome, Status
+from brokerdemo.judge.findings import records_were
+from brokerdemo.judge.result import Result, opening_line, qualifications
 from brokerdemo.judge.verdict import Verdict
+from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.junit import Case, junit_xml
 from brokerdemo.observe.sequence_diagram import Paint, Section
@@ -30,6 +31,7 @@ OUTPUT_BYTES_IN_PAGE = 16_000
 """How much of the end of each output file the page shows: about 200 lines."""
 _SYMPTOMS = {
     "lost": "records lost",
+    "at-risk": "records at risk",
     "twice": "records written twice",
     "changed": "unexpected results",
     "reordered": "records out of order",
@@ -43,6 +45,43 @@ _ROLES = {"survived": "good", "passed": "good", "FAILED": "bad"}
 
 def _plain(text: str, role: str) -> str:
     return text
+
+
+def opening(exploration: Exploration) -> str:
+    """Return the first line of an exploration, which is printed before its clean runs."""
+    plan = exploration.subject.plan
+    faults = "one in each run, at each type of request"
+    if exploration.are_chosen:
+        faults = some(map(str, exploration.points), RECORDS_NAMED)
+    timing = exploration.cluster.timing
+    if not exploration.cluster.fails_over_slowly and not exploration.are_chosen:
+        timing += f", and outages of {format_ms(KAFKA_OUTAGE_MS)}"
+    promises = {"--once": plan.once, "--ordered": plan.ordered, "--check": plan.has_check}
+    judged_by = ["a comparison with runs without a fault", *(option for option in promises if promises[option])]
+    return opening_line(faults=faults, timing=timing, judged_by=judged_by, accepted=exploration.accepted)
+
+
+def result(exploration: Exploration) -> Result:
+    """Return the result. All runs get the same input, so each count is that of the run in which it is highest."""
+    outcomes = exploration.outcomes
+    lost = max((outcome.evidence.lost for outcome in outcomes), default=0)
+    # A check does not say how many records are missing, and a run that was not compared may have lost some.
+    is_counted = bool(exploration.clean.outputs) and not exploration.clean.relies_on_check
+    is_zero_known = is_counted and bool(outcomes) and not _has_uncounted_run(exploration)
+    repeated = [outcome.duplicates for outcome in outcomes if outcome.duplicates is not None]
+    return Result(
+        verdict=exploration.verdict,
+        lost=lost if lost or is_zero_known else None,
+        at_risk=exploration.at_risk,
+        duplicates=max(repeated, default=None),
+        accepted=exploration.accepted_findings,
+        not_covered=tuple(not_covered(exploration)),
+    )
+
+
+def _has_uncounted_run(exploration: Exploration) -> bool:
+    runs = (outcome.evidence for outcome in exploration.outcomes)
+    return any(run.check_failed or (run.is_triggered and not run.is_compared) for run in runs)
 
 
 def introduction(exploration: Exploration) -> list[str]:
@@ -103,6 +142,7 @@ def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
     """Return the report's closing lines: the comparison that was used, what was not tried, and the verdict."""
     return [
         *_on_causes(exploration),
+        *(f"at risk    {text}" for text in _on_early_commits(exploration)),
         *_on_comparison(exploration),
         f"not tried  {', '.join(not_tried(exploration))}",
         _verdict_line(exploration, paint),
@@ -115,6 +155,18 @@ def _on_causes(exploration: Exploration) -> list[str]:
     if causes.total() <= 1:
         return []
     return [f"cause      {plural(count, 'point')}: {visible_line(cause)}" for cause, count in causes.items()]
+
+
+def _on_early_commits(exploration: Exploration) -> list[str]:
+    """Explain the records at risk, if they fail the exploration although no crash has lost one."""
+    if not exploration.overall.failures or any(outcome.evidence.lost for outcome in exploration.failures):
+        return []
+    early = (f"at {outcome.point}" for outcome in exploration.outcomes if outcome.early_commits)
+    where = "without any fault" if exploration.early_commits else next(early)
+    return [
+        f"{records_were(exploration.overall.at_risk)} committed before the output was acknowledged, {where}",
+        "commit only after the delivery; if the program keeps them elsewhere meanwhile, pass --accept at-risk",
+    ]
 
 
 def _on_comparison(exploration: Exploration) -> list[str]:
@@ -132,47 +184,39 @@ def _on_comparison(exploration: Exploration) -> list[str]:
         lines.append(f"waited     up to {grace.for_output_ns / NS_PER_S:.0f} s for missing records, as some came late")
     if grace.always_ns:
         lines.append(f"waited     {grace.always_ns / NS_PER_S:.0f} s before the check, as it failed after less")
-    if not exploration.clean.baseline.can_check_fail:
-        lines.append(f"warning    {CHECK_CANNOT_FAIL}")
     return lines
 
 
 def _verdict_line(exploration: Exploration, paint: Paint) -> str:
-    """Return the verdict, with the symptoms of a failure, the reason for a doubt, or the warnings of a pass."""
-    label = "FAILED" if exploration.failures else exploration.verdict.value
+    """Return the verdict, with the symptoms of a failure, the reason for a doubt, or the limits of a pass."""
+    label = "FAILED" if exploration.verdict is Verdict.FAILED else exploration.verdict.value
     verdict = f"verdict    {paint(label, _ROLES.get(label, 'warn'))}"
-    warnings = sum(outcome.status in (*WARNINGS, Status.WARNING) for outcome in exploration.outcomes)
-    if not exploration.clean.baseline.can_check_fail:
-        warnings += 1  # the warning that `_on_comparison` prints
-    if exploration.failures:
-        verdict += f": {_on_symptoms(exploration)}"
-    elif doubt := _doubt(exploration):
-        verdict += f": {doubt}"
-    elif warnings:
-        verdict += f", with {plural(warnings, 'warning')}"
-        if on_outages := _on_outages(exploration):
-            verdict += f": {on_outages}"
-    return verdict
+    if reason := _on_symptoms(exploration) or _doubt(exploration) or _on_outages(exploration):
+        verdict += f": {reason}"
+    return verdict + qualifications(result(exploration))
 
 
 def _on_symptoms(exploration: Exploration) -> str:
     """Return at how many failed points each symptom has shown, such as `records lost at 6 points, stuck at 1 point`."""
     points = Counter(symptom for outcome in exploration.failures for symptom in outcome.evidence.failures)
     assert points.keys() <= _SYMPTOMS.keys()
-    return ", ".join(f"{text} at {plural(points[name], 'point')}" for name, text in _SYMPTOMS.items() if points[name])
+    texts = [f"{text} at {plural(points[name], 'point')}" for name, text in _SYMPTOMS.items() if points[name]]
+    if _on_early_commits(exploration):
+        texts.append(_SYMPTOMS["at-risk"])
+    return ", ".join(texts)
 
 
 def _on_outages(exploration: Exploration) -> str:
-    """Return one sentence on how the program reacts to outages, or an empty string if it survives them."""
-    warnings = [outcome.run.warning for outcome in exploration.outcomes if outcome.run.warning]
-    return headline(warnings) if warnings else ""
+    """Return one sentence if the program rejects input in an outage, and otherwise an empty string."""
+    outages_ms = [point.outage_ms for point in exploration.with_status(Status.WARNING)]
+    return f"it rejects input if a failover takes {format_ms(min(outages_ms))}" if outages_ms else ""
 
 
 def _doubt(exploration: Exploration) -> str:
     """Return why there is no verdict, or an empty string if there is one."""
     if exploration.verdict is not Verdict.NOT_JUDGED:
         return ""
-    return exploration.clean.doubt or exploration.doubt
+    return exploration.doubt
 
 
 def as_json(exploration: Exploration) -> dict[str, Any]:
@@ -181,6 +225,7 @@ def as_json(exploration: Exploration) -> dict[str, Any]:
         "command": shown_command(exploration.subject.command),
         "survived": exploration.verdict is Verdict.PASSED,
         "verdict": exploration.verdict.value,
+        "result": result(exploration).as_json(),
         "not_judged": _doubt(exploration) or None,
         "outage_warning": _on_outages(exploration) or None,
         "not_tried": not_tried(exploration),
@@ -195,7 +240,7 @@ def as_json(exploration: Exploration) -> dict[str, Any]:
 
 
 def junit(exploration: Exploration, error: str = "") -> str:
-    """Return JUnit XML with a test case for each point. A warning or a point that was not reached is skipped.
+    """Return JUnit XML with a test case for each point. A point that neither fails nor survives is skipped.
 
     An exploration that ended with `error`, or without a verdict, gets one more test case with an error.
     """
@@ -206,9 +251,10 @@ def junit(exploration: Exploration, error: str = "") -> str:
             text = "\n".join([*outcome.run.details, "", *sequence_diagram.render(outcome.run.diagram)])
             case = case._replace(result="failure", message=outcome.run.symptoms, text=text)
         elif outcome.status is not Status.SURVIVED:
-            reason = headline([outcome.run.warning]) if outcome.run.warning else outcome.status.value
-            case = case._replace(result="skipped", message=outcome.known_bug or reason)
+            case = case._replace(result="skipped", message=outcome.status.value)
         cases.append(case)
+    if lines := _on_early_commits(exploration):
+        cases.append(Case("at-risk", "failure", lines[0], "\n".join(lines)))
     return junit_xml("brokerdemo.explore", cases, exploration.seconds, error or _doubt(exploration))
 
 
@@ -221,7 +267,9 @@ def page(exploration: Exploration) -> str:
     sections = []
     commands = f"{exploration.subject.command}; {exploration.subject.check}"
     passwords = [user.partition(":")[2] for user in exploration.cluster.options.sasl.split(",")]
-    for outcome in sorted(failed, key=lambda outcome: not exploration.is_failure(outcome)):  # warnings come last
+    for outcome in sorted(
+        failed, key=lambda outcome: not exploration.is_failure(outcome)
+    ):  # undecided points come last
         heading = f"{outcome.smallest}: {outcome.run.symptoms}"
         sections.append(Section(heading, "\n".join(outcome.run.details), outcome.run.diagram))
         sections += _output_sections(exploration.directory / outcome.run.folder, commands, passwords)

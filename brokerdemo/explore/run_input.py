@@ -101,7 +101,8 @@ class RunInput:
         if plan.has_feed_command:
             topics = self.topics
             return {partition: end for partition, end in history.fed.ends.items() if partition.topic in topics}
-        return {record.topic_partition: record.offset + 1 for record in plan.inputs[: self.records_fed]}
+        fed = (record for records in (plan.inputs, *plan.other_inputs) for record in records[: self.records_fed])
+        return {record.topic_partition: record.offset + 1 for record in fed}
 
     @property
     def positions(self) -> list[int]:

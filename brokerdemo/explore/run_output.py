@@ -40,7 +40,8 @@ class RunOutput:
         """Compare `logs`, which were read after `now_ns`, with the clean runs."""
         point = self._context.point
         self.compared_ns = now_ns
-        self.findings = Judge(self._context.history, references=references).findings(self.logs, now_ns)
+        judge = Judge(self._context.history, references=references, group=self._context.plan.group)
+        self.findings = judge.findings(self.logs, now_ns)
         differences = self.findings.differences
         if point and point.request == INPUT:
             _allow_for_odd_input(point, differences)

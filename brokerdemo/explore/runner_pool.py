@@ -217,8 +217,11 @@ class RunnerPool:
             began_s = trio.current_time()
             await runner.server.empty()
             if self.uses_kafka:
-                await reset_cluster(runner.cluster, runner.previous, self.subject.topics)
-        async with kafka_driver(runner.cluster, run, self.subject.feed) as kafka, trio.open_nursery() as nursery:
+                await reset_cluster(runner.cluster, runner.previous, self.subject.service.topics)
+        async with (
+            kafka_driver(runner.cluster, run, self.subject.feeds, self.subject.comparable) as kafka,
+            trio.open_nursery() as nursery,
+        ):
             runner.previous = run
             execution = Execution(run, references, self.subject, kafka, runner.server, cores, nursery)
             try:

@@ -10,7 +10,6 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.description import Description
 from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.outcomes import Outcome, Status
-from brokerdemo.judge.outages import OutageWarning, Reaction
 from brokerdemo.judge.verdict import Evidence, parse_accepted
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.observe.sequence_diagram import Kind, Message
@@ -52,11 +51,11 @@ def load(directory: Path) -> SavedProgress:
         if content["schema"] != SCHEMA:
             raise ValueError(f"its schema is not {SCHEMA}")
         return SavedProgress(
-            options=dict(content["options"]),
+            options=_options(dict(content["options"])),
             origin=Path(content["origin"]),
             input_digest=content["input_digest"],
             points=[parse_point(text) for text in content["points"]],
-            outcomes=[_outcome(fields) for fields in content["outcomes"]],
+            outcomes=[_outcome(fields) for fields in content["outcomes"] if not _was_excused(fields)],
         )
     except OSError as error:
         what = f"--resume: {directory} is not the folder of an exploration"
@@ -64,6 +63,13 @@ def load(directory: Path) -> SavedProgress:
     except (ValueError, LookupError, TypeError, AttributeError) as error:
         what = f"--resume: {path} is damaged, or was written by another version"
         raise ClusterError(Code.USAGE, what, f"{type(error).__name__}: {error}", "explore without --resume") from None
+
+
+def _options(saved: dict[str, Any]) -> dict[str, Any]:
+    """Return the saved options. Earlier releases saved a single path as `feed_from`."""
+    if isinstance(path := saved.get("feed_from"), str):
+        return saved | {"feed_from": [path] if path else []}
+    return saved
 
 
 def _outcome_json(outcome: Outcome[Description]) -> dict[str, Any]:
@@ -80,13 +86,18 @@ def _outcome_json(outcome: Outcome[Description]) -> dict[str, Any]:
     return fields
 
 
+def _was_excused(fields: dict[str, Any]) -> bool:
+    """Return whether an earlier release has saved a failure as a warning. Its point is then tried again."""
+    evidence = fields["evidence"]
+    was_unavailable = fields["status"] == "warning" and (evidence["has_crashed"] or not evidence["is_finished"])
+    return bool(was_unavailable or fields["status"] == "known client bug")
+
+
 def _outcome(fields: dict[str, Any]) -> Outcome[Description]:
-    """Return the outcome that `_outcome_json` has saved. Earlier releases saved no `warning`."""
+    """Return the outcome that `_outcome_json` has saved."""
     run = fields["run"]
     run["diagram"] = [Message(**message | {"kind": Kind[message["kind"]]}) for message in run["diagram"]]
-    if warning := run.get("warning"):
-        # JSON has turned the named tuple into a list.
-        run["warning"] = OutageWarning(Reaction(warning[0]), *warning[1:])
+    run.pop("warning", None)  # earlier releases saved it
     fields |= {"point": parse_point(fields["point"]), "smallest": parse_point(fields["smallest"])}
     fields["repeats"] = parse_point(fields["repeats"]) if fields["repeats"] else None
     accepted = parse_accepted(fields["evidence"].pop("accepted", ()))

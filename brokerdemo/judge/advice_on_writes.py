@@ -32,8 +32,14 @@ A batch's age is measured at its last failure. Clients vary each retry backoff b
 
 def on_lost_batches(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
     """Yield advice on batches that the producer took for delivered, and that the log lacks."""
+    # No setting of a producer protects a record from the deletion of its topic.
+    lost = [batch for batch in lost if batch.first_sent_ns > history.deleted_ns.get(batch.partition.topic, -1)]
+    # Nor does `acks=all` help in a partition that has lost a later write with `acks=all` too.
+    strong = [batch for batch in lost if batch.acks == ACKS_ALL and not history.writes.reuses_sequence(batch)]
+    strong_ns = {batch.partition: batch.first_sent_ns for batch in strong}
+    curable = [batch for batch in lost if batch.first_sent_ns > strong_ns.get(batch.partition, -1)]
     # Example: a leader acknowledges a batch with acks=1, and dies before a follower has fetched it.
-    if weak := [batch for batch in lost if batch.acks != ACKS_ALL]:
+    if weak := [batch for batch in curable if batch.acks != ACKS_ALL]:
         awaited = "replication" if weak[0].acks else "an acknowledgement"
         yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, which does not wait for {awaited}")
     # Example: librdkafka aborts a transaction, and gives its next batch the sequence number of an aborted one.

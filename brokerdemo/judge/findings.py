@@ -174,7 +174,8 @@ def finding(records: Sequence[TopicRecord], description: str) -> Iterator[str]:
 class Judge:
     """Checks the requests of clients against the partition logs, and remembers which losses it has reported.
 
-    With `references`, the outputs are collected and compared with those of the clean runs.
+    With `references`, the outputs are collected and compared with those of the clean runs. `group` is then the
+    consumer group of the service, if the user has named it.
     """
 
     def __init__(
@@ -182,10 +183,12 @@ class Judge:
         history: ProgramHistory,
         expectations: Sequence[Expectation] = (),
         references: Sequence[Reference] | None = None,
+        group: str = "",
     ) -> None:
         self.history = history
         self.expectations = expectations
         self.references = references
+        self._group = group
         self._matchers: dict[Expectation, dict[str, Matcher]] = {}
         """The matcher of each output topic. It is kept between verdicts, because finding an identifier is slow."""
         self._reported: set[object] = set()
@@ -342,7 +345,10 @@ class Judge:
             input_topic = matches[0].inputs[0].topic
             # There are no commits to check if the program commits nothing, or gets its input from outside Kafka.
             if input_topic in history.reads.committed_topics:
-                expectation, matching = Expectation(reference.topic, input_topic), Matching(reference.method, matches)
+                group = history.reads.groups.get(self._group)
+                has_read = group is not None and group.has_started_in(input_topic)
+                expectation = Expectation(reference.topic, input_topic, group=self._group if has_read else None)
+                matching = Matching(reference.method, matches)
                 written = outputs.get(reference.topic, {})  # this run may have written nothing to the topic
                 findings.comparisons.append(compare_commits(expectation, matching, written, history, until_ns))
 

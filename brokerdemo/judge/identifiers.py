@@ -10,7 +10,17 @@ from typing import NamedTuple
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.judge.findings import RECORDS_SHOWN
-from brokerdemo.judge.matching import KEY_CHARACTERS_SHOWN, Match, Matcher, Matching, TopicRecord, parts_of
+from brokerdemo.judge.matching import (
+    ID_TAG,
+    KEY_CHARACTERS_SHOWN,
+    Match,
+    Matcher,
+    Matching,
+    TopicRecord,
+    framed_json,
+    parts_of,
+    unframed,
+)
 
 _CONTROL_CHARACTER = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f]")
 _DIGITS_TO_LETTERS = str.maketrans("0123456789", "ghijklmnop")
@@ -115,7 +125,8 @@ class Identifiers:
         self._id_field = id_field
         self._id_of = id_of
         self._decode = decode
-        self._decoded: dict[TopicRecord, TopicRecord] = {}
+        self._decoded: dict[TopicRecord, bytes] = {}
+        """The decoded value of each content. The records are without their positions."""
         self._readable: dict[TopicRecord, TopicRecord] = {}
         self._ids: dict[TopicRecord, list[str]] = {}
         self._contexts = Counter[Hashable]()
@@ -135,11 +146,27 @@ class Identifiers:
         """Return the record with the value that the user's decoder gives, if there is one."""
         if self._decode is None or record.value is None:
             return record
-        if record not in self._decoded:
+        content = record._replace(partition=-1, offset=-1)
+        if content not in self._decoded:
             value = _call("the decoder", self._decode, record)
             text = value if isinstance(value, str | bytes) else json.dumps(value, default=str)
-            self._decoded[record] = record._replace(value=text.encode() if isinstance(text, str) else text)
-        return self._decoded[record]
+            self._decoded[content] = text.encode() if isinstance(text, str) else text
+        return record._replace(value=self._decoded[content])
+
+    def tagged(self, record: TopicRecord, *, is_input: bool) -> TopicRecord:
+        """Return the record decoded, with a header `ID_TAG` for each of its ids that a `Matcher` could not infer.
+
+        These are the user's ids, or else the fed numbers in an input and in the binary parts of an output.
+        """
+        decoded = self.decoded(record)
+        ids = self.ids(record) if self._id_of else self._fed_numbers_in(decoded, reads_text=is_input)
+        return decoded._replace(headers=(*decoded.headers, *((ID_TAG, text.encode()) for text in ids)))
+
+    def _fed_numbers_in(self, record: TopicRecord, *, reads_text: bool) -> list[str]:
+        parts = filter(None, (record.key, record.value, *(data for _, data in record.headers)))
+        searched = [data for data in parts if reads_text or is_binary(framed_json(data) or data)]
+        numbers = {number for data in searched for number, _, _ in self._occurrences(unframed(data))}
+        return list(map(str, sorted(numbers)))
 
     def ids(self, record: TopicRecord) -> list[str]:
         """Return the ids that the user gives a record. An output has several if it covers several inputs."""
@@ -168,8 +195,11 @@ class Identifiers:
     def _as_text(self, data: bytes | None, column: Hashable) -> bytes | None:
         if data is None or not is_binary(data):
             return data
-        numbers = (b"%d" % number for number in self._numbers_in(data, column))
-        return b" ".join([*numbers, *self._fed_ids_in(data), _as_one_word(data).encode()])
+        if text := framed_json(data):
+            return text
+        payload = unframed(data)  # the id of a schema may equal a fed number
+        numbers = (b"%d" % number for number in self._numbers_in(payload, column))
+        return b" ".join([*numbers, *self._fed_ids_in(payload), _as_one_word(data).encode()])
 
     def _fed_ids_in(self, data: bytes) -> Iterator[bytes]:
         """Yield the ids of the samples that stand in binary data, between separators or after their length."""
@@ -214,6 +244,7 @@ class Identifiers:
     def content(self, record: TopicRecord) -> str:
         """Return the start of a record's value, in quotes."""
         value = self.decoded(record).value or b""
+        value = framed_json(value) or value
         if is_binary(value) and (word := _as_one_word(value)).isdigit():
             return word
         return _start_of(record._replace(value=value))

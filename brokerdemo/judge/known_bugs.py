@@ -1,4 +1,4 @@
-"""Known bugs of client libraries that make a correct program fail.
+"""Known bugs of client libraries that make a correct program fail. They explain a failure, and do not excuse it.
 
 A failure is attributed to a bug only if the library, its version, the symptom and the pattern of requests all match.
 """
@@ -181,6 +181,13 @@ def hangs_by_chance(history: ProgramHistory) -> bool:
     return not history.sent("OffsetFetch", previous.arrived_ns) and not history.sent("Heartbeat", previous.arrived_ns)
 
 
+def always_hangs_at(point: Point, history: ProgramHistory) -> bool:
+    """Return whether a point makes every consumer of the program's library hang, whatever the program does."""
+    if (point.request, point.error) != ("OffsetFetch", "NOT_COORDINATOR"):
+        return False
+    return any(_is_affected(_OFFSET_FETCH_HANG, entry.client_id, history) for entry in history.sent("OffsetFetch"))
+
+
 def stalled_transaction(history: ProgramHistory) -> str:
     """Return a note if a program that has not resumed after a fault of `certify` shows librdkafka's stall, or ""."""
     client_id = _client_with_unsent_offsets(history, history.routine.fault_ns)
@@ -191,12 +198,15 @@ def stalled_transaction(history: ProgramHistory) -> str:
 
 _STALL = "librdkafka stalls after AddOffsetsToTxn if the group's coordinator has been down, as it does on Apache Kafka"
 _TRANSACTION_REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
+_OFFSET_FETCH_HANG: Final = KnownBug(
+    library="librdkafka",
+    versions=((2, 0), (2, 16)),
+    symptom="stuck",
+    text="librdkafka reads nothing more after NOT_COORDINATOR at OffsetFetch, as its issue 5586 reports",
+    shown_by=_offsets_are_never_fetched_again,
+)
 KNOWN_BUGS: Final = (
-    KnownBug(
-        "librdkafka", ((2, 0), (2, 16)), "stuck",
-        "librdkafka reads nothing more after NOT_COORDINATOR at OffsetFetch, as its issue 5586 reports",
-        _offsets_are_never_fetched_again,
-    ),
+    _OFFSET_FETCH_HANG,
     KnownBug(
         "librdkafka", ((2, 16), (2, 16)), "lost",
         "librdkafka reuses a sequence number after it aborts a transaction whose stored batch awaits a retry, so the "

@@ -26,6 +26,10 @@ FAN_OUT_MAX = 20
 KEY_CHARACTERS_SHOWN = 40
 SETTLED_OUTPUTS = 200
 """Once a `Matcher` has seen this many outputs, it keeps its choice of identifier instead of choosing again."""
+ID_TAG = "--id"
+"""The name of a header that we add to our copy of a record, with an id that is known. It replaces the inference."""
+FRAME_BYTES = 5
+"""The length of a schema registry's frame: a zero byte, and the id of the schema."""
 _SAMPLE = 200
 """About how many outputs are used to rank the candidates, so that ranking stays fast for a large topic."""
 _SHORT_VALUE_CHARACTERS = 5
@@ -200,6 +204,8 @@ class _Place(NamedTuple):
 
     def __str__(self) -> str:
         """Return the place in words, such as `the key` or `word 2 in the value`."""
+        if self == _TAG:
+            return "the id"
         whole = {"field": f"the JSON field {self.name!r}", "header": f"the header {self.name!r}"}
         text = whole.get(self.part, f"the {self.part}")
         if self.position == ANYWHERE:
@@ -207,6 +213,7 @@ class _Place(NamedTuple):
         return f"{self.token} {self.position + 1} in {text}" if self.token else text
 
 
+_TAG = _Place("header", ID_TAG)
 _Contents: TypeAlias = Mapping[TopicRecord, Mapping[_Place, Sequence[str]]]
 _Columns: TypeAlias = Mapping[_Place, Counter[str]]
 _Values: TypeAlias = Callable[[TopicRecord, _Place], Sequence[str]]
@@ -264,13 +271,34 @@ def parts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
         if value:
             yield "header", name, _text(value)
     if record.value:
-        text = _text(record.value)
+        text = _text(framed_json(record.value) or record.value)
         try:
             fields = list(_fields(json.loads(text), "")) if text.lstrip().startswith(("{", "[")) else []
         except (ValueError, RecursionError):
             fields = []  # it only began like JSON
         # Plain text, a bare JSON number or string, and JSON without a leaf, such as `{}`, count as one whole value.
         yield from fields or [("value", "", text)]
+
+
+def unframed(data: bytes) -> bytes:
+    """Return data without the frame that the serializer of a schema registry puts before it.
+
+    Schema ids begin at 1 and stay far below 2 ** 24. That tells a frame from a leading integer of 4 or 8 bytes.
+    """
+    has_frame = len(data) > FRAME_BYTES and 0 < int.from_bytes(data[:FRAME_BYTES]) < 1 << 24
+    return data[FRAME_BYTES:] if has_frame else data
+
+
+def framed_json(data: bytes) -> bytes | None:
+    """Return the JSON object or array behind a registry's frame, or None if the data is anything else."""
+    payload = unframed(data)
+    if payload is data or not payload.lstrip().startswith((b"{", b"[")):
+        return None
+    try:
+        json.loads(payload)
+    except (ValueError, RecursionError):
+        return None
+    return payload
 
 
 def _fields(value: object, path: str) -> Iterator[tuple[str, str, str]]:
@@ -398,8 +426,11 @@ def _singular(topic: str) -> str:
 def _choose(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None) -> _Candidate | None:
     """Return the input and output locations that most likely hold the identifier, or None if none agree."""
     contents = {record: _contents(record) for record in (*inputs, *outputs)}
+    if not id_field and (tagged := _by_tags(inputs, outputs, contents)):
+        return tagged
     # An input has one identifier, so it must be at a fixed place. An output may mention it anywhere.
-    sources = {place: values for place, values in _columns(inputs, contents).items() if place.position != ANYWHERE}
+    columns = _columns(inputs, contents).items()
+    sources = {place: values for place, values in columns if place.position != ANYWHERE and place.name != ID_TAG}
     targets = _columns(outputs, contents)
     if id_field:
         candidates = _candidates_in_field(id_field, sources, targets, inputs, outputs)
@@ -414,6 +445,15 @@ def _choose(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_fi
     most = max((len(candidate.shared) for candidate in candidates), default=0)
     plausible = (candidate for candidate in candidates if 2 * len(candidate.shared) >= most)
     return max(plausible, key=lambda candidate: candidate.rank(inputs, outputs, contents), default=None)
+
+
+def _by_tags(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents) -> _Candidate | None:
+    """Return the candidate that pairs the records by `ID_TAG`, or None if they share no tag."""
+
+    def tags(records: Sequence[TopicRecord]) -> _Columns:
+        return {_TAG: Counter(tag for record in records for tag in contents[record].get(_TAG, ()))}
+
+    return next(_candidates(tags(inputs), tags(outputs), inputs, outputs), None)
 
 
 def _candidates(

@@ -32,6 +32,10 @@ _COMMIT_MARKER = b"\0\1"
 """The type of a control record that commits a transaction. It follows the two bytes of the version in the key."""
 
 
+Convert = Callable[[TopicRecord], TopicRecord]
+"""Returns the form in which a stored record is compared, such as with its value decoded."""
+
+
 class Signature(NamedTuple):
     """The header fields of a batch that a broker never rewrites."""
 
@@ -73,6 +77,8 @@ class SentBatch:
     """The base offset in the most recent acknowledgement, or -1."""
     committed_ns: int = 0
     """When the batch's transaction was committed, or 0 if it was not."""
+    repeats: int = 0
+    """How many of its records retry those of other batches, whose acknowledgements came too late for the client."""
     restamped: list["SentBatch"] = field(default_factory=list)
     """Retries of this batch that carry new timestamps. The log may contain any one of them."""
 
@@ -139,10 +145,12 @@ class StoredBatch:
     partition: TopicPartition
     header: BatchHeader
     data: bytes
+    convert: Convert | None = None
 
     @cached_property
     def records(self) -> list[TopicRecord]:
-        return [TopicRecord.of(*self.partition, record) for record in record_batch.records(self.data)]
+        records = [TopicRecord.of(*self.partition, record) for record in record_batch.records(self.data)]
+        return list(map(self.convert, records)) if self.convert and not self.header.is_control else records
 
 
 class Log:
@@ -162,6 +170,7 @@ class Log:
         previous: "Log | None" = None,
         *,
         active_start: int = 0,
+        convert: Convert | None = None,
     ) -> None:
         self.start = start
         self._segments: list[tuple[bytes, list[StoredBatch]]] = []
@@ -172,7 +181,7 @@ class Log:
             if not segment.startswith(prefix):  # the segment was truncated, compacted or deleted
                 prefix, batches = b"", []
             new = [
-                StoredBatch(partition, header, bytes(data))
+                StoredBatch(partition, header, bytes(data), convert)
                 for header, data in record_batch.batches(segment[len(prefix) :])
             ]
             self._segments.append((prefix + b"".join(batch.data for batch in new), batches + new))
@@ -187,9 +196,24 @@ class Log:
         return header if header is not None and offset <= header.last_offset else None
 
     def has_lost(self, batch: SentBatch) -> bool:
-        """Return whether an acknowledged batch is missing. Gaps left by retention or compaction are not losses."""
+        """Return whether an acknowledged batch is missing. Gaps left by retention or compaction are not losses.
+
+        A batch is missing too if its producer has committed it, and the log has aborted it. That happens if the
+        coordinator has lost the transaction, or the partition has lost its marker.
+        """
         header = self.header_at(batch.offset)
-        return batch.offset >= self.end if header is None else not batch.is_stored_as(header)
+        if header is None:
+            return batch.offset >= self.end
+        is_aborted = bool(batch.committed_ns) and header.base_offset not in self._is_open_by_offset
+        return is_aborted or not batch.is_stored_as(header)
+
+    def awaits_marker(self, batch: SentBatch) -> bool:
+        """Return whether a batch's producer has committed it, and the log has yet to commit or to abort it."""
+        return bool(batch.committed_ns) and self._is_open_by_offset.get(batch.offset, False)
+
+    @cached_property
+    def _is_open_by_offset(self) -> Mapping[int, bool]:
+        return {batch.header.base_offset: is_open for batch, is_open in self.data_batches}
 
     def has(self, batch: SentBatch) -> bool:
         """Return whether the log has a batch at any offset. Without an acknowledgement, its offset is not known."""
@@ -324,9 +348,27 @@ class Writes:
             return None
         batch.acked_ns = self.last_acked_ns[batch.partition] = entry.t_ns
         self._open.pop(batch, None)
+        batch.repeats = self._acknowledged_elsewhere(batch).total()
         for record_id in batch.fields.ids:
             self._accepted_by_id[record_id].append(batch)
         return batch
+
+    def _acknowledged_elsewhere(self, batch: SentBatch) -> Counter[int]:
+        """Return the ids of a batch's records that were acknowledged to its client on another connection.
+
+        Example: a producer without idempotence times out and closes its connection, on which the broker then responds.
+        The producer sends the records again in other batches.
+        """
+        found = Counter[int]()
+        if batch.producer is not None:
+            return found
+        records = Counter(zip(batch.fields.ids, batch.fields.contents, strict=True))
+        for other in {other for record_id in batch.fields.ids for other in self._accepted_by_id.get(record_id, ())}:
+            is_same_writer = (other.partition, other.client_id) == (batch.partition, batch.client_id)
+            if other is not batch and is_same_writer and other.acked_to != batch.acked_to:
+                common = records & Counter(zip(other.fields.ids, other.fields.contents, strict=True))
+                found |= Counter(record_id for record_id, _ in common.elements())
+        return found
 
     def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
         """Record the end of a producer's transaction. `committed_ns` is the commit time, or 0 for an abort."""
@@ -453,7 +495,7 @@ class Writes:
             return
         copies = Counter[tuple[Signature, int]]()  # how often each batch has occurred in the log so far
         # The ids of the records so far whose producer does not know that they are stored.
-        unacknowledged = Counter[int]()
+        unacknowledged, stored_ids = Counter[int](), Counter[int]()
         for stored, _ in log.data_batches:
             header = stored.header
             if not (writes := self._stored_as(partition, header)):
@@ -466,10 +508,16 @@ class Writes:
                 yield batch, header.record_count
                 continue
             # A retry in another batch: `a b` and `c` are stored without a response, and then `a b c e` is stored.
-            if unacknowledged and (repeated := (batch.ids & unacknowledged).total()):
-                yield batch, repeated
+            # The first response may also have been sent, but on a connection that the client had closed.
+            ids = batch.ids
+            repeated = (ids & unacknowledged) | (self._acknowledged_elsewhere(batch) & stored_ids)
+            if batch.lacks_acknowledgement and batch.producer is None:
+                repeated |= ids & stored_ids
+            if repeated:
+                yield batch, repeated.total()
+            stored_ids.update(ids)
             if batch.lacks_acknowledgement:
-                unacknowledged |= batch.ids
+                unacknowledged |= ids
 
 
 def _indexes_of(batch: SentBatch, ids: Counter[int], except_contents: set[int]) -> list[int]:

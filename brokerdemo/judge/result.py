@@ -1,6 +1,6 @@
 """What `certify`, `explore` and `watch` report in the same form: the first line of a run, and its result."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -26,6 +26,11 @@ class Result:
     """The findings that have occurred, and that would have failed the run if they had not been accepted."""
     not_covered: tuple[str, ...] = ()
     """What the run could not see, so that a pass says nothing about it."""
+
+    @classmethod
+    def _from_json(cls, fields: Mapping[str, Any]) -> "Result":
+        names = {name: tuple(fields[name]) for name in ("accepted", "not_covered")}
+        return cls(**{**fields, **names, "verdict": Verdict(fields["verdict"])})
 
     def as_json(self) -> dict[str, Any]:
         """Convert the result for JSON output.

@@ -111,11 +111,6 @@ class Evidence:
         """True if records are lost or the check has failed, which is how a loss outside Kafka shows."""
         return bool(self.lost) or self.check_failed
 
-    @property
-    def is_only_unavailable(self) -> bool:
-        """True if the program has crashed or stalled after its fault, and nothing is wrong with its records."""
-        return self.is_triggered and self.symptoms in (["crashed"], ["stuck"])
-
 
 def accepted_findings(runs: Iterable[Evidence]) -> tuple[str, ...]:
     """Return the accepted findings that have occurred in any of the runs, most serious first."""

@@ -89,7 +89,7 @@ class Waits:
 
     def acknowledged(self, batch: SentBatch, t_ns: int) -> None:
         """Count a batch as written, and end the wait of its records."""
-        self.activity.acked += batch.records
+        self.activity.acked += batch.records - batch.repeats
         self._note(Wait("write", batch.partition, self.wanted_ns(batch), t_ns, client_id=batch.client_id))
         for record_id in batch.fields.ids:
             self._first_sent_ns.pop((batch.partition, record_id), None)  # an identical record is now a new write

@@ -14,7 +14,8 @@ import shlex
 import sys
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -29,12 +30,17 @@ from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 
 if TYPE_CHECKING:
     from brokerdemo.explore.outcomes import Outcome, Results
+    from brokerdemo.harness.clients.watch import Seen
+    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
     from brokerdemo.judge.history import ProgramHistory
+    from brokerdemo.judge.identifiers import Decode, IdOf
+    from brokerdemo.judge.result import Result
     from brokerdemo.kafka.request_faults import Point
     from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination
 
 _MARKER = (
-    "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination='', proxy_host=...): "
+    "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination='', proxy_host=..., "
+    "reads=(), writes=(), id_of=(), decode='', once=False): "
     "rerun the test once for each fault that can be injected into the Kafka requests it sends"
 )
 
@@ -53,11 +59,11 @@ class _Options:
     own timeouts must allow for 10 s. The marker cannot start a second instance.
     """
     accept: Iterable[str] | str = ()
-    """Fault points at which a failure is accepted."""
+    """The findings to tolerate, such as `"at-risk"`, and the fault points at which any failure is tolerated."""
     first: bool = False
     """Stop at the first failure."""
     strict: bool = False
-    """Also fail on known client library bugs, and count a failure without reproducing it.
+    """Count a failure without reproducing it.
 
     Otherwise a test whose assertion fails in only one run is not judged, which pytest reports as a failure too.
     """
@@ -73,6 +79,16 @@ class _Options:
     """
     proxy_host: str = "127.0.0.1"
     """The address of the destination's proxy. Whoever can reach it can reach the destination."""
+    reads: Iterable[str] | str = ()
+    """The input topic of a service. With `reads` or `writes`, the body of each run is also judged as by `watch`."""
+    writes: Iterable[str] | str = ()
+    """The topics that must each have an output for every input."""
+    id_of: "Iterable[str] | str | IdOf" = ()
+    """The id of a record, as `watch` takes it."""
+    decode: "str | Decode" = ""
+    """Turns the value of each input and output into text, or into data that is treated as JSON."""
+    once: bool = False
+    """Fail if an output is written twice."""
 
 
 @dataclass(slots=True)
@@ -84,6 +100,11 @@ class _TestRun:
     environment: ExitStack = field(default_factory=ExitStack)
     reports: list[pytest.TestReport] = field(default_factory=list)
     has_service: bool = False
+    watches: "list[Seen]" = field(default_factory=list)
+    """The results of the watches that have ended in the test."""
+    has_completed_body: bool = False
+    failed_watch: "Seen | None" = None
+    """The watch that has failed the test, if any."""
     failed_subtests: list[pytest.TestReport] = field(default_factory=list)
     is_in_body: bool = False
     """True while the test function runs. Any report made during that time belongs to a subtest."""
@@ -180,15 +201,51 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """Arm the fault of this run for the body of the test, and record the requests."""
     if (run := item.stash.get(_RUN, None)) is None:
         return (yield)
+    from brokerdemo.harness.clients.watch import NotPassed
     from brokerdemo.pytest_plugin.explored_run import explored_run
 
     brokers = (item.stash.get(IN_USE, None) or item.session.stash[IN_USE]).brokers
-    with explored_run(brokers, run.point, run.options.client, run.history, run.destination):
-        run.is_in_body = True
-        try:
-            return (yield)
-        finally:
-            run.is_in_body, run.has_service = False, bool(brokers.services)
+    try:
+        with (
+            _watched(brokers, run.options),
+            explored_run(brokers, run.point, run.options.client, run.history, run.destination),
+        ):
+            run.is_in_body = True
+            try:
+                returned = yield
+                run.has_completed_body = True
+                return returned
+            finally:
+                run.is_in_body, run.has_service = False, bool(brokers.services)
+    except NotPassed as error:
+        run.failed_watch = error.seen
+        raise
+    finally:
+        run.watches = [watch.seen for watch in brokers.aio.watches if watch.seen.is_known]
+
+
+@contextmanager
+def _watched(brokers: "Brokers", options: _Options) -> Iterator[None]:
+    """Judge the block by the watch that the arguments of the marker describe, if any. Raises ClusterError (usage)."""
+    from brokerdemo.explore.outcomes import split_accepted
+    from brokerdemo.harness.clients.watch import Watch
+
+    if not any([options.reads, options.writes, options.id_of, options.decode, options.once]):
+        yield
+        return
+    watch = Watch(
+        brokers.aio,
+        reads=options.reads,
+        writes=options.writes,
+        id_of=options.id_of,
+        decode=options.decode,
+        once=options.once,
+        accept=split_accepted(_texts(options.accept))[0],
+    )
+    brokers.aio.watches.append(watch)
+    brokers._run(watch.__aenter__)
+    yield
+    brokers._run(partial(watch.__aexit__, None))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -205,15 +262,18 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestReport]:
     """Run the test once without faults and once per fault point. Return the first run's reports with all outcomes."""
-    from brokerdemo.explore.outcomes import Results
+    from brokerdemo.errors import ClusterError
+    from brokerdemo.explore.outcomes import Results, split_accepted
+    from brokerdemo.explore.points import left_out_hang
     from brokerdemo.pytest_plugin.explored_run import default_points, why_impossible
 
     mistake, options = "", _Options()
     points: list[Point] = []
     try:
         options, points = _options(item, marker)
-    except (TypeError, ValueError) as error:
+    except (TypeError, ValueError, ClusterError) as error:
         mistake = f"@pytest.mark.explore: {error}"
+    accepted, patterns = split_accepted(_texts(options.accept))
     clean = _run(item, None, options)
     if len(clean.reports) < 3 or clean.failure or not all(report.passed for report in clean.reports):
         return clean.reports
@@ -230,28 +290,41 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
         call.outcome, call.longrepr = "failed", mistake or f"nothing to explore: {whose} sent a request in this test"
     elif points:
         results = Results[_TestRun](
-            points=points, are_chosen=is_chosen, accept=_texts(options.accept), strict=options.strict,
+            points=points, are_chosen=is_chosen, accept=patterns, accepted=accepted, strict=options.strict,
             needs_destination=bool(options.destination) and not is_chosen,
         )  # fmt: skip
+        _print_progress(item, _opening(results, options))
         try:
             _try_points(item, results, options, call)
         except KeyboardInterrupt:
             raise _Interrupted(clean.reports) from None
         finally:
-            _add_outcomes(call, results, options)
+            _add_outcomes(call, results, options, "" if is_chosen else left_out_hang(clean.history))
     return clean.reports
 
 
 def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[_Options, list["Point"]]:
-    """Return the arguments of the marker, and the points that are named. Raises TypeError or ValueError."""
+    """Return the arguments of the marker, and the points that are named. Raises an error for a wrong one."""
     from brokerdemo.explore.destination import DESTINATION, DestinationPoint, parse_destination
+    from brokerdemo.explore.outcomes import split_accepted
     from brokerdemo.kafka.request_faults import Point
 
     options = _Options(*marker.args, **marker.kwargs) if marker else _Options()
+    split_accepted(_texts(options.accept))
     if options.destination:
         parse_destination(options.destination)
     texts = item.config.getoption("--brokers-explore-at") or _texts(options.at)
     return options, [(DestinationPoint if text.startswith(DESTINATION) else Point).parse(text) for text in texts]
+
+
+def _opening(results: "Results[_TestRun]", options: _Options) -> str:
+    from brokerdemo.judge.result import opening_line
+    from brokerdemo.plurals import some
+
+    faults = some(map(str, results.points), 3) if results.are_chosen else "one in each run, at each type of request"
+    judged_by = ["the test's assertions", *(["a watch"] if options.reads or options.writes else [])]
+    timing = "that of the test's cluster"
+    return opening_line(faults=faults, timing=timing, judged_by=judged_by, accepted=results.accepted)
 
 
 def _print_progress(item: pytest.Item, text: str) -> None:
@@ -286,7 +359,7 @@ def _try_points(item: pytest.Item, results: "Results[_TestRun]", options: _Optio
             _print_progress(item, line)
 
 
-def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options: _Options) -> None:
+def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options: _Options, left_out: str) -> None:
     """Add the outcomes to the report of the clean run, and let it fail unless the exploration has passed."""
     rows = []
     for outcome in results.outcomes:
@@ -294,6 +367,7 @@ def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options
         rows.append(f"{row}: {outcome.known_bug}" if outcome.known_bug else row)
     call.sections.append(("explore", displayed(rows)))
     call.user_properties += [("explored", row) for row in rows]
+    call.user_properties.append(("explore_result", _result(results, left_out).as_json()))
     if results.failures:
         point, failure = results.failures[0].smallest, results.failures[0].run.failure
         assert failure is not None
@@ -301,12 +375,34 @@ def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options
             f"the test fails at {', '.join(str(outcome.point) for outcome in results.failures)}",
             f"    again:     pytest --brokers-explore-at {shlex.quote(str(point))}",
         ]
+        if bug := results.failures[0].known_bug:
+            lines.append(f"    cause:     {bug}")
         if python := point.as_python(client=options.client):
             lines.append(f"    in a test: {python}")
         call.outcome, call.longrepr = "failed", "\n".join([*lines, "", failure.longreprtext])
         call.sections = [section for section in failure.sections if section[0] == "brokers"] + call.sections
     elif results.doubt:
         call.outcome, call.longrepr = "failed", displayed([f"not judged: {results.doubt}", *rows])
+
+
+def _result(results: "Results[_TestRun]", left_out: str) -> "Result":
+    """Return the result of an explored test. Each count is the highest that a watch has seen in a run."""
+    from brokerdemo.judge.result import Result
+
+    watched = [seen.result for outcome in results.outcomes for seen in outcome.run.watches]
+
+    def highest(counts: Iterable[int | None]) -> int | None:
+        return max((count for count in counts if count is not None), default=None)
+
+    accepted = [*results.accepted_findings, *(name for result in watched for name in result.accepted)]
+    return Result(
+        verdict=results.verdict,
+        lost=highest(result.lost for result in watched),
+        at_risk=highest(result.at_risk for result in watched),
+        duplicates=highest(result.duplicates for result in watched),
+        accepted=tuple(dict.fromkeys(accepted)),
+        not_covered=(left_out,) if left_out else (),
+    )
 
 
 def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Results[_TestRun]") -> "Outcome[_TestRun]":
@@ -319,6 +415,9 @@ def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Res
         is_triggered=is_triggered, is_finished=True, check_failed=run.failure is not None,
         is_compared=not any(report.skipped for report in run.reports),
     )  # fmt: skip
+    if run.failed_watch and not run.failed_subtests:  # the watch knows what has gone wrong
+        seen = run.failed_watch._evidence
+        evidence = replace(seen, is_triggered=is_triggered, is_compared=seen.is_compared and run.has_completed_body)
     bug = known_bug(run.history, evidence.failures, run.failure.longreprtext) if run.failure else ""
     return results.outcome(point, evidence, run, bug)
 
@@ -370,8 +469,10 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
     for report in terminalreporter.stats.get("passed", ()):
         if rows := [str(value) for name, value in report.user_properties if name == "explored"]:
             others = [row for row in rows if not row.endswith("survived")]
-            terminalreporter.write_line(
-                f"explored {report.nodeid}: {len(rows) - len(others)} of {len(rows)} points survived"
-            )
+            from brokerdemo.judge.result import Result, qualifications
+
+            result = Result._from_json(dict(report.user_properties)["explore_result"])
+            survived = f"{len(rows) - len(others)} of {len(rows)} points survived"
+            terminalreporter.write_line(f"explored {report.nodeid}: {survived}{qualifications(result)}")
             for row in others:
                 terminalreporter.write_line(f"    {row}")

@@ -40,6 +40,8 @@ class UsualOwnership:
     """The patterns of the parents under which a session has deleted a znode of another live session."""
     peaks: Mapping[str, int] = field(default_factory=dict)
     """The most znodes that one session has owned at once under one parent, by the pattern of the parent."""
+    locks: frozenset[str] = frozenset()
+    """The patterns of the znodes that stand for a lock or a leadership, unlike those that only register an instance."""
 
     def claimants(self, path: str) -> set[str]:
         """Return the instances that try to create this ephemeral znode in the clean runs."""
@@ -67,6 +69,7 @@ class Ownership:
         """The paths whose data has been set. The program knows of such a znode, so it is no orphan."""
         self._claims: set[Claim] = set()
         self._released: set[str] = set()
+        self._sequential: set[str] = set()
         self._evictions: list[_Eviction] = []
         self._peaks = Counter[str]()
 
@@ -95,6 +98,8 @@ class Ownership:
             self._refused[path].add(call.program)
         if call.error:
             return
+        if create.sequence:
+            self._sequential.add(path)
         self._owners[path] = owner
         self._owned[owner].add(path)
         self._refused[path].clear()
@@ -119,12 +124,26 @@ class Ownership:
         if not is_own_leftover:
             self._evictions.append(_Eviction(call.program, path, owner.instance))
 
+    def _locks(self) -> set[str]:
+        """Return the patterns of the znodes that several instances claim, or that stand in a queue of contenders.
+
+        A contender deletes its sequential znode when it is done, and its successor waits for that.
+        """
+        claimants = Counter(claim.path for claim in self._claims)
+        contested = {path for path, instances in claimants.items() if instances > 1}
+        awaited = {path for path in self._sequential if self._readers[path] - {self._owners[path].instance}}
+        return set(map(pattern, contested | awaited | (self._sequential & self._released)))
+
     def learned(self, known: UsualOwnership) -> UsualOwnership:
         """Return the known use of ephemeral znodes, extended by that of this clean run."""
         evictions = {parent_pattern(eviction.path) for eviction in self._evictions}
         peaks = Counter(known.peaks) | self._peaks
         return UsualOwnership(
-            known.claims | self._claims, known.released | self._released, known.evictions | evictions, dict(peaks)
+            claims=known.claims | self._claims,
+            released=known.released | self._released,
+            evictions=known.evictions | evictions,
+            peaks=dict(peaks),
+            locks=known.locks | self._locks(),
         )
 
     def awaited(self, running: Collection[str], usual: UsualOwnership) -> list[str]:

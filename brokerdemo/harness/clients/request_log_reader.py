@@ -15,7 +15,8 @@ from brokerdemo.harness.observation.observer import ClusterObserver
 from brokerdemo.judge.expectations import Expectation, WrongExpectationError
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.records import Log, SentBatch
+from brokerdemo.judge.records import Convert, Log, SentBatch
+from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.topic_partition import TopicPartition
 
 POLL_S = 0.05
@@ -31,7 +32,8 @@ class TopicDeletion(NamedTuple):
 class RequestLogs:
     """Follows the request logs of all brokers and judges them. `positions` and `copy` go to `RequestLogTail`.
 
-    `deletions` are those since `start_ns`. An external cluster has no request logs, so its history stays empty.
+    `deletions` are those since `start_ns`. `convert` is applied to each stored record, and the entries for which
+    `is_excluded` is true are ignored. An external cluster has no request logs, so its history stays empty.
     """
 
     def __init__(
@@ -43,10 +45,14 @@ class RequestLogs:
         positions: Mapping[str, int] | None = None,
         copy: Path | None = None,
         deletions: Iterable[TopicDeletion] = (),
+        convert: Convert | None = None,
+        is_excluded: Callable[[LogEntry], bool] | None = None,
     ) -> None:
         self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
         self.judge = Judge(self.history, expectations)
         self._cluster = cluster
+        self._convert = convert
+        self._is_excluded = is_excluded
         self._deletions = sorted(deletions)
         self._logs: dict[TopicPartition, Log] = {}
         self._tail = None if cluster._lacks(REQUEST_LOGS) else RequestLogTail(cluster.place, positions, copy)
@@ -55,7 +61,8 @@ class RequestLogs:
         """Add the new request log entries to the history."""
         for entry in self._tail.read() if self._tail else ():
             self._apply_deletions(entry.t_ns)
-            self.history.add(entry)
+            if not (self._is_excluded and self._is_excluded(entry)):
+                self.history.add(entry)
         self._apply_deletions(time.monotonic_ns())
 
     def _apply_deletions(self, until_ns: int) -> None:
@@ -104,23 +111,28 @@ class RequestLogs:
         try:
             return await trio.to_thread.run_sync(self.judge.findings, logs, until_ns, pending)
         except WrongExpectationError as error:
-            do = "name the topic that the service writes, then the one that it reads: invoices=orders"
+            do = "name the topics that the service reads and writes; an expectation is OUTPUT=INPUT"
             raise ClusterError(Code.USAGE, str(error), "", do) from None
 
     def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
         """Read every partition of the given topics from its leader's data directory."""
         view = self._cluster.view
         return {
-            key: _log(key, Path(view.broker(row["leader"])["data_dir"]), self._logs.get(key))
+            key: _log(key, Path(view.broker(row["leader"])["data_dir"]), self._logs.get(key), self._convert)
             for topic in view.status["topics"]
             for row in topic["partitions"]
             if (key := TopicPartition(topic["name"], row["partition"])).topic in topics and row["leader"] >= 0
         }
 
 
-def _log(partition: TopicPartition, data_dir: Path, previous: Log | None) -> Log:
+def _log(partition: TopicPartition, data_dir: Path, previous: Log | None, convert: Convert | None) -> Log:
     while True:
         paths = sorted((data_dir / f"{partition.topic}-{partition.partition}").glob("*.log"))
         with suppress(FileNotFoundError):  # retention or compaction has just replaced a segment
             starts = [int(path.stem) for path in paths] or [0]
-            return Log(partition, [path.read_bytes() for path in paths], starts[0], previous, active_start=starts[-1])
+            segments = [path.read_bytes() for path in paths]
+            break
+    log = Log(partition, segments, starts[0], previous, active_start=starts[-1], convert=convert)
+    if convert:
+        _ = log.records  # a user's decoder blocks, so it runs in this thread, and not in the event loop
+    return log

@@ -1,15 +1,14 @@
 """Checks whether a cluster's clients lose or duplicate records during part of a test.
 
-with brokers.watch(expect={"invoices": "orders"}, drain="60s") as seen:
+with brokers.watch(reads="orders", writes="invoices", drain="60s") as seen:
     ...
 assert seen.duplicates == 0
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from dataclasses import asdict, dataclass, replace
-from functools import partial
-from typing import Any
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any, Self
 
 import trio
 
@@ -20,19 +19,23 @@ from brokerdemo.external.requirements import REQUEST_LOGS
 from brokerdemo.harness.clients.request_log_reader import RequestLogs, TopicDeletion
 from brokerdemo.harness.clients.request_log_tail import request_log_sizes
 from brokerdemo.harness.observation.observer import ClusterObserver, DefaultTimeout
+from brokerdemo.harness.programs.service_spec import ServiceSpec
 from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.advice_on_waits import Event
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.findings import Findings, finding
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.identifiers import Message
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.result import Result, opening_line, qualifications
 from brokerdemo.judge.suggestion import Advice
 from brokerdemo.judge.verdict import Evidence, Verdict
+from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural
 
 SETTLED_WITHIN_S = 15.0
-"""How long the end of a watch waits for writes that are still in flight."""
+"""How long the end of a watch waits for writes that are still in flight and, without `drain`, for outputs."""
 RECHECK_S = 0.3
 
 
@@ -60,11 +63,50 @@ class WatchStart:
         return cls(fields["t_ns"], fields["seq"], fields["request_logs"])
 
 
+@dataclass(frozen=True, slots=True)
+class WatchOptions:
+    """What a watch expects of the clients."""
+
+    service: ServiceSpec = field(default_factory=ServiceSpec)
+    expected: tuple[Expectation, ...] = ()
+    drain_s: float | None = None
+
+    @classmethod
+    def parse(cls, expect: Mapping[str, str] | None = None, *, drain: str | None = None, **described: Any) -> Self:
+        """Return the options for the arguments of `watch`. Raises ClusterError (usage).
+
+        `described` goes to `ServiceSpec.parse`. `expect` is the other way to name inputs and outputs.
+        """
+        pairs = list((expect or {}).items())
+        if pairs and (described.get("reads") or described.get("writes")):
+            raise ClusterError(Code.USAGE, "expect names the topics a second time", "", "use only reads and writes")
+        expectations(pairs, None, None)
+        if pairs:  # in a chain of expectations, the topics in the middle count as outputs
+            outputs = ",".join(dict(pairs)).split(",")
+            reads = [topic for topic in dict.fromkeys(dict(pairs).values()) if topic not in outputs]
+            described |= {"reads": reads, "writes": list(dict(pairs))}
+        service = ServiceSpec.parse(**described)
+        pairs = pairs or [(rule.outputs, rule.inputs) for rule in service.expectations]
+        drain_s = _drain_s(drain, pairs)
+        # Without them, the plain matcher finds ids in more places of a binary record.
+        new_matcher = service.identifiers(lambda: range(0)).matcher if service.id_of or service.decode else None
+        expected = expectations(pairs, service.id_field, service.group)
+        changes: dict[str, Any] = {"covers_unread": drain_s is not None, "new_matcher": new_matcher}
+        return cls(service, tuple(replace(expectation, **changes) for expectation in expected), drain_s)
+
+    def opening(self, timing: str) -> str:
+        """Return the first line of a watch."""
+        judged_by = ["the clients' requests"]
+        judged_by += [f"an output in {rule.outputs} for each record of {rule.inputs}" for rule in self.expected]
+        judged_by += ["no duplicates"] if self.service.once else []
+        accepted = self.service.accepted
+        return opening_line(faults="those that you inject", timing=timing, judged_by=judged_by, accepted=accepted)
+
+
 class Seen:
     """The result of `watch()`: what the cluster's clients wrote, read and lost inside the block.
 
-    All counts are in records. If no client wrote or read a record, there is no verdict: `lost`, `gone` and `at_risk`
-    are None, so that `assert seen.lost == 0` fails.
+    All counts are in records. A count is None if the watch cannot know it, as when no client wrote or read a record.
 
     Attributes:
         advice: Suggested fixes, each with a `setting` (possibly empty) and the evidence in `why`.
@@ -74,11 +116,12 @@ class Seen:
         RuntimeError: If a count or the verdict is read before the block has ended.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, options: WatchOptions | None = None) -> None:
+        self._options = options or WatchOptions()
         self._findings: Findings | None = None
         self._is_observed = False
+        self._unused_topics: list[str] = []
         self._unprocessed: list[TopicRecord] = []
-        self._is_drained = False
         self.advice: list[Advice] = []
         self.warnings: list[Advice] = []
 
@@ -93,15 +136,62 @@ class Seen:
             raise RuntimeError("what clients did is known at the end of the block: assert it after `with`")
         return self._findings
 
-    def _count(self, records: int) -> int | None:
-        return records if self._is_observed else None
+    @property
+    def _evidence(self) -> Evidence:
+        """The facts for the verdict. An input without an output is a stall only after the time of `drain`."""
+        findings, service = self._known, self._options.service
+        is_drained = self._options.drain_s is not None
+        return Evidence(
+            is_triggered=True,
+            is_finished=not (is_drained and self._unprocessed),
+            is_compared=not self._doubt,
+            lost=len(findings.gone),
+            at_risk=len(findings.at_risk),
+            twice=max(len(findings.duplicates), findings.stored_twice) if service.once else 0,
+            accepted=service.accepted,
+        )
+
+    @property
+    def _doubt(self) -> str:
+        """Why the watch has seen too little for a pass, or an empty string."""
+        if not self._is_observed:
+            return "no client wrote or read a record: had the service started?"
+        if self._unused_topics:
+            return f"no client has used {self._unused_topics[0]}"
+        if self._unprocessed and self._options.drain_s is None:
+            drain = self._options.service.written("--drain 60s", 'drain="60s"')
+            return f"the service has not processed all of its input; {drain} gives it more time"
+        return ""
+
+    @property
+    def result(self) -> Result:
+        """The verdict and its counts, in the form that `certify` and `explore` have too."""
+        return Result(
+            verdict=self._evidence.verdict,
+            lost=self.lost,
+            at_risk=self.at_risk,
+            duplicates=self.duplicates,
+            accepted=self.accepted,
+            not_covered=self.not_covered,
+        )
 
     @property
     def verdict(self) -> str:
-        """The overall result: "passed", "failed", or "not judged" if no client wrote or read a record."""
-        lost, is_observed = self._known.lost_records, self._is_observed
-        is_finished = not (self._is_drained and self._unprocessed)
-        return Evidence(is_triggered=True, is_finished=is_finished, is_compared=is_observed, lost=lost).verdict.value
+        """The overall result: "passed", "failed", or "not judged" if the watch has seen too little."""
+        return self._evidence.verdict.value
+
+    @property
+    def accepted(self) -> tuple[str, ...]:
+        """The findings that have occurred, and that `accept` names."""
+        return tuple(self._evidence.accepted_findings)
+
+    @property
+    def not_covered(self) -> tuple[str, ...]:
+        """What the watch could not see, so that a pass says nothing about it."""
+        if not self._known.comparisons:
+            topics = self._options.service.written("--reads and --writes", "`reads` and `writes`")
+            return (f"unsent records and missing outputs, which need {topics}",)
+        return tuple(f"the contents of {comparison.expectation.outputs}" for comparison in self._known.comparisons)
 
     @property
     def written(self) -> int:
@@ -115,30 +205,31 @@ class Seen:
 
     @property
     def lost(self) -> int | None:
-        """The sum of `gone` and `at_risk`, or None if no client wrote or read a record."""
-        return self._count(self._known.lost_records)
-
-    @property
-    def gone(self) -> int | None:
         """The number of records that are provably missing, or None if no client wrote or read a record.
 
         This counts records that were acknowledged but are not in the log, that a producer gave up on, that a consumer
         group skipped or could not read before retention deleted them, or that were committed without an expected
         output.
         """
-        return self._count(len(self._known.gone))
+        gone = self._known.gone
+        return len(gone) if self._is_observed else None
+
+    @property
+    def gone(self) -> int | None:
+        """The same as `lost`."""
+        return self.lost
 
     @property
     def at_risk(self) -> int | None:
         """The number of input records that were committed before their expected output was acknowledged.
 
-        A crash at that moment would have lost them. None if no client wrote or read a record.
+        A crash at that moment would have lost them. None unless the watch knows an input and its output.
         """
-        return self._count(len(self._known.at_risk))
+        return len(self._known.at_risk) if self._known.comparisons else None
 
     @property
     def gone_records(self) -> list[TopicRecord]:
-        """The records counted in `gone`, each with its `topic`, `partition`, `offset` and `key`."""
+        """The records counted in `lost`, each with its `topic`, `partition`, `offset` and `key`."""
         return self._known.gone
 
     @property
@@ -150,7 +241,7 @@ class Seen:
     def unprocessed(self) -> int | None:
         """The number of inputs that have no output yet and are not `lost`, or None without `expect`.
 
-        They fail the verdict only with `drain`.
+        With `drain` they fail the watch, and without it the watch is not judged.
         """
         return len(self._unprocessed) if self._known.comparisons else None
 
@@ -185,20 +276,21 @@ class Seen:
             The verdict with its counts, followed by one indented line for each finding, advice and warning.
         """
         counts = f"{self.written} written, {self.read} read, {self.lost} lost"
+        if self.at_risk:
+            counts += f", {self.at_risk} at risk"
         if self.duplicates:
             counts += f", {plural(self.duplicates, 'duplicate output')}"
-        if self.unprocessed is None:
-            counts += "; unsent records and missing outputs cannot be seen without `expect`"
-        elif self.unprocessed:
-            hint = "" if self._is_drained else " yet, which `drain` would wait for"
-            counts += f"; {plural(self.unprocessed, 'input has', 'inputs have')} no output{hint}"
-        heading = f"{self.verdict}: {counts}" if self._is_observed else self.verdict
+        elif self.stored_twice:
+            counts += f", {self.stored_twice} stored twice"
+        if self.unprocessed:
+            counts += f"; {plural(self.unprocessed, 'input has', 'inputs have')} no output"
+        heading = f"{self.verdict}: {counts}{qualifications(self.result)}" if self._is_observed else self.verdict
         return [heading, *(f"  {note}" for note in self._notes())]
 
     def _notes(self) -> list[str]:
-        unobserved = [] if self._is_observed else ["no client wrote or read a record: had the service started?"]
+        doubts = [self._doubt] if self._doubt else []
         unprocessed = finding(self._unprocessed, "still without an output")
-        notes = [*unobserved, *self._known.lines(), *unprocessed, *self.advice, *self._known.comparisons]
+        notes = [*doubts, *self._known.lines(), *unprocessed, *self.advice, *self._known.comparisons]
         return [visible_line(str(note)) for note in (*notes, *(f"warning: {warning}" for warning in self.warnings))]
 
     def as_json(self) -> dict[str, Any]:
@@ -207,9 +299,11 @@ class Seen:
         Returns:
             The fields that `brokerdemo watch end --json` prints.
         """
+        counts = {name: value for name, value in self._known.as_json().items() if name not in ("gone", "at_risk")}
         return {
             "verdict": self.verdict,
-            **self._known.as_json(),
+            "result": self.result.as_json(),
+            **counts,
             "lost": self.lost,
             "gone": self.gone,
             "at_risk": self.at_risk,
@@ -229,10 +323,10 @@ def expectations(expect: Collection[tuple[str, str]], id_field: str | None, grou
     """Build expectations from (output topic, input topic) pairs. Raises ClusterError for invalid combinations."""
     if not expect and (id_field or group):
         what = f"the {'id field' if id_field else 'group'} belongs to an expectation, and there is none"
-        raise ClusterError(Code.USAGE, what, "", "expect invoices=orders")
+        raise ClusterError(Code.USAGE, what, "", "name the input and the output topic too")
     for outputs, inputs in expect:
         if inputs in outputs.split(","):
-            raise ClusterError(Code.USAGE, f"expect {outputs}={inputs} names one topic twice", "", "invoices=orders")
+            raise ClusterError(Code.USAGE, f"expect {outputs}={inputs} names one topic twice", "", "OUTPUT=INPUT")
     return [Expectation(outputs, inputs, id_field or None, group or None) for outputs, inputs in dict.fromkeys(expect)]
 
 
@@ -246,67 +340,91 @@ def parse_expect(text: str) -> tuple[str, str]:
 
 
 def follow(
-    cluster: ClusterObserver, start: WatchStart, expected: list[Expectation], events: Iterable[Event] = ()
+    cluster: ClusterObserver,
+    start: WatchStart,
+    expected: Sequence[Expectation],
+    events: Iterable[Event] = (),
+    is_excluded: Callable[[LogEntry], bool] | None = None,
 ) -> RequestLogs:
     """Return a reader of the request logs that has read all requests since `start`. `events` are those since then."""
     deletions = [TopicDeletion(event["t_ns"], event["topic"]) for event in events if event["event"] == "topic_deleted"]
-    logs = RequestLogs(cluster, expected, start_ns=start.t_ns, positions=start.request_logs, deletions=deletions)
+    logs = RequestLogs(
+        cluster,
+        expected,
+        start_ns=start.t_ns,
+        positions=start.request_logs,
+        deletions=deletions,
+        is_excluded=is_excluded,
+    )
     logs.history.begin(start.t_ns)
     logs.read()
     return logs
 
 
 async def judge(
-    cluster: ClusterObserver,
-    start: WatchStart,
-    expect: Mapping[str, str] | None = None,
-    *,
-    id_field: str | None = None,
-    group: str | None = None,
-    drain: str | None = None,
-    settled_within_s: float = SETTLED_WITHIN_S,
-    seen: Seen | None = None,
+    cluster: ClusterObserver, start: WatchStart, seen: Seen, *, settled_within_s: float = SETTLED_WITHIN_S
 ) -> Seen:
-    """Wait for writes in flight, and up to `drain` for outputs. Then check what the clients have done since `start`.
+    """Wait for writes in flight, and for outputs. Then store in `seen` what the clients have done since `start`.
 
-    The result is stored in `seen`, if that is given. Raises ClusterError (usage) for a wrong expectation.
+    Raises ClusterError (usage) for a wrong expectation.
     """
-    drain_s = _drain_s(drain, expect)
+    options = seen._options
     await cluster.led(within=DefaultTimeout("30s"))  # a partition without a leader shows no records
     end_ns = time.monotonic_ns()
-    expected = expectations((expect or {}).items(), id_field, group)
-    expected = [replace(expectation, covers_unread=drain_s is not None) for expectation in expected]
-    logs = follow(cluster, start, expected, await cluster.events(since=start.seq))
+    logs = follow(cluster, start, options.expected, await cluster.events(since=start.seq))
     history = logs.history
     if not (status := cluster.view.status)["certificates"]:
         settled_within_s += status["session_timeout_ms"] / 1000  # a write may be waiting for a failover
     with trio.move_on_after(settled_within_s):
         while any(batch.first_sent_ns <= end_ns for batch in history.writes.unsettled(time.monotonic_ns())):
             await logs.look()
+        await _await_markers(logs, end_ns)
     inputs_until_ns = time.monotonic_ns()
-    if drain_s is not None:
-        await _await_outputs(logs, inputs_until_ns, drain_s)
-    seen = seen or Seen()
+    if options.drain_s is not None:
+        await _await_outputs(logs, inputs_until_ns, options.drain_s)
+    elif any(rule.inputs in history.reads.topics for rule in options.expected):
+        await _await_outputs(logs, inputs_until_ns, settled_within_s)
     seen._findings = await logs.findings(may_retry=lambda batch: batch.first_sent_ns > end_ns)
-    seen._unprocessed, seen._is_drained = _unprocessed(seen._findings, history, inputs_until_ns), drain_s is not None
+    seen._unprocessed = _unprocessed(seen._findings, history, inputs_until_ns)
     seen._is_observed = bool(history.writes.batches or history.reads.topics)
+    seen._unused_topics = [] if options.expected else _unused_topics(options.service, history)
     seen.advice = advise(seen._findings, history, await cluster.events(since=start.seq))
     seen.warnings = portability_warnings(history)
     return seen
 
 
-def _drain_s(drain: str | None, expect: Mapping[str, str] | None) -> float | None:
+def _drain_s(drain: str | None, expect: Collection[tuple[str, str]]) -> float | None:
     """Parse the argument `drain`. Raises ClusterError (usage)."""
     if drain is None:
         return None
     if not expect:
-        raise ClusterError(
-            Code.USAGE, "drain waits for expected outputs, and there are none", "", "expect invoices=orders"
-        )
+        what = "drain waits for expected outputs, and there are none"
+        raise ClusterError(Code.USAGE, what, "", "name the input and the output topic too")
     try:
         return parse_ms(str(drain)) / 1000
     except ValueError:
         raise ClusterError(Code.USAGE, f"drain takes a duration with a unit, not {drain!r}", "", "60s") from None
+
+
+def _unused_topics(service: ServiceSpec, history: ProgramHistory) -> list[str]:
+    """Return the inputs of a service that no client has read, and the outputs that no client has written."""
+    written = {topic for topic, _ in history.writes.partitions}
+    unread = [topic for topic in service.reads if topic not in history.reads.topics]
+    return unread + [choice for choice in service.writes if written.isdisjoint(choice.split(","))]
+
+
+async def _await_markers(logs: RequestLogs, until_ns: int) -> None:
+    """Wait until the logs show the end of each transaction that was committed by `until_ns`.
+
+    A leader aborts a transaction that its coordinator has lost, but only after some seconds.
+    """
+    committed = [batch for batch in logs.history.writes.batches if 0 < batch.committed_ns <= until_ns]
+    while committed:
+        stored = await logs.partition_logs()
+        committed = [batch for batch in committed if batch.partition in stored]
+        committed = [batch for batch in committed if stored[batch.partition].awaits_marker(batch)]
+        if committed:
+            await trio.sleep(RECHECK_S)
 
 
 async def _await_outputs(logs: RequestLogs, until_ns: int, within_s: float) -> None:
@@ -327,42 +445,25 @@ def _unprocessed(findings: Findings, history: ProgramHistory, until_ns: int) -> 
     return [record for record in findings.unprocessed if written_ns(record.topic_partition, record.offset) <= until_ns]
 
 
+class NotPassed(AssertionError):
+    """Raised at the end of a watch whose verdict is not "passed"."""
+
+    def __init__(self, seen: Seen) -> None:
+        super().__init__("\n".join(seen.lines()))
+        self.seen = seen
+
+
 class Watch(AbstractAsyncContextManager[Seen]):
-    """An async context manager that checks the clients inside its block for lost and duplicated records.
+    """The async context manager that `watch` returns. It may be entered and exited in different event loops.
 
-    Entering it returns a `Seen`, which is filled in when the block ends without an exception. It may be entered and
-    exited in different event loops.
-
-    Args:
-        cluster: The cluster whose clients are watched.
-        expect: Maps each output topic to its input topic. Every committed input record must have an output. A key
-            such as `"invoices,rejected"` accepts an output in either topic.
-        id_field: The JSON field that links an output record to its input record. Inferred by default.
-        group: The consumer group of the service under test. Inferred by default.
-        drain: How long the end of the block waits for the output of every input, such as `"60s"`.
-
-    Raises:
-        AssertionError: At the end of the block, if `drain` is given and the verdict is not "passed".
-        ClusterError: If the cluster is external, or `id_field` or `group` is given without `expect`. At the end of
-            the block, if an expected topic does not exist, nobody read the input, or the two topics are swapped.
+    Entering it returns a `Seen`, which is filled in when the block ends without an exception. The arguments are those
+    of `Cluster.watch`.
     """
 
-    def __init__(
-        self,
-        cluster: ClusterObserver,
-        expect: Mapping[str, str] | None = None,
-        *,
-        id_field: str | None = None,
-        group: str | None = None,
-        drain: str | None = None,
-    ) -> None:
-        expectations((expect or {}).items(), id_field, group)  # validate the arguments before the block runs
-        self._must_pass = _drain_s(drain, expect) is not None
-        self.seen = Seen()
+    def __init__(self, cluster: ClusterObserver, expect: Mapping[str, str] | None = None, **arguments: Any) -> None:
+        given = {name: value for name, value in arguments.items() if value is not None}
+        self.seen = Seen(WatchOptions.parse(expect, is_fixture=True, **given))
         self._cluster = cluster
-        self._judge = partial(
-            judge, cluster, expect=expect, id_field=id_field, group=group, drain=drain, seen=self.seen
-        )
 
     async def __aenter__(self) -> Seen:
         self._start = await WatchStart.now(self._cluster)
@@ -371,6 +472,8 @@ class Watch(AbstractAsyncContextManager[Seen]):
 
     async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
         if kind is None:  # else the test has failed already
-            await self._judge(self._start)
-            if self._must_pass and self.seen.verdict != Verdict.PASSED:
-                raise AssertionError("\n".join(self.seen.lines()))
+            await judge(self._cluster, self._start, self.seen)
+            # A block that names no topic may be about other requests. `assert seen.lost == 0` fails after it.
+            is_empty = not self.seen._is_observed and not self.seen._options.service.topics
+            if self.seen.verdict != Verdict.PASSED and not is_empty:
+                raise NotPassed(self.seen)

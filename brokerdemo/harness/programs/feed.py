@@ -76,8 +76,10 @@ class Feed:
     def stamped(self, index: int) -> Record:
         """Return a record with its headers and the current time, ready to be written."""
         key, value = self.record(index)
-        headers = [(name, text.replace(NUMBER, b"%d" % (FIRST_NUMBER + index))) for name, text in self.headers]
-        return Record(value, key, time.time_ns() // 1_000_000, headers)
+        return Record(value, key, time.time_ns() // 1_000_000, [*self._headers_of(index)])
+
+    def _headers_of(self, index: int) -> tuple[tuple[str, bytes], ...]:
+        return tuple((name, text.replace(NUMBER, b"%d" % (FIRST_NUMBER + index))) for name, text in self.headers)
 
     @property
     def is_numbered(self) -> bool:
@@ -99,7 +101,7 @@ class Feed:
         for index in range(count):
             key, value = self.record(index)
             partition = _partition(index, key, partitions)
-            records.append(TopicRecord(topic, partition, ends[partition], key, value))
+            records.append(TopicRecord(topic, partition, ends[partition], key, value, self._headers_of(index)))
             ends[partition] += 1
         return records
 

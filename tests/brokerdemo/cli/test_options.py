@@ -85,7 +85,15 @@ def below(prefix: str, table: dict[str, dict[str, Any]]) -> dict[str, dict[str, 
 EXPLORE = below("cluster.options", LISTENERS) | {
     "--once": {"subject.plan.once": True},
     "--ordered": {"subject.plan.ordered": True},
-    "--strict": {"strict": True, "subject.plan.strict": True},
+    "--strict": {"strict": True},
+    "--reads orders --writes invoices,rejected": {"subject.plan.writes": ("invoices,rejected",)},
+    "--expect invoices=orders": {"subject.service.reads": ("orders",)},
+    "--reads orders --writes invoices --id key": {"subject.plan.has_ids": True},
+    "--feed 2 --header a=b": {"subject.service.feed.headers": (("a", b"b"),)},
+    "--group billing": {"subject.plan.group": "billing"},
+    "--brokers 4": {"cluster.options.brokers": 4},
+    "--stop-within 9s": {"subject.stop_within_s": 9},
+    "--accept stuck": {"accepted": {"stuck"}},
     "--first": {"first": True},
     "--list": {"only_lists": True},
     "--odd-input --feed 2": {"odd_input": True},
@@ -113,7 +121,10 @@ def test_explore_feeds_a_file_and_resumes_with_the_same_options(passed: Passed) 
     first = passed("explore true --topic orders:2:1 --feed-from orders.txt -K : --feed 3 --at Fetch:after:drop")[0]
     for exploration in (first, passed(f"explore --resume {first.directory}")[0]):
         assert [(record.key, record.value) for record in exploration.subject.plan.inputs] == [(b"k", b"v")] * 3
-        assert (exploration.subject.topics, list(map(str, exploration.points))) == (ORDERS, ["Fetch#1:after:drop"])
+        assert (exploration.subject.service.topics, list(map(str, exploration.points))) == (
+            ORDERS,
+            ["Fetch#1:after:drop"],
+        )
         assert exploration.directory == first.directory
 
 

@@ -26,10 +26,10 @@ def test_only_a_service_that_commits_rarely_is_stopped_after_a_rejected_write(wo
 @pytest.mark.parametrize(
     ("topics", "doubt"),
     [
-        (["invoices"], "no clean run wrote to invoices; name each output with --topic"),
+        (["invoices"], "no clean run wrote to invoices; name each output with --writes"),
         (["invoices", "stage"], ""),
         (["invoices.dlq"], ""),
-        (["invoices.dlq", "invoices"], "no clean run wrote to invoices, invoices.dlq; name each output with --topic"),
+        (["invoices.dlq", "invoices"], "no clean run wrote to invoices, invoices.dlq; name each output with --writes"),
     ],
 )
 def test_another_topic_is_no_substitute_for_the_declared_outputs(topics, doubt):

@@ -59,7 +59,7 @@ async def test_a_check_is_evidence_only_if_it_fails_without_the_program(work, co
     exploration, pool = await calibrated(work, control_fails=control_fails, has_check=True)
     conclusion = "\n".join(report.conclusion(exploration))
     assert pool.controls == 1
-    assert exploration.clean.doubt == (CHECK_CANNOT_FAIL if work is sink and not control_fails else "")
+    assert exploration.clean.doubt == ("" if control_fails else CHECK_CANNOT_FAIL)
     assert ("--check verifies" in conclusion) == control_fails
     assert ("showed nothing" in conclusion) == (not control_fails)
 

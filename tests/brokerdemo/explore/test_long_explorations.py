@@ -18,7 +18,7 @@ from brokerdemo.judge.verdict import Evidence
 from tests.brokerdemo.explore.simulated_pool import calibrated, sink
 from tests.brokerdemo.explore.simulated_shapes import failed_at_held_write
 
-OPTIONS = Options(command="./sink", topic=["orders"], feed_from="orders.txt", destination="127.0.0.1:1", check="true")
+OPTIONS = Options(command="./sink", topic=["orders"], feed_from=["orders.txt"], destination="127.0.0.1:1", check="true")
 
 
 @pytest.fixture(autouse=True)

@@ -13,12 +13,12 @@ from brokerdemo.errors import Code
 from brokerdemo.explore import report
 from brokerdemo.explore.description import described
 from brokerdemo.explore.evidence import evidence_of, refusals_in_outage
-from brokerdemo.explore.failure_details import advice, details, outage_warning
+from brokerdemo.explore.failure_details import advice, details, symptoms
 from brokerdemo.explore.outcomes import Results, Status
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.run_states import Step
-from brokerdemo.judge.verdict import Evidence
+from brokerdemo.judge.verdict import Evidence, parse_accepted
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.pytest_plugin.explored_run import default_points
 from tests.brokerdemo.explore.simulated_service import Service, faulty, healthy
@@ -41,20 +41,18 @@ def test_an_output_an_input_and_the_coordinator_get_an_outage_but_not_in_a_test(
 
 
 @pytest.mark.parametrize(
-    ("point", "facts", "options", "status"),
+    ("facts", "accepted", "status"),
     [
-        (OUTAGE, {"has_crashed": True}, {}, "warning"),
-        (OUTAGE, {"has_crashed": True}, {"strict": True}, "warning"),
-        (OUTAGE, {"is_finished": False}, {}, "warning"),
-        (OUTAGE, {"has_crashed": True}, {"like_kafka": True}, "FAILED"),
-        (OUTAGE, {"has_crashed": True, "lost": 1}, {}, "FAILED"),
-        (OUTAGE, {"has_crashed": True, "is_triggered": False}, {}, "FAILED"),
-        (OUTAGE, {"check_failed": True}, {}, "FAILED"),
-        (DEATH, {"has_crashed": True}, {}, "FAILED"),
+        ({"has_crashed": True}, "", "FAILED"),
+        ({"is_finished": False}, "", "FAILED"),
+        ({"has_crashed": True}, "crashed", "accepted"),
+        ({"is_finished": False}, "crashed", "FAILED"),
+        ({"has_crashed": True, "lost": 1}, "crashed", "FAILED"),
+        ({"has_crashed": True, "is_compared": False}, "crashed", "not judged"),
     ],
 )
-def test_only_an_exit_or_a_stall_without_a_loss_is_a_warning(point, facts, options, status):
-    results = Results(points=[Point.parse(point)], **options)
+def test_an_exit_or_a_stall_fails_unless_it_is_accepted(facts, accepted, status):
+    results = Results(points=[Point.parse(OUTAGE)], accepted=parse_accepted(accepted))
     evidence = Evidence(**{"is_triggered": True, "is_finished": True, "is_compared": True} | facts)
     assert results.row(results.outcome(results.points[0], evidence, None, ""))[1] == status
 
@@ -89,17 +87,11 @@ def test_the_warning_about_refused_input_has_its_time_and_output():
     run.kafka.input.offers.refuse("503 Unavailable", run.kafka.history.first_trigger.t_ns + 3 * 10**9)
     survived = Results().outcome(run.point, Evidence(is_triggered=True, is_finished=True, is_compared=True), run, "")
     outcome = replace(survived, status=Status.WARNING)
-    assert outage_warning(outcome).reaction == "rejects input"
+    assert symptoms(outcome) == "it rejects input, and loses nothing"
     when, output, hint, *_ = details(outcome)
     assert when.endswith("it failed 1 time, first 3.0 s after the death of a broker")
     assert output.endswith("503 Unavailable")
     assert hint.endswith("as in flush(30)")
-
-
-def test_the_warning_about_a_stall_says_so():
-    run = faulty(OUTAGE).run
-    outcome = Results().outcome(run.point, Evidence(is_triggered=True, is_finished=False, is_compared=True), run, "")
-    assert outage_warning(outcome).reaction == "stalls"
 
 
 @pytest.mark.parametrize(("has_exited", "settings"), [(False, ["delivery.timeout.ms"]), (True, [])])
@@ -125,7 +117,8 @@ def test_outputs_that_are_not_sent_in_an_outage_have_expired_unless_the_program_
     assert [suggestion.setting for suggestion in advice(outcome)] == settings
 
 
-def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption(project):
+def saved_after_an_exit(**options):
+    """Save an exploration whose only point has made the program exit, and return its folder."""
     service = faulty(OUTAGE)
     service.write("invoices", "invoice 100001", error=None)
     service.now_ms += 5000
@@ -135,17 +128,32 @@ def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption(project):
     service.run.next_step(service.now_ns)
     service.work()
     service.compare()
-    options = Options(command="./billing", at=[OUTAGE], session_timeout="7s")
+    options = Options(command="./billing", at=[OUTAGE], session_timeout="7s", **options)
     exploration = new_exploration(options)
     evidence = evidence_of(service.run, is_compared=True)
     exploration.outcomes = [described(exploration.outcome(exploration.points[0], evidence, service.run, ""))]
     save_progress(exploration, options)
-    resumed, _ = resumed_exploration(Options(), str(exploration.directory))
+    return exploration.directory
+
+
+@pytest.mark.parametrize(
+    ("accept", "line"), [([], "FAILED: crashed at 1 point"), (["crashed"], "passed; accepted: crashed; not covered:")]
+)
+def test_an_exit_is_in_the_verdicts_line_also_after_a_resumption(project, accept, line):
+    resumed, _ = resumed_exploration(Options(), str(saved_after_an_exit(accept=accept)))
     assert resumed.cluster.options.session_timeout_ms == 7000
-    assert report.conclusion(resumed)[-1] == (
-        "verdict    passed, with 1 warning: it exits if a failover takes 10s, as on Apache Kafka; "
-        "check delivery.timeout.ms"
-    )
+    assert report.conclusion(resumed)[-1].startswith(f"verdict    {line}")
+
+
+@pytest.mark.parametrize("status", ["warning", "known client bug"])
+def test_a_failure_that_an_earlier_release_has_excused_is_tried_again(project, status):
+    path = saved_after_an_exit() / "progress.json"
+    saved = json.loads(path.read_text())
+    saved["options"]["feed_from"] = ""
+    saved["outcomes"][0]["status"] = status
+    path.write_text(json.dumps(saved))
+    resumed, options = resumed_exploration(Options(), str(path.parent))
+    assert (list(map(str, resumed.remaining)), options.feed_from) == ([OUTAGE], [])
 
 
 RELAY = """
@@ -175,7 +183,7 @@ LIKE_KAFKA = ["--like-kafka", "--session-timeout", "4s", "--set", "group.initial
 @pytest.mark.parametrize(
     ("style", "options", "code", "status"),
     [
-        ("exits", ["--at", "Produce:before:kill_broker=4s"], Code.OK, "warning"),
+        ("exits", ["--at", "Produce:before:kill_broker=4s"], Code.THRESHOLD, "failed"),
         ("exits", ["--at", "Produce:before:kill_broker", *LIKE_KAFKA], Code.THRESHOLD, "failed"),
         pytest.param("ignores", ["--at", OUTAGE], Code.THRESHOLD, "failed", marks=pytest.mark.long),
     ],

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from brokerdemo.explore.outcomes import Results
+from brokerdemo.explore.outcomes import Results, Status, split_accepted
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import Point
 
@@ -16,6 +16,7 @@ RUNS = {
     "crash": {"has_crashed": True},
     "missed": {"is_triggered": False},
     "blind": {"is_compared": False},
+    "missing": {"lost": 1},
     "bug": {"lost": 1},
     "check": {"check_failed": True},
 }
@@ -23,7 +24,8 @@ RUNS = {
 
 def outcome(results, point, run):
     evidence = Evidence(**{"is_triggered": True, "is_finished": True, "is_compared": True} | RUNS[run])
-    return results.outcome(point, evidence, run, "a bug of the library" if run == "bug" else "")
+    judged = results.outcome(point, evidence, run, "a bug of the library" if run == "bug" else "")
+    return replace(judged, needs_control=run == "missing")
 
 
 @pytest.mark.parametrize(
@@ -32,15 +34,13 @@ def outcome(results, point, run):
         ("ok", [], "survived"),
         ("missed", [], "not reached"),
         ("blind", [], "not judged"),
-        ("bug", [], "known client bug"),
+        ("bug bug", [1], "failed"),
         ("lost lost", [1], "failed"),
-        ("lost ok lost", [1, 2], "failed"),
-        ("lost ok ok lost", [1, 2, 2], "failed"),
-        ("lost ok ok ok ok ok ok", [1, 2, 2, 2, 2, 2], "not repeated"),
+        ("missing ok lost", [1, 2], "failed"),
+        ("missing ok ok lost", [1, 2, 2], "failed"),
+        ("missing ok ok ok ok ok ok", [1, 2, 2, 2, 2, 2], "not repeated"),
         ("check ok ok ok ok ok check", [1, 2, 2, 2, 2, 2], "failed"),
-        ("stuck lost lost", [1, 2], "failed"),
-        ("lost bug lost", [1, 2], "failed"),
-        ("stuck bug bug bug bug bug bug", [1, 2, 2, 2, 2, 2], "not repeated"),
+        ("stuck lost", [1], "failed"),
         ("stuck ok ok ok ok ok stuck", [1, 2, 2, 2, 2, 2], "failed"),
         ("crash ok ok ok", [1, 2, 2], "not repeated"),
     ],
@@ -132,8 +132,12 @@ def test_an_accepted_point_matches_at_any_request_number(pattern, status):
         ("ok blind", {}, "not judged"),
         ("ok", {}, "not judged"),
         ("blind lost", {}, "failed"),
-        ("ok bug", {}, "passed"),
-        ("ok bug", {"strict": True}, "failed"),
+        ("ok bug", {}, "failed"),
+        ("ok bug", {"accepted": frozenset({"lost"})}, "passed"),
+        ("blind bug", {"accepted": frozenset({"lost"})}, "not judged"),
+        ("ok ok", {"early_commits": 4}, "failed"),
+        ("ok ok", {"early_commits": 4, "accepted": frozenset({"at-risk"})}, "passed"),
+        ("lost ok", {"early_commits": 4, "accept": ["*:kill_client"]}, "passed"),
         ("ok ok", {"strict": True}, "passed"),
     ],
 )
@@ -147,22 +151,44 @@ def test_the_verdict_on_an_exploration(runs, options, verdict):
 def test_a_failure_with_the_cause_of_a_confirmed_one_needs_no_repetition(cause, repeats):
     results = Results()
     results.outcomes = [replace(outcome(results, DROP, "lost"), cause=cause) for cause in ("", "an orphan")]
-    confirmed = results.confirmed([replace(outcome(results, CRASH, "lost"), cause=cause)])
+    confirmed = results.confirmed([replace(outcome(results, CRASH, "stuck"), cause=cause)])
     assert confirmed.status == ("failed" if repeats else "not repeated")
     assert confirmed.repeats == repeats
 
 
-@pytest.mark.parametrize(("run", "verdict"), [("lost", "not judged"), ("check", "not judged"), ("stuck", "passed")])
-def test_a_loss_that_cannot_be_reproduced_is_no_pass(run, verdict):
+@pytest.mark.parametrize(
+    ("runs", "verdict"),
+    [
+        ("lost ok", "failed"),
+        ("stuck lost ok", "failed"),
+        ("missing ok", "not judged"),
+        ("check ok", "not judged"),
+        ("stuck ok", "not judged"),
+        ("crash ok", "not judged"),
+    ],
+)
+def test_a_failure_that_cannot_be_reproduced_is_no_pass(runs, verdict):
     results = Results(points=[CRASH])
-    results.outcomes = [results.confirmed([outcome(results, CRASH, run)])]
+    results.outcomes = [results.confirmed([outcome(results, CRASH, run) for run in runs.split()])]
     assert results.verdict == verdict
 
 
-def test_a_loss_in_the_repetition_of_another_failure_is_no_pass():
+def test_a_tree_that_may_differ_harmlessly_is_no_pass():
     results = Results(points=[CRASH])
-    results.outcomes = [results.confirmed([outcome(results, CRASH, run) for run in ("stuck", "lost", "ok")])]
+    results.outcomes = [replace(outcome(results, CRASH, "check"), status=Status.TREE_DIFFERS)]
     assert results.verdict == "not judged"
+
+
+@pytest.mark.parametrize(("has_recovered", "at_risk", "verdict"), [(False, 3, "failed"), (True, 0, "passed")])
+def test_an_early_commit_fails_unless_the_program_has_survived_a_crash_after_it(has_recovered, at_risk, verdict):
+    results = Results(points=[CRASH], early_commits=0)
+    survived = outcome(results, CRASH, "ok")
+    results.outcomes = [replace(survived, early_commits=3, has_recovered_early_commit=has_recovered)]
+    assert (results.at_risk, results.verdict) == (at_risk, verdict)
+
+
+def test_accept_takes_findings_and_points():
+    assert split_accepted(["lost,stuck", "Produce:*"]) == ({"lost", "stuck"}, ["Produce:*"])
 
 
 def test_the_rows_are_aligned_and_a_failure_stands_out():
@@ -172,7 +198,6 @@ def test_the_rows_are_aligned_and_a_failure_stands_out():
     assert results.row(accepted) == ("Produce#1:after:drop           ", "accepted")
     assert failed.run == "bug"
     assert failed.known_bug == "a bug of the library"
-    assert accepted.known_bug == ""
     assert failed.cause == ""
     assert Results().verdict == "not judged"
 
@@ -209,7 +234,7 @@ def test_a_chosen_point_that_survives_is_repeated_while_that_is_cheap(are_chosen
         (False, "stuck stuck,void stuck", "failed"),
         (False, "stuck,timeout" + " ok" * 5, "not repeated"),
         (False, "stuck" + " missed,void" * 7, "not repeated"),
-        (False, "bug", "known client bug"),
+        (False, "bug ok", "failed"),
         (True, "ok ok", "survived"),
         (True, "ok lost", "failed"),
         (True, "lost,oversubscribed", "failed"),

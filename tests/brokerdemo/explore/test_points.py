@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.explore.points import early_commit_points, points_of
+from brokerdemo.explore.points import early_commit_points, left_out_hang, points_of
 from tests.brokerdemo.judge.clients import Clients
 
 
@@ -172,3 +172,12 @@ def test_a_point_at_the_first_fetch_passes_over_a_response_that_only_names_a_fol
     clients.ask("Fetch", fetched=[{"topic": "orders", "partition": 0, "offset": 0, "read_replica": 2}])
     clients.read(0, 3)
     assert [point for point in points(clients) if point.endswith(":after:drop")] == ["Fetch#2:after:drop"]
+
+
+@pytest.mark.parametrize(("software", "is_tried"), [("librdkafka 2.16", False), ("librdkafka 2.17", True), ("", True)])
+def test_a_point_at_which_the_library_always_hangs_is_left_out_and_named(clients, software, is_tried):
+    clients.software = software
+    clients.join()
+    point = "OffsetFetch#1:before:NOT_COORDINATOR"
+    assert (point in points(clients)) is is_tried
+    assert left_out_hang(clients.history).startswith(point) is not is_tried

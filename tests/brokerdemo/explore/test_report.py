@@ -82,5 +82,6 @@ async def test_the_verdict_counts_the_symptoms_of_the_failed_points_but_not_of_a
         exploration.outcomes.append(exploration.outcome(Point.parse(point), evidence, None, ""))
     assert report.conclusion(exploration)[-1] == (
         "verdict    FAILED: records lost at 2 points, records written twice at 1 point, unexpected results at 1 point, "
-        "records out of order at 1 point, the check failed at 1 point, stuck at 1 point, crashed at 1 point"
+        "records out of order at 1 point, the check failed at 1 point, stuck at 1 point, crashed at 1 point; "
+        "accepted: lost"
     )

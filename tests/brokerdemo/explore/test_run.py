@@ -407,7 +407,7 @@ def test_a_topic_that_the_program_reads_back_is_no_substitute_for_an_output(topi
     ("outputs", "declared", "doubt"),
     [
         ([dict.fromkeys("ab", ORDERS[:1]), {}], [], "the clean runs disagree on the records of a, b"),
-        ([{}], ["b", "a"], "no clean run wrote to a, b; name each output with --topic"),
+        ([{}], ["b", "a"], "no clean run wrote to a, b; name each output with --writes"),
     ],
 )
 def test_a_doubt_names_all_of_its_topics(outputs, declared, doubt):
@@ -483,9 +483,11 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
     [
         (ORDERS, "join exit", "the program ended with exit code 3", "last lines"),
         (ORDERS, "wait", "the program sent no request", "{bootstrap}"),
+        (ORDERS, "wait", "the program sent no request", "still starting, give it more time with --within 120s"),
+        (ORDERS, "connects wait", "the program was still starting", "--within 120s"),
         (ORDERS, "wait misses", "the program sent no request", "empty directory"),
-        (ORDERS[:1], "join wait", "the program did not read all of orders", "--topic"),
-        ((), "join wait", "the program did not end", "--feed"),
+        (ORDERS[:1], "join wait", "the program did not read all of orders", "--reads"),
+        ((), "join wait", "the program did not end", "--reads"),
         (ORDERS, "join work check", "the check failed", "exit with 0"),
     ],
 )
@@ -495,6 +497,8 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
     for event in events.split():
         if event == "misses":
             service.run.missed_file = "app.py"
+        elif event == "connects":
+            service.ask("FindCoordinator")
         elif event == "check":
             assert problem_of(service.run) is None
             service.run.check_failure = "one is missing"

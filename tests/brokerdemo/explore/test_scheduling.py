@@ -140,9 +140,7 @@ def test_a_program_passes_if_its_database_has_room_for_only_the_usual_runs(explo
     assert result.verdict == Verdict.PASSED
     assert result.jobs == USUAL_JOBS
     assert result.notes == []
-    for outcome in (outcome for outcome in result.outcomes if outcome.status is not Status.SURVIVED):
-        assert has_setup is False
-        assert "--jobs helps" in "".join(outcome.run.details)
+    assert {outcome.status for outcome in result.outcomes} == {Status.SURVIVED}
 
 
 def test_a_loss_in_an_oversubscribed_run_is_not_dismissed(explored):

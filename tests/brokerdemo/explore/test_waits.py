@@ -147,18 +147,15 @@ def test_a_restarted_program_gets_a_minute_for_its_first_request(joins, seconds)
     assert service.waited_s == seconds
 
 
-@pytest.mark.parametrize(
-    ("software", "strict", "seconds"), [("librdkafka 2.16", False, 3), ("librdkafka 2.16", True, 15), ("", False, 15)]
-)
-def test_a_known_hang_is_not_waited_for_unless_it_counts_as_a_failure(software, strict, seconds):
-    service = faulty("OffsetFetch:before:NOT_COORDINATOR", strict=strict)
-    service.software = software
+def test_a_known_hang_gets_the_whole_time():
+    service = faulty("OffsetFetch:before:NOT_COORDINATOR")
+    service.software = "librdkafka 2.16"
     service.ask("Metadata")
     service.feed_next()
     assert service.wait() is Step.END
-    assert service.waited_s == seconds
+    assert service.waited_s == 15
     assert service.failures() == ["stuck"]
-    assert ("--within" in failure_details._hang(service.run)) is (seconds == 15)
+    assert "--within" in failure_details._hang(service.run)
 
 
 @pytest.mark.parametrize(

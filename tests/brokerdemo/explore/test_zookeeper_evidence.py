@@ -11,7 +11,9 @@ from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing
 from brokerdemo.explore.plan import FIRST, Baseline, Plan
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
+from brokerdemo.explore.zookeeper.ownership import Ownership, UsualOwnership
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode
+from brokerdemo.harness.zookeeper.history import Call, Operation
 from tests.brokerdemo.explore.simulated_service import DROPPED, Service, clean_runs, faulty, healthy, produce
 from tests.brokerdemo.explore.zookeeper_runs import tree
 
@@ -137,12 +139,12 @@ def test_a_program_without_records_is_judged_by_its_tree_and_gets_no_second_inst
     assert "--instances" in clean.baseline.runs_alone
 
 
-def test_a_check_that_passes_without_a_zookeeper_program_is_only_a_warning():
+def test_a_check_that_passes_without_a_zookeeper_program_allows_no_pass():
     clean = CleanRuns(Plan(within_ns=NS_PER_S, has_check=True), baseline=Baseline(can_check_fail=False))
     clean.zookeeper.baseline = KNOWN
     clean.add(Service(clean, sample=0).run)
-    assert clean.doubt == ""
-    assert f"warning: {CHECK_CANNOT_FAIL}" in clean.notes
+    assert clean.doubt == CHECK_CANNOT_FAIL
+    assert f"the exploration can fail, but not pass: {CHECK_CANNOT_FAIL}" in clean.notes
 
 
 def test_a_service_whose_check_fails_in_the_first_clean_run_is_run_again_for_longer():
@@ -160,3 +162,24 @@ def test_two_instances_get_no_third_and_the_crash_of_either_spoils_a_clean_run()
     service.exit(7, "instance 2")
     assert "--instances" in clean.baseline.runs_alone
     assert "exit code 7" in problem_of(service.run).what
+
+
+@pytest.mark.parametrize(
+    ("requests", "locks"),
+    [
+        ([("a", "create", "/master", False), ("b", "create", "/master", False)], {"/master"}),
+        ([("a", "create", "/lock/n-0000000001", True), ("b", "exists", "/lock/n-0000000001", False)], {"/lock/n-*"}),
+        ([("a", "create", "/lock/n-0000000001", True), ("a", "delete", "/lock/n-0000000001", False)], {"/lock/n-*"}),
+        ([("a", "create", "/workers/a", False), ("b", "create", "/workers/w-0000000001", True)], set()),
+    ],
+)
+def test_a_lock_without_a_check_allows_no_pass_unlike_a_registration(requests, locks):
+    ownership = Ownership()
+    for instance, verb, path, is_sequential in requests:
+        operation = Operation(verb, path, ephemeral=verb == "create", sequence=is_sequential)
+        ownership.replied(Call(instance, ord(instance), [operation], ""), (), ())
+    clean = CleanRuns(Plan(within_ns=NS_PER_S))
+    clean.zookeeper.baseline = ZooKeeperBaseline(is_known=True, ownership=ownership.learned(UsualOwnership()))
+    clean.zookeeper.tree = TreeReference([[CONFIG], [CONFIG]], 1, frozenset())
+    assert clean.zookeeper.baseline.ownership.locks == locks
+    assert ("judge it with --check" in clean.doubt) is bool(locks)

@@ -493,3 +493,29 @@ def test_a_fault_that_was_never_tried_has_no_findings():
     counts = [findings.as_json()[name] for name in ("written", "read", "gone", "stored_twice")]
     assert counts == [0, 0, 0, 0]
     assert findings.stored_twice_by_retries == 0
+
+
+def test_retries_in_other_batches_count_although_the_first_responses_were_sent_too_late():
+    clients = Clients()
+    clients.write("invoices", "a", "b", made_ms=1, connection="closed")
+    clients.write("invoices", "c", made_ms=1, connection="closed")
+    clients.write("invoices", "a", "b", "c", "d", made_ms=1, connection="new")
+    findings = clients.findings()
+    assert (findings.stored_twice, findings.activity.acked) == (3, 4)
+
+
+def test_a_transaction_that_was_committed_by_its_producer_and_aborted_by_the_log_is_lost():
+    clients = Clients()
+    clients.write("invoices", "a", "b", header=TRANSACTION)
+    clients.end_transaction(commits=False)
+    clients.history.writes.batches[0].committed_ns = clients.now_ns
+    assert len(clients.findings().gone) == 2
+    assert clients.settings == []
+
+
+def test_acks_is_not_advised_if_writes_with_acks_all_were_lost_too():
+    clients = Clients()
+    clients.write("invoices", "a", acks=1, stored=False)
+    clients.write("invoices", "b", stored=False)
+    assert len(clients.findings().gone) == 2
+    assert clients.settings == []

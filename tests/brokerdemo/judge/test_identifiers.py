@@ -8,7 +8,7 @@ import pytest
 from brokerdemo.certify.check import gets_outputs
 from brokerdemo.errors import ClusterError
 from brokerdemo.harness.programs.user_commands import decoder, encoded
-from brokerdemo.judge.identifiers import Identifiers
+from brokerdemo.judge.identifiers import Identifiers, IdPlaces
 from brokerdemo.judge.matching import TopicRecord
 
 NUMBERS = range(100_001, 101_001)
@@ -124,3 +124,20 @@ def test_a_lost_record_is_named_with_its_id(value, name):
 )
 def test_only_a_check_that_needs_two_arguments_gets_the_outputs(check, expected):
     assert gets_outputs(check) == expected
+
+
+def framed(schema_id, payload):
+    return b"\0" + schema_id.to_bytes(4) + payload
+
+
+def test_the_id_of_a_schema_is_not_taken_for_that_of_an_input():
+    names = [b"\6ann", b"\14robert", b"\10zoey"]
+    payloads = [names[number % 3] + varint(2 * number) for number in NUMBERS[:300]]
+    orders = records("orders", [framed(100_041, payload) for payload in payloads])
+    invoices = records("invoices", [framed(100_042, payload + b"\2") for payload in payloads])
+    assert identifiers().matcher().match(orders, invoices[1:]).missing == orders[:1]
+
+
+def test_a_field_is_read_from_json_behind_a_frame():
+    (order,) = records("orders", [framed(7, b'{"order": {"id": "A-7"}}')])
+    assert identifiers(id_of=IdPlaces(["field:order.id"])).ids(order) == ["A-7"]

@@ -5,7 +5,7 @@ import trio
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.clients import watch
-from brokerdemo.harness.clients.watch import Watch, parse_expect
+from brokerdemo.harness.clients.watch import NotPassed, Watch, parse_expect
 from tests.brokerdemo.harness.clients.simulated_logs import SimulatedLogs
 from tests.brokerdemo.judge.clients import NOT_LEADER
 
@@ -14,6 +14,16 @@ EXPECT = {"invoices": "orders"}
 
 class Watched(SimulatedLogs):
     def watch(self, script, expect=None, **options):
+        """Return the result of `run_block`, whatever the verdict. It raises unless it has passed or is empty."""
+        try:
+            seen = self.run_block(script, expect, **options)
+        except NotPassed as error:
+            seen = error.seen
+        else:
+            assert seen.verdict == "passed" or (seen.lost is None and not expect)
+        return seen
+
+    def run_block(self, script, expect=None, **options):
         """Play a script inside a watch, and return its result. The steps after `|` follow the end of the block."""
         inside, _, afterwards = script.partition("|")
 
@@ -64,7 +74,7 @@ def cluster(monkeypatch):
     [
         ("order", None, "not judged", {"lost": None, "gone": None, "at_risk": None}),
         ("invoice", None, "passed", {"written": 1, "lost": 0, "unprocessed": None, "duplicates": None}),
-        ("truncated", None, "failed", {"lost": 1, "gone": 1, "at_risk": 0}),
+        ("truncated", None, "failed", {"lost": 1, "gone": 1, "at_risk": None}),
         ("vanished", None, "failed", {"written": 1, "gone": 1}),
         ("rejected | 14 retry", None, "passed", {"longest_wait_ms": pytest.approx(14_000, abs=20)}),
         ("rejected | 16 retry", None, "failed", {"written": 0, "gone": 1}),
@@ -74,8 +84,9 @@ def cluster(monkeypatch):
         ("own_order delete", None, "failed", {"lost": 1}),
         ("order join read commit", None, "passed", {"lost": 0}),
         ("order join read commit", EXPECT, "failed", {"gone": 1, "unprocessed": 0}),
-        ("order join read commit | 1 invoice", EXPECT, "failed", {"lost": 1, "gone": 0, "at_risk": 1}),
-        ("order join read", EXPECT, "passed", {"lost": 0, "unprocessed": 1}),
+        ("order join read commit | 1 invoice", EXPECT, "failed", {"lost": 0, "gone": 0, "at_risk": 1}),
+        ("order join read", EXPECT, "not judged", {"lost": 0, "unprocessed": 1}),
+        ("order join read | 5 invoice", EXPECT, "passed", {"lost": 0, "unprocessed": 0}),
         ("order join read invoice invoice commit", EXPECT, "passed", {"duplicates": 1, "stored_twice": 0}),
         ("order join read dead_letter commit", {"invoices,rejected": "orders"}, "passed", {"lost": 0}),
     ],
@@ -91,16 +102,41 @@ def test_the_attributes_and_the_json_have_the_verdict_and_its_counts(cluster, sc
     ("script", "expect", "text"),
     [
         ("", None, "not judged\n  no client wrote or read a record"),
-        ("invoice", None, "passed: 1 written, 0 read, 0 lost; unsent records and missing outputs cannot be seen"),
+        ("invoice", None, "passed: 1 written, 0 read, 0 lost; not covered: unsent records and missing outputs"),
         ("truncated", None, "\n  acks=all: "),
         ("order hasty_join read", None, "\n  warning: session.timeout.ms: "),
-        ("order join read", EXPECT, "0 lost; 1 input has no output yet, which `drain` would wait for\n"),
+        ("order join read", EXPECT, "0 lost; 1 input has no output\n"),
         ("order join read", EXPECT, "still without an output: orders/0 offset 0"),
-        ("order join read invoice invoice", EXPECT, "0 lost, 1 duplicate output\n  invoices was matched to orders"),
+        ("order join read invoice invoice", EXPECT, "1 duplicate output; not covered: the contents of invoices\n"),
     ],
 )
 def test_the_lines_explain_the_verdict(cluster, script, expect, text):
     assert text in "\n".join(cluster.watch(script, expect).as_json()["lines"])
+
+
+SERVICE = {"reads": "orders", "writes": "invoices"}
+
+
+@pytest.mark.parametrize(
+    ("script", "options", "result"),
+    [
+        ("order join read commit | 1 invoice", SERVICE, ("failed", 0, 1, [])),
+        ("order join read commit | 1 invoice", SERVICE | {"accept": "lost"}, ("failed", 0, 1, [])),
+        ("order join read commit | 1 invoice", SERVICE | {"accept": "at-risk"}, ("passed", 0, 1, ["at-risk"])),
+        ("order join read", SERVICE | {"accept": "stuck"}, ("not judged", 0, 0, [])),
+        ("order join read invoice invoice commit", SERVICE | {"once": True}, ("failed", 0, 0, [])),
+        ("order join read invoice commit", SERVICE | {"id_of": "value"}, ("failed", 1, 0, [])),
+        (
+            "order join read invoice commit",
+            SERVICE | {"id_of": "value", "decode": lambda record: record.value[-6:]},
+            ("passed", 0, 0, []),
+        ),
+        ("invoice", {"reads": "orders"}, ("not judged", 0, None, [])),
+    ],
+)
+def test_the_description_of_a_service_decides_the_result(cluster, script, options, result):
+    fields = cluster.watch(script, **options).as_json()["result"]
+    assert (fields["verdict"], fields["lost"], fields["at_risk"], fields["accepted"]) == result
 
 
 def test_requests_from_before_the_block_are_not_judged(cluster):
@@ -134,20 +170,20 @@ def test_drain_ends_with_the_last_output_and_ignores_later_input(cluster):
 @pytest.mark.parametrize("script", ["order join read", "own_order"])
 def test_drain_fails_the_block_when_its_time_is_up(cluster, script):
     with pytest.raises(AssertionError, match="still without an output: orders/0 offset 0"):
-        cluster.watch(script, EXPECT, drain="5s")
+        cluster.run_block(script, EXPECT, drain="5s")
     assert cluster.seen.verdict == "failed"
     assert 5 < cluster.now_s < 6
 
 
 def test_drain_does_not_wait_for_a_certain_loss(cluster):
     with pytest.raises(AssertionError, match="committed with no output"):
-        cluster.watch("order join read commit", EXPECT, drain="60s")
+        cluster.run_block("order join read commit", EXPECT, drain="60s")
     assert cluster.now_s < 3
 
 
 def test_a_block_that_has_failed_is_not_judged(cluster):
     with pytest.raises(KeyError):
-        cluster.watch("order no_such_step", EXPECT, drain="5s")
+        cluster.run_block("order no_such_step", EXPECT, drain="5s")
     assert not cluster.seen.is_known
     with pytest.raises(RuntimeError, match="at the end of the block"):
         _ = cluster.seen.lost
@@ -156,6 +192,7 @@ def test_a_block_that_has_failed_is_not_judged(cluster):
 @pytest.mark.parametrize(
     ("script", "options", "message"),
     [
+        ("", {"expect": EXPECT, "reads": "orders"}, "a second time"),
         ("", {"drain": "5s"}, "drain waits for expected outputs"),
         ("", {"expect": EXPECT, "drain": "soon"}, "drain takes a duration"),
         ("", {"group": "billing"}, "the group belongs to an expectation"),
