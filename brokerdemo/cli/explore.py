@@ -30,7 +30,8 @@ _STOPPED = "\nStopped; the program and its clusters are gone."
 _HELP_SECTIONS = {
     "Topics and Input": "--reads --writes --topic --feed --feed-from --feed-command --key-delimiter --header --encode "
     "--odd-input",
-    "Verdict": "--once --ordered --id --id-field --decode --group --check --accept --strict --within --stop-within",
+    "Verdict": "--once --ordered --filter --check --accept --strict --within --stop-within",
+    "Matching": "--id --id-field --decode --group",
     "Runs and Faults": "--setup --instances --destination --at --first --list --resume --jobs --brokers",
     **help_sections.BEHAVIOUR,
     **help_sections.NETWORK,
@@ -72,6 +73,7 @@ def explore(
     decode: program_options.Decode = "",
     group: program_options.Group = "",
     once: program_options.Once = False,
+    is_filter: Annotated[bool, typer.Option("--filter", help="Declare that the service drops some inputs.")] = False,
     ordered: Annotated[bool, typer.Option("--ordered", help="Fail if the outputs of a key change order.")] = False,
     odd_input: Annotated[
         bool, typer.Option("--odd-input", help="Also try null, unparsable and aborted input.")
@@ -198,6 +200,8 @@ def explore(
         --writes: The clean runs must write to each item. All topics that the program writes are compared.
         --topic: Without `--reads`, a feed goes to the first one. Without `--writes`, the program must write to at least
             one of the others, unless all are named like dead-letter or internal topics, such as `orders-dlq`.
+        --filter: Without it, a service that gets bare numbers and leaves some without an output in `--writes` is not
+            judged, unless it has a check.
         --feed: A rate such as `20/s`, which `certify` takes, leaves the default.
         --id: It ties outputs to their inputs, and their contents are still compared. With `--id-field` they are not.
         --feed-from: A file with fewer than 12 records is repeated until there are 12, or as many as `--feed` says.
@@ -263,7 +267,7 @@ def explore(
         feed_command=feed_command, id_field=id_field, once=once, ordered=ordered, odd_input=odd_input, setup=setup,
         check=check, destination=destination, instances=instances, at=at or [], accept=accept or [], strict=strict,
         within=within, stop_within=stop_within, brokers=brokers, jobs=jobs, proxy_host=proxy_host,
-        **listeners._asdict(),
+        filter=is_filter, **listeners._asdict(),
     )  # fmt: skip
     if resume:
         typed = {name: setting for name, setting in behaviour.items() if f"--{name}" in setting.origin}

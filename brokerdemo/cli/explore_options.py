@@ -67,6 +67,7 @@ class Options:
     feed_command: str = ""
     id_field: str = ""
     once: bool = False
+    filter: bool = False
     ordered: bool = False
     odd_input: bool = False
     setup: str = ""
@@ -243,6 +244,7 @@ def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool)
     plan = Plan(
         topics=[topic.name for topic in service.topics],
         writes=service.writes,
+        answers_each_input=not options.filter and not options.feed_from and not options.check,
         group=service.group,
         has_ids=service.id_of is not None,
         within_ns=within_ms * NS_PER_MS,

@@ -22,7 +22,7 @@ from brokerdemo.judge.expectations import Comparison, Expectation, compare_commi
 from brokerdemo.judge.matching import ID_TAG, Match, Matching, TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import BY_CHECK, BY_COUNTING, Reference
 from brokerdemo.kafka.request_faults import CONTROLLER_REQUESTS, Point
-from brokerdemo.plurals import some
+from brokerdemo.plurals import plural, some
 
 PROBE_SAMPLE = 1
 """The number of the clean run that shows which requests to the destination one record causes."""
@@ -373,6 +373,9 @@ class CleanRuns:
         if empty := [choice for choice in self.plan.writes if self.methods.keys().isdisjoint(choice.split(","))]:
             return f"no clean run wrote to {empty[0]}"
 
+        if self.plan.answers_each_input and (unanswered := self._unanswered_inputs()):
+            return f"{unanswered}, even without a fault; if the service drops them on purpose, pass --filter"
+
         if self.plan.has_check:
             return "" if self.baseline.can_check_fail else CHECK_CANNOT_FAIL
 
@@ -387,6 +390,15 @@ class CleanRuns:
         if self.methods:
             return f"it wrote only to topics of its own: {', '.join(self.methods)}"
         return "it wrote no record"
+
+    def _unanswered_inputs(self) -> str:
+        """Say how many inputs lack a record in the first item of `--writes` that names the others, or return ""."""
+        for choice in self.plan.writes:
+            tied = [reference.tied_inputs for reference in self.references if reference.topic in choice.split(",")]
+            answered = set[TopicRecord]().union(*filter(None, tied))
+            if None not in tied and len(answered) < len(self.plan.inputs):
+                return f"{plural(len(self.plan.inputs) - len(answered), 'input')} got no output in {choice}"
+        return ""
 
     @property
     def _are_declared_outputs_empty(self) -> bool:

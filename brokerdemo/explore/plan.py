@@ -56,6 +56,8 @@ class Plan:
     """The records of each further input topic, which gets one whenever the first input topic does."""
     writes: Sequence[str] = ()
     """The topics of `--writes`, each of which must get records. An item such as `invoices,rejected` accepts either."""
+    answers_each_input: bool = False
+    """True if each input must have its `writes`: bare numbers give nothing to filter by, and no filter is declared."""
     group: str = ""
     """The consumer group of `--group`."""
     has_ids: bool = False

@@ -1,4 +1,4 @@
-"""Says how a program reacted to the outage of a broker, and which of its settings is too low for such an outage.
+"""Says which setting of a program is too low for the outage of a broker.
 
 Apache Kafka replaces a dead broker after about 10 s, and this cluster after 0.1 s. So `explore` and `certify` also keep
 a dead broker registered for as long as Kafka would. Each rule below names one setting, and the first that applies
@@ -6,37 +6,19 @@ decides. If none applies, no setting is named.
 """
 
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass
-from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Final
 
-from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.judge.advice_on_writes import TIMEOUT_NS_MIN
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.records import RETRY_NS, SentBatch
 from brokerdemo.judge.suggestion import Advice, for_their_libraries
-from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 
 _BUFFER_ERROR: Final = re.compile(r"BufferError|_QUEUE_FULL|ErrQueueFull|BufferExhaustedException|ErrMaxBuffered")
 """The names of the error for a full buffer in librdkafka's bindings, in the Java client and in franz-go."""
 _HEARTBEAT_NS: Final = 3 * NS_PER_S
 """The default `heartbeat.interval.ms`. A session began with the last heartbeat, up to this long before the outage."""
-
-
-class Reaction(StrEnum):
-    """What a program can do in an outage without losing a record."""
-
-    EXITS = "exits"
-    STALLS = "stalls"
-    REJECTS_INPUT = "rejects input"
-
-
-class OutageWarning(NamedTuple):
-    reaction: Reaction
-    outage_ms: int
-    setting: str = ""
-    """The client setting that the requests point to, if any."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,20 +33,6 @@ class ProgramInOutage:
     """When the program exited, or None if it kept running."""
     output: str
     """The end of the program's output."""
-
-
-def headline(warnings: Iterable[OutageWarning]) -> str:
-    """Return one clause for a verdict's line, such as `it exits if a failover takes 10s, ...; check ...`."""
-    warnings = list(warnings)
-    reactions = " or ".join(dict.fromkeys(warning.reaction for warning in warnings))
-    # The warnings may come from outages of different lengths. The shortest is already enough to cause a reaction.
-    outage_ms = min(warning.outage_ms for warning in warnings)
-    text = f"it {reactions} if a failover takes {format_ms(outage_ms)}"
-    if outage_ms == KAFKA_OUTAGE_MS:
-        text += ", as on Apache Kafka"
-    if settings := " and ".join(dict.fromkeys(warning.setting for warning in warnings if warning.setting)):
-        text += f"; check {settings}"
-    return text
 
 
 def advise_on_outage(outage: ProgramInOutage) -> Advice | None:

@@ -25,7 +25,6 @@ from brokerdemo.judge.advice_on_waits import Event
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.findings import Findings, finding
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.identifiers import Message
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.result import Result, opening_line, qualifications
 from brokerdemo.judge.suggestion import Advice

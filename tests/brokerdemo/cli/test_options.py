@@ -90,6 +90,7 @@ EXPLORE = below("cluster.options", LISTENERS) | {
     "--expect invoices=orders": {"subject.service.reads": ("orders",)},
     "--reads orders --writes invoices --id key": {"subject.plan.has_ids": True},
     "--feed 2 --header a=b": {"subject.service.feed.headers": (("a", b"b"),)},
+    "--filter": {"subject.plan.answers_each_input": False},
     "--group billing": {"subject.plan.group": "billing"},
     "--brokers 4": {"cluster.options.brokers": 4},
     "--stop-within 9s": {"subject.stop_within_s": 9},

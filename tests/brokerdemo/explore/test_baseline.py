@@ -34,3 +34,16 @@ def test_only_a_service_that_commits_rarely_is_stopped_after_a_rejected_write(wo
 )
 def test_another_topic_is_no_substitute_for_the_declared_outputs(topics, doubt):
     assert clean_runs(lambda service: service.work(topic="stage"), topics=topics).doubt == doubt
+
+
+@pytest.mark.parametrize(
+    ("plan", "doubt"),
+    [
+        ({"writes": ["invoices"]}, ""),
+        ({"writes": ["invoices"], "answers_each_input": True}, "1 input got no output in invoices"),
+        ({"writes": ["invoices", "audit"]}, "no clean run wrote to audit"),
+    ],
+)
+def test_the_clean_runs_must_fill_the_named_outputs(plan, doubt):
+    clean = clean_runs(lambda service: service.work(skip=[3]), **plan)
+    assert clean.doubt.partition(",")[0] == doubt

@@ -23,6 +23,7 @@ from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.runner_pool import HeadStart
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.programs.feed import Feed
+from brokerdemo.harness.programs.service_spec import ServiceSpec
 from tests.brokerdemo.explore.scripted_kafka import ScriptedKafka
 from tests.brokerdemo.explore.simulated_service import REJECTED, Service, healthy
 from tests.brokerdemo.explore.simulated_shapes import NUMBERS, OFFERED, learned, ship
@@ -111,7 +112,7 @@ async def test_a_record_is_offered_until_it_is_accepted(execute):
     feed = Feed(((b"anna", b"order {n}"),))
     offer = "cat >> log; test -e up"
     program = "touch up; until grep -q 100002 log; do sleep 0.02; done"
-    lines = await execute(program, OFFERED[:2], feed_command=offer, feed=feed, key_delimiter=":")
+    lines = await execute(program, OFFERED[:2], feed_command=offer, service=ServiceSpec(feed=feed, key_delimiter=":"))
     assert set(lines[:-1]) == {"anna:order 100001"}
     assert len(lines) > 2
     assert lines[-1] == "anna:order 100002"

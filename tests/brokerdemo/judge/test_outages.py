@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.judge.outages import OutageWarning, ProgramInOutage, Reaction, advise_on_outage, headline
+from brokerdemo.judge.outages import ProgramInOutage, advise_on_outage
 from tests.brokerdemo.judge.clients import Clients
 
 
@@ -94,14 +94,3 @@ def test_the_advice_states_its_evidence(request_, exits_after_s, output, evidenc
     else:
         clients.write("invoices", 1, error=None)
     assert evidence in advice_on(clients, clients.now_ns + 1, exits_after_s, output).why
-
-
-def test_the_headline_names_each_reaction_and_setting_once():
-    warnings = [OutageWarning(Reaction.EXITS, 10_000, "delivery.timeout.ms"), OutageWarning(Reaction.STALLS, 10_000)]
-    expected = "it exits or stalls if a failover takes 10s, as on Apache Kafka; check delivery.timeout.ms"
-    assert headline(warnings * 2) == expected
-
-
-def test_the_headline_names_several_settings():
-    warnings = [OutageWarning(Reaction.EXITS, 4000, name) for name in ("retries", "session.timeout.ms")]
-    assert headline(warnings) == "it exits if a failover takes 4s; check retries and session.timeout.ms"
