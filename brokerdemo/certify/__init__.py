@@ -6,9 +6,10 @@ deployment.py       the program on its cluster, with its input (`feeder.py`) and
 run.py              takes the program through the faults, and asks one of two judges (`judge.py`):
 request_judge.py    reads the program's requests
 counting_judge.py   counts the outputs of our input in `ledger.py`
-decision.py         decides whether missing outputs are lost, by the runs without faults of `control.py`
-contents.py         compares the fields of outputs that name their inputs, with the start of the run or the controls
-comparison.py       compares outputs that name no input with the controls, at the end of each stage (`stages.py`)
+decision.py         decides the faults in `pending.py`, by the runs without faults of `control.py`:
+by_input.py         for outputs that name their inputs, whose fields `contents.py` compares
+by_content.py       for other outputs, which `comparison.py` compares at the end of each stage (`stages.py`)
+without_control.py  if no control is needed, or none is of use
 early_commits.py    corrects the early commits that the requests show; `omissions.py` describes what a filter drops
 initial_state.py    the files with which a control begins
 faults.py           the faults; `targets.py` aims them, and `placement.py` makes them meet traffic

@@ -11,11 +11,12 @@ from tempfile import TemporaryDirectory
 from brokerdemo.certify.check import has_seen_outputs, save
 from brokerdemo.certify.control import Controls, opened
 from brokerdemo.certify.counting_judge import CountingJudge
-from brokerdemo.certify.decision import decide, leave_undecided
+from brokerdemo.certify.decision import decide
 from brokerdemo.certify.deployment import Deployment, deployed
 from brokerdemo.certify.judge import Judge
 from brokerdemo.certify.options import CertifyOptions
 from brokerdemo.certify.outcome import CHECK, Outcome
+from brokerdemo.certify.pending import leave_undecided
 from brokerdemo.certify.progress import Progress
 from brokerdemo.certify.report import DRILL_FILE, LOST_FILE
 from brokerdemo.certify.request_judge import RequestJudge

@@ -103,18 +103,18 @@ class _Replay:
         await deployment.start()
         if not await self._await_first_fetch():
             return Control([], self._exit() or "the new instance read nothing")
+        is_patient = self._original.may_write_after_commit
         async with self._sender() as send:
             for stage, inputs in enumerate(plan.stages):
                 deployment.progress.activity = "feeding the new instance"
                 await send([record for record in inputs if not self._was_skipped(record)])
                 await traffic.read_to_end()
-                is_patient = stage == len(plan.stages) - 1 and self._original.may_write_after_commit
-                quiet_s = deployment.late_output_s if is_patient else QUIET_S
+                quiet_s = deployment.late_output_s if is_patient and stage == len(plan.stages) - 1 else QUIET_S
                 await deployment.settle(quiet_s, partial(self._is_done, stage))
                 if failure := self._exit():
                     return Control([], failure)
                 outputs.append(list(traffic.outputs_ns))
-                if plan.is_futile(stage, outputs[-1]):
+                if not is_patient and plan.is_futile(stage, outputs[-1]):
                     break
         if not plan.ends_with_sigterm:
             await program.kill()
