@@ -19,6 +19,7 @@ from brokerdemo.judge.content import Field, Shapes, broken_constants, changed_fi
 from brokerdemo.judge.identifiers import is_binary
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Records
+from brokerdemo.plurals import listed, noun_for
 
 _NUMBER = re.compile(rb"-?\d{1,18}(\.\d+)?")
 _LONG_VARINT = re.compile(rb"[\x80-\xff]{4,9}[\x01-\x7f]")
@@ -93,7 +94,8 @@ class Contents:
             written, *clean = (_Outputs(run, each, topic) for each in ledgers)
             comparison = _TopicComparison(run, written, clean, was_restarted)
             self.wrong += comparison.wrong_results()
-            self.uncompared += [f"{part} in {topic}" for part in comparison.uncompared_parts()]
+            if parts := comparison.uncompared_parts():
+                self.uncompared.append(f"{listed(parts)} in {topic}")
 
 
 class _Outputs:
@@ -141,10 +143,12 @@ class _TopicComparison:
     def uncompared_parts(self) -> list[str]:
         compared = {field.label for field in self._stable | self._totals if field.mode != "present"}
         labels = {field.label for field in self._clean[0].columns if field.mode == "masked"} - compared
-        # The words of a value that is not JSON have no names.
-        return sorted(
-            {"part of the value" if label.startswith("value") else f"the {label.strip()}" for label in labels}
-        )
+        names = sorted(label.removeprefix("field ") for label in labels if label.startswith("field "))
+        parts = [f"the {noun_for(len(names), 'field')} {', '.join(names)}"] if names else []
+        parts += sorted(f"the {label.strip()}" for label in labels if label.startswith(("key", "header")))
+        if any(label.startswith("value") for label in labels):  # the words of a value that is not JSON have no names
+            parts.append("part of the value")
+        return parts
 
     def wrong_results(self) -> list[WrongResult]:
         return [*self._wrong_outputs(), *chain.from_iterable(map(self._wrong_totals, sorted(self._totals)))]
