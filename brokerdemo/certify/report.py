@@ -206,7 +206,7 @@ class Report:
         elif result.verdict is Verdict.NOT_JUDGED:
             text = f"{self.paint('not judged', 'warn')}: {self.doubt}"
         else:
-            text = "; ".join([self.paint("passed", "good"), *self._notes(), *self._omissions()])
+            text = "; ".join(filter(None, [self.paint("passed", "good"), *self._notes(), self.omission]))
         return text + qualifications(result)
 
     def _notes(self) -> Iterator[str]:
@@ -215,10 +215,10 @@ class Report:
         if self._is_throttled:
             yield THROTTLED
 
-    def _omissions(self) -> list[str]:
-        """Return what the latest fault says about the inputs that rightly have no output."""
-        counted = [outcome for outcome in self.outcomes if outcome.count]
-        return [outcome.decision.omission for outcome in counted[-1:] if outcome.decision.omission]
+    @property
+    def omission(self) -> str:
+        """Which inputs rightly have no output, in words, or an empty string if all have one."""
+        return next((outcome.decision.omission for outcome in reversed(self.outcomes) if outcome.count), "")
 
     def _not_covered(self) -> Iterator[str]:
         """Yield what a pass says nothing about."""
@@ -240,9 +240,11 @@ class Report:
             yield f"the records of {listed(unnumbered)}, which were not counted"
 
     def _not_in_requests(self) -> Iterator[str]:
-        if self.options.expect or self.options.check:
+        if self.options.check:
             return
-        if any(outcome.findings.activity.acked for outcome in self.outcomes):
+        if self.options.expect:
+            yield "the contents of its outputs, which are compared only with --reads and --writes"
+        elif any(outcome.findings.activity.acked for outcome in self.outcomes):
             yield "records that it never sent, which cannot be seen without --writes and an input of ours"
         else:
             yield "what it did with its input, which cannot be seen without --writes or --check"
@@ -261,6 +263,7 @@ class Report:
             ],
             "warnings": [warning._asdict() for warning in self._portability_warnings],
             "unseen": list(result.not_covered),
+            "omitted": self.omission or None,
             "directory": str(self.directory),
             **({"throttled": self._is_throttled} if self.options.cluster.has_quotas else {}),
             **({} if self.drill is None else {"drill": self.drill}),

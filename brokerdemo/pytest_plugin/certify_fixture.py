@@ -194,7 +194,10 @@ class Certify:
             pytest.fail(visible_lines("\n".join(lines)), pytrace=False)
         print(visible_lines("\n".join(_headed_by_verdict(report))))
         result = report.certified()
-        summary.add(self._item.config, *(f"warning: {self._item.nodeid}: {warning}" for warning in result.warnings))
+        # pytest hides the output of a test that passes.
+        accepted = [f"accepted: {name}" for name in result.result.accepted]
+        remarks = filter(None, [*result.warnings, report.omission, *accepted])
+        summary.add(self._item.config, *(f"warning: {self._item.nodeid}: {remark}" for remark in remarks))
         return result
 
     def _keep(self, directory: Path) -> Path:

@@ -169,6 +169,7 @@ def test_the_verdict_names_the_lines_of_the_feed_that_never_get_an_output(cluste
 def test_the_verdict_names_a_line_that_was_fed_only_in_an_earlier_fault(cluster):
     assert certify(cluster, PaidOnly, "--fault kill_leader", RARELY_CANCELLED) == PASSED
     assert "passed; line 46 of the feed never gets an output" in cluster.err
+    assert json.loads(cluster.out)["omitted"].startswith("line 46 of the feed")
 
 
 def test_a_line_that_gets_an_output_later_needs_one_from_then_on(cluster):
