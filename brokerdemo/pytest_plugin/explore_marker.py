@@ -25,7 +25,7 @@ import pytest
 from brokerdemo.client import real_time as time
 from brokerdemo.observe.visible_text import displayed
 from brokerdemo.pytest_plugin import summary
-from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT
+from brokerdemo.pytest_plugin.plugin import CRASHES, IN_USE, VARIANT
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 
 if TYPE_CHECKING:
@@ -102,7 +102,10 @@ class _TestRun:
     has_service: bool = False
     watches: "list[Seen]" = field(default_factory=list)
     """The results of the watches that have ended in the test."""
+    crashes: list[str] = field(default_factory=list)
     has_completed_body: bool = False
+    marker_watch: "Seen | None" = None
+    """The watch that the arguments of the marker describe, if any."""
     failed_watch: "Seen | None" = None
     """The watch that has failed the test, if any."""
     failed_subtests: list[pytest.TestReport] = field(default_factory=list)
@@ -119,6 +122,8 @@ class _TestRun:
 
 
 _RUN = pytest.StashKey[_TestRun]()
+_CRASHES_BY_ITSELF = pytest.StashKey[bool]()
+"""True if a service of the test has crashed without a fault too."""
 
 
 class _Interrupted(KeyboardInterrupt):
@@ -207,7 +212,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     brokers = (item.stash.get(IN_USE, None) or item.session.stash[IN_USE]).brokers
     try:
         with (
-            _watched(brokers, run.options),
+            _watched(brokers, run),
             explored_run(brokers, run.point, run.options.client, run.history, run.destination),
         ):
             run.is_in_body = True
@@ -225,11 +230,12 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 
 
 @contextmanager
-def _watched(brokers: "Brokers", options: _Options) -> Iterator[None]:
+def _watched(brokers: "Brokers", run: _TestRun) -> Iterator[None]:
     """Judge the block by the watch that the arguments of the marker describe, if any. Raises ClusterError (usage)."""
     from brokerdemo.explore.outcomes import split_accepted
     from brokerdemo.harness.clients.watch import Watch
 
+    options = run.options
     if not any([options.reads, options.writes, options.id_of, options.decode, options.once]):
         yield
         return
@@ -246,6 +252,7 @@ def _watched(brokers: "Brokers", options: _Options) -> Iterator[None]:
     brokers._run(watch.__aenter__)
     yield
     brokers._run(partial(watch.__aexit__, None))
+    run.marker_watch = watch.seen
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -275,6 +282,7 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
         mistake = f"@pytest.mark.explore: {error}"
     accepted, patterns = split_accepted(_texts(options.accept))
     clean = _run(item, None, options)
+    item.stash[_CRASHES_BY_ITSELF] = bool(clean.crashes)
     if len(clean.reports) < 3 or clean.failure or not all(report.passed for report in clean.reports):
         return clean.reports
     for point in reversed(points):
@@ -369,8 +377,7 @@ def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options
     call.user_properties += [("explored", row) for row in rows]
     call.user_properties.append(("explore_result", _result(results, left_out).as_json()))
     if results.failures:
-        point, failure = results.failures[0].smallest, results.failures[0].run.failure
-        assert failure is not None
+        point, run = results.failures[0].smallest, results.failures[0].run
         lines = [
             f"the test fails at {', '.join(str(outcome.point) for outcome in results.failures)}",
             f"    again:     pytest --brokers-explore-at {shlex.quote(str(point))}",
@@ -379,8 +386,11 @@ def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options
             lines.append(f"    cause:     {bug}")
         if python := point.as_python(client=options.client):
             lines.append(f"    in a test: {python}")
-        call.outcome, call.longrepr = "failed", "\n".join([*lines, "", failure.longreprtext])
-        call.sections = [section for section in failure.sections if section[0] == "brokers"] + call.sections
+        lines += ["", *(f"a service crashed: {crash}" for crash in run.crashes)]
+        if run.failure:
+            lines.append(run.failure.longreprtext)
+            call.sections = [section for section in run.failure.sections if section[0] == "brokers"] + call.sections
+        call.outcome, call.longrepr = "failed", "\n".join(lines)
     elif results.doubt:
         call.outcome, call.longrepr = "failed", displayed([f"not judged: {results.doubt}", *rows])
 
@@ -415,11 +425,21 @@ def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Res
         is_triggered=is_triggered, is_finished=True, check_failed=run.failure is not None,
         is_compared=not any(report.skipped for report in run.reports),
     )  # fmt: skip
-    if run.failed_watch and not run.failed_subtests:  # the watch knows what has gone wrong
-        seen = run.failed_watch._evidence
+    watch = run.failed_watch if run.failure else run.marker_watch
+    if watch and not run.failed_subtests and evidence.is_compared:  # the watch knows what has gone wrong
+        seen = watch._evidence
         evidence = replace(seen, is_triggered=is_triggered, is_compared=seen.is_compared and run.has_completed_body)
+    if run.crashes and not item.stash[_CRASHES_BY_ITSELF] and not _may_exit(point):
+        evidence = replace(evidence, has_crashed=True)
     bug = known_bug(run.history, evidence.failures, run.failure.longreprtext) if run.failure else ""
     return results.outcome(point, evidence, run, bug)
+
+
+def _may_exit(point: "Point") -> bool:
+    """Return whether a correct service may exit at a point, as in `brokerdemo explore`."""
+    from brokerdemo.kafka.request_faults import SIGNALS_CLIENT
+
+    return point.is_lasting or point.action in SIGNALS_CLIENT
 
 
 def _run(item: pytest.Item, point: "Point | None", options: _Options) -> _TestRun:
@@ -427,11 +447,13 @@ def _run(item: pytest.Item, point: "Point | None", options: _Options) -> _TestRu
 
     run = item.stash[_RUN] = _TestRun(point, options, ProgramHistory(time.time_ns() - time.monotonic_ns()))
     item.stash[VARIANT] = f"[{point}]" if point else ""
+    item.stash[CRASHES] = []
     try:
         # With its parent as the next item, only the fixtures of the test itself are torn down.
         item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
     finally:
         del item.stash[_RUN]
+        run.crashes = item.stash[CRASHES]
         run.environment.close()  # after Ctrl-C, or an error in the teardown of a fixture
     return run
 

@@ -9,7 +9,7 @@ import pytest
 
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
-from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, ZOOKEEPER_IN_USE, external_options, suite_choices
+from brokerdemo.pytest_plugin.plugin import CRASHES, IN_USE, VARIANT, ZOOKEEPER_IN_USE, external_options, suite_choices
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 
 if TYPE_CHECKING:
@@ -152,7 +152,8 @@ def pytest_runtest_makereport(
     if cluster is not None and call.when == "call":
         brokers = cluster.brokers
         crashes = [crash for service in brokers.services for crash in service._take_crashes()]
-        if report.passed and not item.stash.get(VARIANT, ""):  # an explored fault may allow a service to exit
+        item.stash[CRASHES] = crashes
+        if report.passed and not item.stash.get(VARIANT, ""):  # the marker `explore` judges those at a fault
             for crash in crashes:
                 summary.warn_of_test(item, f"a service crashed during this test: {crash}")
     if report.failed and cluster is not None:

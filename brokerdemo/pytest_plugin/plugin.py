@@ -34,6 +34,8 @@ else:
     """The cluster of a test, and in the session's stash that of `session_brokers`."""
     ZOOKEEPER_IN_USE: "pytest.StashKey[ZooKeeper]" = pytest.StashKey()
     """The coordination service of a test."""
+    CRASHES = pytest.StashKey[list[str]]()
+    """A description of each crash of a service in the body of a test."""
     VARIANT = pytest.StashKey[str]()
     """A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
 

@@ -87,6 +87,7 @@ async def work(zk, recipe):
 
 
 async def check(zk, recipe):
+    assert logged("started"), "no instance has run"
     is_interrupted, taken = len(logged("started")) > 2, sorted(logged("took"))
     if recipe == "Counter":
         assert len(logged("added")) <= await recipes.Counter(zk, "/counter").get() <= len(logged("adding"))

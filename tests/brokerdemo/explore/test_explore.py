@@ -226,3 +226,59 @@ def test_an_exit_with_0_is_a_crash_unless_the_program_also_exits_when_it_is_idle
     completed = subprocess.run([*COMMAND, "--at", point], capture_output=True, text=True, check=False)
     assert completed.returncode == code, completed.stdout
     assert ("crashed" in completed.stdout) is (code is Code.THRESHOLD)
+
+
+WATCHED = """
+import sys
+
+import pytest
+from confluent_kafka import Producer
+
+SERVICE = '''
+import sys
+from confluent_kafka import Consumer, Producer
+cluster = {"bootstrap.servers": sys.argv[1], "client.id": "shop", "log_level": 0}
+producer = Producer({**cluster, "retries": 0})
+consumer = Consumer({**cluster, "group.id": "shop", "auto.offset.reset": "earliest"})
+consumer.subscribe(["orders"])
+order, errors = consumer.poll(60), []
+producer.produce("invoices", order.value(), on_delivery=lambda error, _: error and errors.append(error))
+producer.flush()
+consumer.commit(asynchronous=False)
+consumer.close()
+sys.exit(3 if errors and sys.argv[2] == "exits" else 0)
+'''
+
+def bill(brokers, style):
+    producer = Producer({"bootstrap.servers": brokers.bootstrap})
+    producer.produce("orders", b"100001")
+    producer.flush()
+    service = brokers.service([sys.executable, "-c", SERVICE, "{bootstrap}", style])
+    brokers.until(lambda: service.exit_code is not None, within="60s")
+
+AT = {"client": "shop", "at": "Produce:before:NOT_ENOUGH_REPLICAS", "strict": True}
+pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={"orders": (1, 1), "invoices": (1, 1)})
+
+@pytest.mark.explore(**AT, reads="orders", writes="invoices")
+def test_loses(brokers):
+    bill(brokers, "ignores")
+
+@pytest.mark.explore(**AT, reads="orders", writes="invoices", accept="lost")
+def test_accepts(brokers):
+    bill(brokers, "ignores")
+
+@pytest.mark.explore(**AT)
+def test_exits(brokers):
+    bill(brokers, "exits")
+"""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_the_marker_fails_a_loss_and_an_exit_that_the_assertions_miss(tmp_path):
+    Path("test_shop.py").write_text(WATCHED)
+    _, out = run(tmp_path, *PLAIN)
+    assert "2 failed, 1 passed" in out, out
+    assert "committed with no output in invoices" in out
+    assert "test_accepts: 0 of 1 points survived; accepted: lost" in out
+    assert "a service crashed" in out

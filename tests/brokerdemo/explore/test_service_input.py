@@ -1,6 +1,10 @@
 """A command line of `certify` as an exploration: its input, and how its records are made comparable."""
 
+import json
+import os
 import struct
+import subprocess
+import sys
 
 import pytest
 
@@ -63,3 +67,53 @@ def test_the_first_line_states_the_faults_the_timing_and_the_judge():
         "faults: one in each run, at each type of request; timing: quick failovers, and outages of 10s; "
         "judged by: a comparison with runs without a fault, --once; accepts: stuck"
     )
+
+
+JOIN = r"""
+import os, sys, time
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+
+cluster = {"bootstrap.servers": sys.argv[1], "log_level": 0}
+producer = Producer({**cluster, "enable.idempotence": True})
+consumer = Consumer({**cluster, "group.id": "shop", "auto.offset.reset": "earliest", "enable.auto.commit": False})
+consumer.subscribe(["orders", "payments"])
+while True:
+    if (record := consumer.poll(0.1)) is not None and not record.error():
+        if sys.argv[2] == "early":
+            consumer.commit(record, asynchronous=False)
+        if record.topic() == "orders":
+            assert record.value().isalpha()
+            producer.produce("invoices", os.urandom(8).hex(), headers=record.headers())
+            producer.flush()
+        consumer.commit(record, asynchronous=False)
+"""
+CERTIFIED = [
+    *("--writes", "invoices,rejected", "--header", "order=o-{n}", "--id", "header:order", "--group", "shop"),
+    *("--encode", "tr 0-9 a-j", "--decode", "cat", "--feed", "20/s", "--stop-within", "1s"),
+    *("--check", 'test "$(wc -l < "$BROKERDEMO_OUTPUTS")" -ge "$(wc -l < "$BROKERDEMO_FED")"'),
+]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("style", "reads", "point", "result"),
+    [
+        ("healthy", "orders:1,payments:1", "Produce#2:before:kill_client", ("passed", 0, None)),
+        ("early", "orders:1", "Produce#2:before:kill_client", ("failed", 1, 12)),
+        ("early", "orders:1", "Produce#2:after:drop", ("failed", 0, 12)),
+    ],
+)
+def test_a_command_line_of_certify_is_explored(tmp_path, style, reads, point, result):
+    (tmp_path / "join.py").write_text(JOIN)
+    command = [sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} join.py {{bootstrap}} {style}"]
+    done = subprocess.run(
+        [*command, "--reads", reads, *CERTIFIED, "--at", point, "--within", "8s", "--json"],
+        cwd=tmp_path,
+        env={**os.environ, "BROKERDEMO_HOME": str(tmp_path / "home")},
+        capture_output=True,
+        text=True,
+    )
+    assert "by the id" in done.stderr, done.stderr
+    fields = json.loads(done.stdout)["result"]
+    assert (fields["verdict"], fields["lost"], fields["at_risk"]) == result, done.stderr

@@ -120,7 +120,7 @@ def test_a_finite_program_that_keeps_writing_is_stuck():
         ("drop", ["/n=7"], False),
     ],
 )
-def test_another_value_after_a_crash_is_only_a_warning(fault, final, is_harmless):
+def test_another_value_after_a_crash_may_be_harmless(fault, final, is_harmless):
     run = ZooKeeperObservations(reference=TreeReference([tree("/n=6")], instances=1), tree=tree(*final))
     assert may_be_harmless(parse_point(f"setData:after:{fault}"), run, CHANGED) == is_harmless
 
@@ -225,7 +225,8 @@ ABANDONS = f"{sys.executable} -c 'from kazoo.client import KazooClient; KazooCli
 @pytest.mark.parametrize(
     ("source", "options", "code"),
     [
-        pytest.param(MASTER.replace("return False", FIX), [], Code.OK, id="fixed master"),
+        pytest.param(MASTER.replace("return False", FIX), ["--check", "test -s report"], Code.OK, id="fixed master"),
+        pytest.param(MASTER.replace("return False", FIX), ["--at", LOST_REPLY], Code.SCENARIO_BROKEN, id="no check"),
         pytest.param(SERVICE.replace("PERIOD", "0.2"), [], Code.OK, id="service that registers again"),
         pytest.param(SERVICE.replace("PERIOD", "3600"), ["--first"], Code.THRESHOLD, id="service that registers once"),
         pytest.param(PRODUCER, KILL, Code.OK, id="only Kafka"),
