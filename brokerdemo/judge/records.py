@@ -360,10 +360,11 @@ class Writes:
         The producer sends the records again in other batches.
         """
         found = Counter[int]()
-        if batch.producer is not None:
+        others = {other for record_id in batch.fields.ids for other in self._accepted_by_id.get(record_id, ())}
+        if batch.producer is not None or not others:
             return found
         records = Counter(zip(batch.fields.ids, batch.fields.contents, strict=True))
-        for other in {other for record_id in batch.fields.ids for other in self._accepted_by_id.get(record_id, ())}:
+        for other in others:
             is_same_writer = (other.partition, other.client_id) == (batch.partition, batch.client_id)
             if other is not batch and is_same_writer and other.acked_to != batch.acked_to:
                 common = records & Counter(zip(other.fields.ids, other.fields.contents, strict=True))
@@ -496,6 +497,8 @@ class Writes:
         copies = Counter[tuple[Signature, int]]()  # how often each batch has occurred in the log so far
         # The ids of the records so far whose producer does not know that they are stored.
         unacknowledged, stored_ids = Counter[int](), Counter[int]()
+        doubtful = (batch for batch in self.batches if batch.repeats or batch.lacks_acknowledgement)
+        doubtful_ids = {record_id for batch in doubtful for record_id in batch.fields.ids}
         for stored, _ in log.data_batches:
             header = stored.header
             if not (writes := self._stored_as(partition, header)):
@@ -506,6 +509,8 @@ class Writes:
             # A retry byte for byte: the log has the batch more often than the program has written it.
             if copies[identity] > len(writes):
                 yield batch, header.record_count
+                continue
+            if doubtful_ids.isdisjoint(batch.fields.ids):
                 continue
             # A retry in another batch: `a b` and `c` are stored without a response, and then `a b c e` is stored.
             # The first response may also have been sent, but on a connection that the client had closed.
