@@ -127,7 +127,7 @@ class CountingJudge:
                 return False
             size = max(SAMPLE_INPUTS, 2 * len(feed.templates))
         sample = self.ledger.inputs_between(since_ns)[:size]
-        return len(sample) == size and self._traffic.has_committed(sample)
+        return len(sample) == size and self._traffic.has_committed(sample) and self._has_committed_since(since_ns)
 
     def _has_resumed(self, since_ns: int) -> bool:
         return self._is_flowing(since_ns) or self._is_selective(since_ns)

@@ -10,7 +10,7 @@ from tests.docs.pages import blocks
 CONSUMER = """
 import io, json, os, signal, sqlite3
 from collections import Counter
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 import fastavro
 
 stopped, totals, unmatched = [], Counter(), set()
@@ -54,13 +54,16 @@ def archive(batch):
 
 handle = globals()[os.path.basename(__file__).replace("totals", "totals_")]
 consumer = Consumer({**settings, "group.id": "shop", "auto.offset.reset": "earliest", "enable.auto.commit": False})
+positions = {}
 consumer.subscribe(["orders", "payments"] if handle is shipping else ["orders"])
 while not stopped:
     if batch := [record for record in consumer.consume(100, 0.2) if not record.error()]:
         handle(batch)
         producer.flush()
+        positions |= {(record.topic(), record.partition()): record.offset() + 1 for record in batch}
         if not unmatched:  # a crash would lose what only the memory holds
-            consumer.commit()
+            # Without offsets, an asynchronous commit takes those of the moment at which it is sent.
+            consumer.commit(offsets=[TopicPartition(*key, offset) for key, offset in positions.items()])
 consumer.close()
 """
 API = """
