@@ -155,8 +155,9 @@ bench: $(STAMP)  ## measure docs/performance.md, and compare with Apache's serve
 	$(BIN)/python -m bench
 	$(BIN)/python -m bench.rebalance --runs 2
 	$(BIN)/python -m bench.commands_in_tests
+	$(BIN)/python -m bench.comparisons --tries 3
 	$(BIN)/python -m bench.idle
-	$(BIN)/python -m bench.prober
+	$(BIN)/brokerdemo scenario run bench/prober.py
 	$(BIN)/python -m bench.dashboard
 	$(BIN)/python -m bench.flush
 	$(BIN)/python -m bench.latency
@@ -180,8 +181,9 @@ $(DOCS_VENV)/installed: docs/requirements.txt
 reference: $(STAMP)  ## regenerate docs/reference/ and the generated tables of other pages
 	$(BIN)/python -m docs.reference
 
-pictures: $(STAMP)  ## regenerate the screenshots and the animation in docs/ (needs Chromium)
+pictures: $(STAMP)  ## regenerate the screenshots, the animation and the plots in docs/ (needs Chromium)
 	$(BIN)/python -m docs.pictures
+	$(BIN)/python -m docs.experiment_pictures
 
 peers: $(STAMP)  ## run the tests against Apache ZooKeeper and Kafka (skipped without Java and Maven)
 	$(PYTEST) -m peers tests/

@@ -32,11 +32,12 @@ from pathlib import Path
 from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
+from matplotlib.figure import Figure
 
-from bench import plot
 from bench.failover import RATE_PER_S, TOPIC, Cluster, processes_of, running
 from bench.kafka_client import FailedSend, Writer
 from bench.load import cpu_s, load_average
+from bench.scale import curves
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
@@ -202,12 +203,12 @@ def measure_commands(sizes: Sequence[int]) -> Iterator[Line]:
                 yield Line(f"{name}, by partitions", size, "s", [time.perf_counter() - begin])
 
 
-def svg(lines: list[Line]) -> str:
+def picture(lines: list[Line]) -> Figure:
     panels = {
-        size_of: {"": [(line.size, statistics.median(line.values)) for line in lines if line.name == name]}
+        size_of: {"median": [(line.size, statistics.median(line.values)) for line in lines if line.name == name]}
         for size_of, name in (("partitions", BY_PARTITIONS), ("brokers", BY_BROKERS))
     }
-    return plot.svg("Processor time of the whole cluster per record, us", panels)
+    return curves("Processor time of the whole cluster per record, us", panels)
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -226,7 +227,7 @@ def main(argv: list[str] | None = None) -> int:
         if not options.json:
             print(line, flush=True)
     if options.svg is not None:
-        options.svg.write_text(svg(lines))
+        picture(lines).savefig(options.svg, format="svg")
     if options.json:
         found = [line.as_json() for line in lines]
         result = {"schema": "brokerdemo.bench.cluster_scale/1", "load_average": load_average(), "lines": found}

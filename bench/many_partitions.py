@@ -3,7 +3,6 @@
     python -m bench.many_partitions                      # 6, 1,000 and 10,000 partitions: about three minutes
     python -m bench.many_partitions --partitions 1000 --runs 3 --json
     python -m bench.many_partitions --records            # with a record in every partition, so that each has files
-    python -m bench.many_partitions --against COMMIT     # that commit and this checkout in turn, in new clusters
     python -m bench.many_partitions --kafka              # also Apache Kafka 4.3, with the most partitions
 
 Each cluster has five brokers, the prober, and one topic with three replicas. A run kills a broker that is not the
@@ -17,20 +16,16 @@ import json
 import os
 import socket
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from bench import kafka_elections
 from bench.cluster_scale import ANSWER_TIMEOUT_S, RECORD, answer_to
-from bench.commits import ROOT, exported
 from bench.failover import TOPIC, Cluster, running
 from bench.kafka_client import FailedSend
 from bench.load import cpu_s, load_average, spread
@@ -142,51 +137,25 @@ def measure(partitions: int, runs: int, *, records: bool) -> Values:
     return values
 
 
-def measure_in_turn(earlier: Path, partitions: int, runs: int, *, records: bool) -> tuple[Values, Values]:
-    """Return the values of this checkout and of an earlier one. They alternate, because a machine's speed drifts."""
-    call = f"measure({partitions}, 1, records={records})"
-    program = f"import json; from bench.many_partitions import measure; print(json.dumps({call}))"
-    values: dict[Path, Values] = {earlier: defaultdict(list), ROOT: defaultdict(list)}
-    for checkout in [*values] * runs:
-        environment = os.environ | {"PYTHONPATH": f"{checkout}{os.pathsep}{ROOT}"}
-        printed = subprocess.check_output([sys.executable, "-c", program], cwd=checkout, env=environment)
-        for name, measured in json.loads(printed).items():
-            values[checkout][name] += measured
-    return values[ROOT], values[earlier]
-
-
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--partitions", type=int, nargs="+", default=[1000, 10_000], help="default: 1000 10000")
     parser.add_argument("--runs", type=int, default=5, help="kills and restarts of each cluster (default: 5)")
     parser.add_argument("--records", action="store_true", help="first write a record to every partition")
-    parser.add_argument("--against", metavar="COMMIT", help="also measure this commit, and compare with it")
     parser.add_argument("--kafka", action="store_true", help="also measure Apache Kafka (needs Java and Maven)")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
     options = parser.parse_args(argv)
     show = (lambda _line: None) if options.json else partial(print, flush=True)
     show(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers")
-    against = f"{options.against:>24}{'share':>8}" if options.against else ""
-    show(f"{'':<48}{'partitions':>10}{'ms':>24}{'ratio':>8}{against}")
+    show(f"{'':<48}{'partitions':>10}{'ms':>24}{'ratio':>8}")
     lines = []
     default_ms: dict[str, float] = {}
-    with ExitStack() as stack:
-        checkout = stack.enter_context(exported(options.against)) if options.against else None
-        for partitions in (DEFAULT_PARTITIONS, *options.partitions):
-            if checkout is None:
-                current, earlier = measure(partitions, options.runs, records=options.records), {}
-            else:
-                current, earlier = measure_in_turn(checkout, partitions, options.runs, records=options.records)
-            for name, values in current.items():
-                ms = statistics.median(values)
-                line = {"name": name, "partitions": partitions, "ms": ms}
-                line["ratio"] = ratio(ms, default_ms.setdefault(name, ms))
-                text = f"{name:<48}{partitions:>10,}{spread(values):>24}{shown(line['ratio'])}"
-                if earlier:
-                    line["against_ms"] = statistics.median(earlier[name])
-                    text += f"{spread(earlier[name]):>24}{shown(ratio(ms, line['against_ms']))}"
-                lines.append(line)
-                show(text)
+    for partitions in (DEFAULT_PARTITIONS, *options.partitions):
+        for name, values in measure(partitions, options.runs, records=options.records).items():
+            ms = statistics.median(values)
+            growth = ratio(ms, default_ms.setdefault(name, ms))
+            lines.append({"name": name, "partitions": partitions, "ms": ms, "ratio": growth})
+            show(f"{name:<48}{partitions:>10,}{spread(values):>24}{shown(growth)}")
     if options.kafka:
         name, partitions = "Apache Kafka, until every partition has a leader", max(options.partitions)
         ms = kafka_elections.leaders_after_kill_ms(BROKERS, partitions)

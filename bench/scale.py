@@ -15,12 +15,14 @@ import resource
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from bench import load, plot
+from matplotlib.figure import Figure
+
+from bench import load
 from coordination.testing import process
 from coordination.testing.raw_client import RawClient, create
 from coordination.testing.server import Server
@@ -218,13 +220,27 @@ def run(znodes: int, sessions: int, seconds: float, say: Callable[[str], None]) 
     return report
 
 
-def svg(report: Report) -> str:
+def curves(title: str, panels: Mapping[str, Mapping[str, Sequence[tuple[int, float]]]]) -> Figure:
+    """Draw named curves of (size, value) in panels side by side. A panel's name says what the size counts."""
+    figure = Figure(figsize=(9, 3.4), layout="constrained")
+    figure.suptitle(title)
+    for axes, (size_of, by_name) in zip(figure.subplots(1, len(panels), sharey=True), panels.items(), strict=True):
+        for name, points in by_name.items():
+            axes.semilogx(*zip(*points, strict=True), "o-", label=name)
+        axes.set_xlabel(size_of)
+        axes.grid(alpha=0.3)
+        axes.legend()
+    figure.axes[0].set_ylim(bottom=0)
+    return figure
+
+
+def picture(report: Report) -> Figure:
     """Draw CPU time per operation against size, with one panel for znodes and one for sessions."""
     panels: dict[str, dict[str, list[tuple[int, float]]]] = {"znodes": {}, "sessions": {}}
     for name, points in report.curves.items():
         operation, _, beside = name.partition(" beside ")
         panels[beside or "znodes"][operation] = [(point.size, point.cpu_us) for point in points]
-    return plot.svg("Processor time of the server per operation, us", panels)
+    return curves("Processor time of the server per operation, us", panels)
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -244,7 +260,7 @@ def main(argv: list[str] | None = None) -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, sessions + 100)), hard))
     report = run(znodes, sessions, options.seconds, lambda text: print(text, flush=True))
     if options.svg is not None:
-        options.svg.write_text(svg(report))
+        picture(report).savefig(options.svg, format="svg")
     return 0
 
 

@@ -8,6 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     load="100/s",
     settings={"reassign.delay.ms": "1000"},
     thresholds={"writable_ms": "max<2000", "replicated_ms": ["min>1000", "max<10000"], "acked_lost": "count==0"},
+    external_thresholds={"writable_ms": "max<30000", "replicated_ms": "max<60000"},
     needs=["kill", "replica_moves"],
 )
 async def lose_broker(cluster: Cluster) -> None:

@@ -2,19 +2,18 @@
 
 from brokerdemo.scenario import Cluster, scenario
 
-SESSION_TIMEOUT_MS = 600
+KAFKA_SESSION_TIMEOUT_MS = 9000
+"""For an external cluster that does not show its own."""
 
 
 @scenario(
     brokers=5,
     topics={"demo": (6, 3)},
-    session_timeout=f"{SESSION_TIMEOUT_MS}ms",
-    thresholds={
-        # Other load on the machine only adds time, so the minimum of two runs is judged strictly.
-        "writable_ms": f"min<{SESSION_TIMEOUT_MS + 300}",
-        "detect_ms": f"min>{SESSION_TIMEOUT_MS / 2}",
-    },
-    external_thresholds={"writable_ms": "max<30000"},
+    session_timeout="600ms",
+    metrics={"overdue_ms": "ms"},
+    # Other load on the machine only adds time, so the minimum of two runs is judged strictly.
+    thresholds={"writable_ms": "max<30000", "overdue_ms": "min<300"},
+    external_thresholds={"overdue_ms": "max<21000"},
     repeat=2,
     needs=["pause", "controller"],
 )
@@ -27,16 +26,19 @@ async def pause_master(cluster: Cluster) -> None:
     /master_epoch and are rejected. It notices that its session has expired, reports `broker_fenced`, and registers
     again as an ordinary broker.
 
-    Watch for: the recovery takes slightly longer than the session timeout. A shorter timeout makes it faster, but then
-    healthy brokers lose their sessions after short pauses.
+    Watch for: the recovery takes about the session timeout, and `overdue_ms` is the difference. A shorter timeout makes
+    it faster, but then healthy brokers lose their sessions after short pauses.
     """
     zombie, epoch = cluster.controller, cluster.controller_epoch
 
     async with cluster.paused("controller") as fault:
-        recovery = await cluster.recovered(fault)
+        recovery = await cluster.writable(fault)
         assert recovery.detected_by == "session_timeout" or cluster.external, "nothing proves a paused process dead"
         assert recovery.new_controller not in (None, zombie)
         assert cluster.controller_epoch > epoch
+        timeout_ms = cluster.view.status["session_timeout_ms"] or KAFKA_SESSION_TIMEOUT_MS
+        assert recovery.detected_ms > timeout_ms / 2 or cluster.external, "the session has outlived a part of the pause"
+        cluster.metric("overdue_ms", recovery.writable_ms - timeout_ms)
 
     # After it resumes it must notice that it was replaced, and must not act as the controller.
     if not cluster.external:  # an external cluster does not report this event

@@ -46,7 +46,7 @@ async def random_faults(cluster: Cluster) -> None:
     have had two leaders. The cluster must also finish its work by itself: every topic has leaders, no move is pending,
     every broker has replicas, no more events occur, and no process stays busy.
 
-    Watch for: all checks pass. To search for rare failures, run `python -m bench.random_faults --minutes 60`.
+    Watch for: all checks pass. To search for rare failures, add `--repeat 100` and a new `--seed`.
     """
     await cluster.configure("topic:__prober", {"flush.messages": "1"})
     await cluster.check()  # all records so far are synced now

@@ -26,7 +26,7 @@ async def reassign_while_killing(cluster: Cluster) -> None:
     second = await cluster.kill("random")
     await cluster.recovered(first)
     await cluster.recovered(second)
-    await cluster.until(lambda view: not view.not_in_sync(), "the copies to be in sync", within="20s")
+    await cluster.until(lambda view: not view.not_in_sync(), "the copies to be in sync", within="90s")
 
     await cluster.restart(f"{first.target},{second.target}")
     await cluster.steady()

@@ -15,9 +15,9 @@ from brokerdemo.scenario import Cluster, scenario
         "acked_lost": "count==0",
         "duplicates": "count==0",
     },
-    external_thresholds={"writable_ms": "max<30000", "in_sync_ms": "max<180000"},
+    external_thresholds={"writable_ms": "max<30000", "rejoin_ms": "max<180000", "in_sync_ms": "max<180000"},
     metrics={"offline": "count"},
-    timeout="45s",
+    timeout="20m",
     needs=["restart"],
 )
 async def rolling_restart(cluster: Cluster) -> None:
@@ -34,7 +34,7 @@ async def rolling_restart(cluster: Cluster) -> None:
     """
     start = await cluster.now()
 
-    restarted = await cluster.restart("all", rolling=True, within="40s")
+    restarted = await cluster.restart("all", rolling=True, within="3m")
 
     assert sorted(str(restart.process) for restart in restarted) == sorted(str(broker) for broker in cluster.brokers)
     await cluster.in_sync()

@@ -2,24 +2,20 @@
 
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
 from brokerdemo.cli import external_options, screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.app import Interrupted, cleaning_up_first
-from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import chosen_behaviour, command_line_option, parse_fields
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.plurals import plural
+from brokerdemo.judge.verdict import parse_accepted
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
     from brokerdemo.scenario.declare import Scenario
-    from brokerdemo.scenario.report import Result
-    from brokerdemo.scenario.runner import RunOptions
 
 
 def add(app: typer.Typer) -> None:
@@ -32,6 +28,10 @@ def add(app: typer.Typer) -> None:
             "brokerdemo scenario run kill_worker --repeat 10 --seed 7",
             "brokerdemo scenario run kill_worker --threshold 'writable_ms:p(95)<200'",
             "brokerdemo scenario run kill_worker --like-kafka",
+            "brokerdemo scenario run pause_master --vary session-timeout=500ms,1.5s,3s",
+            "brokerdemo scenario run kill_master --against ../main \\",
+            "    --threshold 'writable_ms:ratio<1.3'",
+            "brokerdemo scenario run soak --for 5m --seed 7",
             "brokerdemo scenario run ./my_scenario.py --json --junit junit.xml",
             "brokerdemo scenario run kill_master --self-test   # verify that it can fail",
             "brokerdemo scenario run kill_leader_under_load --bootstrap localhost:9092 \\",
@@ -72,12 +72,14 @@ def show(
         if as_json:
             screen.emit(_described(scenario), schema="brokerdemo.scenario/1")
             continue
-        screen.out(screen.look().paint(scenario.name, "strong") + f"   {_needs(scenario)}, seed {scenario.seed}")
+        screen.out(screen.look().paint(scenario.name, "strong") + f"   {scenario.cluster_text}, seed {scenario.seed}")
         screen.document(f"\n{scenario.doc}\n")
         for threshold in scenario.thresholds:
             screen.out(f"  {threshold.metric:<18}{threshold.expr}")
         for threshold in scenario.external_thresholds:
             screen.out(f"  {threshold.metric:<18}{threshold.expr}   on an external cluster")
+        for varied, values in scenario.vary.items():
+            screen.out(f"  varies {varied}: {', '.join(map(str, values))}")
         screen.document(f"\n  {scenario.file}\n  run it: brokerdemo scenario run {scenario.name}")
 
 
@@ -100,12 +102,32 @@ def _described(scenario: "Scenario") -> dict[str, object]:
     }
 
 
-def _needs(scenario: "Scenario") -> str:
-    topics = ", ".join(f"{t.name} {t.partitions}x{t.rf}" for t in scenario.topics) or "no topic"
-    sure = "" if scenario.certificates else ", no certificates"
-    like = "like " if scenario.like_kafka else ""
-    kafka = f", {like}Kafka {scenario.kafka_version}" if scenario.kafka_version else ""
-    return f"{plural(scenario.brokers, 'broker')}, {topics}, session {scenario.session_timeout_ms} ms{sure}{kafka}"
+class ExperimentFlags(NamedTuple):
+    """The options that turn a run into an experiment, and those for its summary."""
+
+    vary: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--vary",
+            metavar="NAME=A,B",
+            help="Run with each value of a cluster option, a setting or a parameter of the function (repeatable).",
+        ),
+    ] = None
+    against: Annotated[
+        str, typer.Option("--against", metavar="DIR", help="Take turns with the same scenario of another checkout.")
+    ] = ""
+    budget: Annotated[
+        str, typer.Option("--budget", metavar="DURATION", help="Add runs for this long while a ratio is undecided.")
+    ] = "10m"
+    for_: Annotated[
+        str, typer.Option("--for", metavar="DURATION", help="Repeat the scenario on one cluster for this long.")
+    ] = ""
+    markdown: Annotated[
+        str, typer.Option("--markdown", metavar="FILE", help="Append a summary in Markdown to this file.")
+    ] = ""
+    plot: Annotated[
+        str, typer.Option("--plot", metavar="FILE", help="Save the picture as SVG, PNG or PDF (needs the extra plot).")
+    ] = ""
 
 
 @opt.with_option_groups
@@ -126,6 +148,12 @@ def run(
     ] = "",
     threshold: Annotated[
         list[str] | None, typer.Option("--threshold", metavar="METRIC:EXPR", help="Add a threshold (repeatable).")
+    ] = None,
+    accept: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--accept", metavar="NAME", help="Tolerate lost records or stuck writes: lost, stuck. Repeatable."
+        ),
     ] = None,
     out: Annotated[
         str,
@@ -156,6 +184,7 @@ def run(
         ),
     ] = "",
     *,
+    experiment: ExperimentFlags,
     external_flags: external_options.ExternalFlags,
     dry_run: Annotated[
         bool,
@@ -167,8 +196,8 @@ def run(
 ) -> None:
     """Run scenarios and check their thresholds.
 
-    Each run starts a new cluster. Exits with code 10 if an assertion or a threshold fails, and with code 11 if a
-    scenario could not run.
+    Each run starts a new cluster. Exits with code 10 if an assertion or a threshold fails or a record is lost, and
+    with code 11 if a scenario could not run or was not judged.
     \f
     A scenario cannot run if, for example, the brokers reject one of its `settings`. The exit code is also 11 if the
     cluster could not be healed afterwards. Besides the metrics, `result.json` records the machine's load.
@@ -177,6 +206,20 @@ def run(
         NAME|FILE: A name selects the scenario with that name, or else all scenarios in the file with that name.
             Scenarios in `./scenarios` come before the built-in ones. `FILE::NAME` selects one scenario of a file.
         --out: The run replaces earlier results there, and refuses to replace any other file.
+        --repeat: With several variants the default is at least 6, and with `--against` at least 10. A ratio that is
+            undecided gets further runs.
+        --vary: The cluster's options are those of `@scenario`, and `partitions` and `replication-factor` of its
+            topics. A name with a dot is a setting. A parameter takes precedence over an option of the same name, and
+            its annotation or default gives its type. `+` separates the items of one value, as in `kinds=kill+pause`.
+            A name replaces the same one in the scenario's `vary`. With `--on` or `--bootstrap`, only the load,
+            settings and parameters can vary, and with `--bootstrap` also the topics. The limit is 100 variants.
+        --against: The other checkout runs its own file at the scenario's path, or ours if it has none. It uses the
+            brokerdemo of its `.venv`, or the package in its top directory, or else ours. Imports that lead into this
+            checkout, as those of an editable install do, lead into the other one there. Its thresholds and assertions
+            are not judged. With `--vary`, each variant is compared with the same variant there.
+        --for: The cluster is healed and measured after each run, and keeps its records, topics and settings. A failed
+            assertion ends the soak, and a loss does not. Each variant gets this time, one after the other.
+        --markdown: The name must end in `.md`, `.markdown` or `.txt`, or have no suffix.
         --on: The cluster keeps the topics that the scenario has created. If a topic has records already, the scenario
             is refused at a step that could destroy them: a lost disk, a power cut, a clean restart, the topic's
             deletion, or a setting for retention, compaction or unclean elections. `--dedicated` allows those steps.
@@ -188,58 +231,83 @@ def run(
             Kubernetes may restart a broker during a wait, and a loop may end early. If stops that may overlap would be
             refused, the dry run says `MAY BE REFUSED`, and exits with 0.
     """
+    from brokerdemo.cli import scenario_run
     from brokerdemo.scenario import declare, runner
-    from brokerdemo.scenario.thresholds import ThresholdError
 
     bootstrap = external_flags.bootstrap
-    if on and bootstrap:
-        raise opt.usage("--on and --bootstrap name two different clusters", "leave out one of the two options")
+    _refuse_combinations(
+        on=on,
+        bootstrap=bootstrap,
+        against=experiment.against,
+        for_=experiment.for_,
+        repeat=repeat,
+        only_run=only_run,
+        self_test=self_test,
+    )
+    for_ms = opt.duration_ms(experiment.for_, "--for")
+    if for_ms == 0:
+        raise opt.usage("--for needs a time that is longer than 0", "--for 5m")
     if dry_run and not bootstrap:
         raise opt.usage("--dry-run requires --bootstrap", "--bootstrap HOST:PORT")
+    passed_on = ["--kafka-version", kafka_version] if kafka_version else []
+    passed_on += [] if like_kafka is None else ["--like-kafka" if like_kafka else "--no-like-kafka"]
     wanted = runner.RunOptions(
         repeat=opt.whole_if_given(repeat, "--repeat"),
         seed=opt.whole_if_given(seed, "--seed"),
         only_run=opt.whole_if_given(only_run, "--only-run"),
         thresholds=tuple(threshold or ()),
+        accept=parse_accepted(accept or ()),
         out=Path(out) if out else None,
-        junit=Path(junit) if junit else None,
         cluster=state_dir.select(on).name if on else None,
         dedicated=external_flags.shared is False,
         external=(external_flags._replace(shared=None) if on else external_flags).parse(),
         self_test=self_test,
+        against=Path(experiment.against).expanduser() if experiment.against else None,
+        passed_on=tuple(passed_on),
+        budget_ms=opt.duration_ms(experiment.budget, "--budget") or 0,
+        for_ms=for_ms,
     )
     scenarios = [scenario for name in names for scenario in declare.find(name)]
-    if on or bootstrap:
-        option = "--on" if on else "--bootstrap"
-        external_options.refuse_for_running_cluster(option, kafka_version=kafka_version, like_kafka=like_kafka)
+    running = "--on" if on else "--bootstrap" if bootstrap else ""
+    if running:
+        external_options.refuse_for_running_cluster(running, kafka_version=kafka_version, like_kafka=like_kafka)
     else:
         scenarios = _with_behaviour(scenarios, kafka_version, like_kafka)
+    variants = _variants(scenarios, experiment.vary or [], running)
     if dry_run and wanted.external is not None:
         runs = 1 if self_test or wanted.only_run else wanted.repeat
-        raise typer.Exit(max([_dry_run(scenario, wanted.external, runs, as_json) for scenario in scenarios], default=0))
-    codes = []
-    results: list[Result] = []
-    if junit:
-        _write_junit(Path(junit), results)  # fail on an unwritable path before running anything
+        raise typer.Exit(max(_dry_run(variant, wanted.external, runs, as_json) for variant in variants))
+    files = scenario_run.ReportFiles(junit, experiment.markdown, experiment.plot)
+    raise typer.Exit(scenario_run.run_all(variants, wanted, files, as_json=as_json))
+
+
+_CONFLICTS = {
+    ("on", "bootstrap"): "they name two different clusters",
+    ("against", "on"): "each checkout starts its own clusters",
+    ("against", "bootstrap"): "each checkout starts its own clusters",
+    ("against", "for_"): "a comparison needs runs that take turns",
+    ("against", "self_test"): "a self-test makes one run",
+    ("for_", "repeat"): "both say how many runs to make",
+    ("for_", "only_run"): "both say how many runs to make",
+    ("for_", "self_test"): "a self-test makes one run",
+}
+
+
+def _refuse_combinations(**given: object) -> None:
+    for pair, why in _CONFLICTS.items():
+        if all(given[name] for name in pair):
+            options = " and ".join(f"--{name.rstrip('_').replace('_', '-')}" for name in pair)
+            raise opt.usage(f"{options} cannot be combined: {why}", "leave out one of the two options")
+
+
+def _variants(scenarios: "list[Scenario]", vary: list[str], running: str) -> "list[Scenario]":
+    from brokerdemo.scenario.variants import parse_flags, variants_of
+
+    given = parse_flags(vary)
     try:
-        # Only a run can say in which state it has left an external cluster.
-        left = "" if bootstrap else f"; the scenario's cluster {'keeps running' if on else 'is gone'}"
-        with cleaning_up_first(f"\nStopped{left}."):
-            for scenario in scenarios:
-                if len(scenarios) > 1 and wanted.out:
-                    wanted = replace(wanted, out=Path(out) / scenario.name)
-                codes.append(_run_one(scenario, wanted, as_json, results, like_kafka))
-                if results[-1].not_restored:
-                    break
-    except ThresholdError as error:
-        raise opt.usage(
-            f"--threshold: {error}" if threshold else str(error), "brokerdemo scenario run --help"
-        ) from None
-    if junit and len(results) > 1:  # each scenario has overwritten the file with its own result
-        _write_junit(Path(junit), results)
-    if len(results) > 1 and not self_test:
-        _print_summary(results, as_json)
-    raise typer.Exit(max(codes, default=0))
+        return [variant for scenario in scenarios for variant in variants_of(scenario, given, running=running)]
+    except ValueError as error:
+        raise opt.usage(f"--vary: {error}" if given else str(error), "brokerdemo scenario run --help") from None
 
 
 def _with_behaviour(scenarios: "list[Scenario]", kafka_version: str, like_kafka: bool | None) -> "list[Scenario]":
@@ -260,23 +328,6 @@ def _with_behaviour(scenarios: "list[Scenario]", kafka_version: str, like_kafka:
     ]
 
 
-def _print_summary(results: "list[Result]", as_json: bool) -> None:
-    """Repeat the verdicts of several scenarios, with the failures last."""
-    from brokerdemo.scenario import report
-
-    print_line = screen.say if as_json else screen.out
-    print_line("")
-    for result in sorted(results, key=lambda result: result.exit_code):
-        print_line(report.verdict_line(result, screen.look().paint))
-
-
-def _write_junit(path: Path, results: "list[Result]") -> None:
-    """Write a JUnit XML file with one test suite per result."""
-    from brokerdemo.scenario import report
-
-    write_report(path, report.junit(*results))
-
-
 def _dry_run(scenario: "Scenario", external: "ExternalOptions", runs: int | None, as_json: bool) -> int:
     """Print what a scenario would find on an external cluster. Return the exit code."""
     from brokerdemo.external import dry_run
@@ -284,72 +335,9 @@ def _dry_run(scenario: "Scenario", external: "ExternalOptions", runs: int | None
 
     result = external_run.foresee(scenario, external, runs)
     if as_json:
-        screen.emit({"name": scenario.name, **result}, schema=dry_run.SCHEMA)
+        screen.emit({"name": scenario.full_name, **result}, schema=dry_run.SCHEMA)
     else:
-        screen.out(f"{screen.look().paint(scenario.name, 'strong')}   on {external.bootstrap}")
+        screen.out(f"{screen.look().paint(scenario.full_name, 'strong')}   on {external.bootstrap}")
         for line in "\n".join(dry_run.lines(result)).splitlines():
             screen.out(line)
     return Code.SCENARIO_BROKEN if dry_run.refusal_of(result) else Code.OK
-
-
-def _run_one(
-    scenario: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]", like_kafka: bool | None
-) -> int:
-    """Run a scenario, print its result and add it to `results`. Return the exit code. `like_kafka` is the option."""
-    from brokerdemo.external.supervisor import DrillInterrupted
-    from brokerdemo.scenario import report, runner
-
-    paint, print_line = screen.look().paint, screen.say if as_json else screen.out
-    repeat = 1 if wanted.self_test else wanted.repeat or scenario.repeat
-    seed = scenario.seed if wanted.seed is None else wanted.seed
-    where = _needs(scenario) if wanted.external is None else f"on {wanted.external.bootstrap}"
-    print_line(f"{paint(scenario.name, 'strong')}   {where}, seed {seed}")
-    is_slow = replace(scenario.spec, external=wanted.external).has_kafka_timing
-    shown = replace(scenario, thresholds=(*scenario.external_thresholds, *scenario.thresholds)) if is_slow else scenario
-    try:
-        result = runner.run(scenario, wanted, lambda done: print_line(report.run_line(done, shown, repeat, paint)))
-    except DrillInterrupted as interruption:
-        raise Interrupted(f"\nStopped; {interruption}") from None
-    results.append(result)
-    for line in report.lines(result, paint):
-        print_line(line)
-    print_line(f"results  {result.directory}/{{report.html,result.json,junit.xml,events.ndjson}}")
-    code: int = result.exit_code
-    if wanted.self_test:
-        what = f"{len(result.verdicts)} impossible thresholds gave exit code {code}"
-        if code == Code.THRESHOLD:
-            print_line(f"self-test passed: {what}, as they must")
-            code = Code.OK
-        else:
-            print_line(f"self-test FAILED: {what} instead of {Code.THRESHOLD}")
-            code = Code.SCENARIO_BROKEN
-    elif code and wanted.external is None:
-        print_line(f"rerun    {_rerun_command(scenario, wanted, result, like_kafka)}")
-    if not wanted.self_test:
-        print_line(report.verdict_line(result, paint))
-    if as_json:
-        screen.emit(result.as_json())
-    return code
-
-
-def _rerun_command(scenario: "Scenario", wanted: "RunOptions", result: "Result", like_kafka: bool | None) -> str:
-    """Return the command that repeats a failed result: its first failed run, or all runs if a threshold has failed."""
-    from brokerdemo.scenario import declare
-
-    words: list[object] = [declare.selector_of(scenario), "--seed", result.seed]
-    failed = [run.number for run in result.runs if run.trouble]
-    if wanted.only_run or (failed and result.repeat > 1):
-        words += ["--only-run", wanted.only_run or failed[0]]
-    elif result.repeat != scenario.repeat:
-        words += ["--repeat", result.repeat]
-    for threshold in wanted.thresholds:
-        words += ["--threshold", threshold]
-    if wanted.cluster is not None:
-        return opt.command("scenario", "run", *words, "--on", wanted.cluster, *["--dedicated"] * wanted.dedicated)
-    if scenario.kafka_version:
-        words += ["--kafka-version", scenario.kafka_version]
-    if scenario.like_kafka:
-        words.append("--like-kafka")
-    elif like_kafka is False:
-        words.append("--no-like-kafka")
-    return opt.command("scenario", "run", *words)

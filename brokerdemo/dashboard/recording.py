@@ -40,8 +40,8 @@ class Recording:
     restart, or of a pause by another program. Only a restart has a replay.
     """
 
-    def __init__(self, events: Iterable[JSON] = (), letters: Letters | None = None) -> None:
-        self.model = ClusterModel()
+    def __init__(self, events: Iterable[JSON] = (), letters: Letters | None = None, state: State | None = None) -> None:
+        self.model = ClusterModel(state=state)
         self._sampled = SampleValues(letters)
         self._reactions = Reactions(self.model.state)
         self._records: dict[str, FaultRecord] = {}
@@ -188,12 +188,14 @@ def page_with(
     thresholds: Sequence[Mapping[str, Any]] = (),
     comparison: str = "",
     external: bool = False,
+    runs: Sequence[int | str] = (),
+    preface: str = "",
 ) -> str:
-    """Return the HTML of a report. Several recordings represent the runs of a scenario.
+    """Return the HTML of a report. Several recordings represent the `runs` of a scenario.
 
     The page opens with the replay of `fault`, by default the last one. With a `status` it shows the outcome of a test
     or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. For an
-    `external` cluster the page shows no znodes.
+    `external` cluster the page shows no znodes. `preface` is HTML that comes first.
     """
     values: dict[str, Any] = {}
     replays: dict[str, Any] = {}
@@ -202,7 +204,7 @@ def page_with(
         for key, value in recording.values.items():
             kind, _, name = key.partition(" ")
             if prefix and kind in ("fault", "stop"):
-                values[f"{kind} {prefix}{name}"] = {**value, "run": run}
+                values[f"{kind} {prefix}{name}"] = {**value, "run": runs[run - 1] if runs else run}
             else:
                 values[key] = value
         by_id = {**recording.replays(), **recording.restart_replays()}
@@ -210,7 +212,7 @@ def page_with(
     # The page expects every field, even if it is empty.
     recorded = {"title": title, "values": values, "replays": replays, "fault": fault, "external": external}
     outcome = {"status": status, "message": message, "thresholds": thresholds, "comparison": comparison}
-    return _page(title, {**recorded, **outcome})
+    return _page(title, {**recorded, **outcome}).replace("<main>", f"{preface}<main>", 1)
 
 
 def _page(title: str, data: Mapping[str, Any]) -> str:

@@ -18,6 +18,7 @@ class Case(NamedTuple):
     message: str = ""
     text: str = ""
     seconds: float = 0
+    output: str = ""
 
 
 class Suite(NamedTuple):
@@ -64,4 +65,6 @@ def _element(suite: Suite, totals: Sequence[Total]) -> ElementTree.Element:
         child = ElementTree.SubElement(element, "testcase", classname=suite.name, name=case.name, time=seconds)
         if case.result:
             ElementTree.SubElement(child, case.result, message=case.message).text = case.text
+        if case.output:
+            ElementTree.SubElement(child, "system-out").text = case.output
     return element

@@ -73,6 +73,9 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "leader_moves": Metric("count", "the scenario", "it ends; counts leader changes of user partitions", ""),
     "epoch_changes": Metric("count", "the scenario", "it ends; counts controller elections", ""),
     "registrations": Metric("count", "the scenario", "it ends; counts broker registrations", ""),
+    "writable_share": Metric(
+        "rate", "the scenario", "all brokers are back; the share of that time without an outage", "there is no topic"
+    ),
     # One value for each broker.
     "rejoin_ms": Metric("ms", "the request to restart it", "the broker is registered again", "it did not restart"),
     "in_sync_ms": Metric("ms", "the request to restart it", "all its replicas are in sync", "it did not restart"),

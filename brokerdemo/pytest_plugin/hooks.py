@@ -35,27 +35,34 @@ class ScenarioFile(pytest.File):
     def collect(self) -> Iterable["ScenarioItem"]:
         from brokerdemo.errors import ClusterError
         from brokerdemo.scenario.declare import load_file
+        from brokerdemo.scenario.variants import variants_of
 
         try:
             scenarios = load_file(self.path)
         except ClusterError as error:
             raise self.CollectError(str(error)) from error
         for scenario in scenarios:
-            yield ScenarioItem.from_parent(self, name=scenario.name, scenario=scenario)
+            try:
+                variants = variants_of(scenario, {})
+            except ValueError as error:
+                raise self.CollectError(f"{self.path}: {error}") from error
+            for place, variant in enumerate(variants):
+                yield ScenarioItem.from_parent(self, name=variant.full_name, scenario=scenario, place=place)
 
 
 class ScenarioItem(pytest.Item):
-    """A pytest item that runs a scenario and evaluates its thresholds."""
+    """A pytest item that runs one variant of a scenario, and evaluates its thresholds."""
 
-    def __init__(self, *, scenario: "Scenario", **kwargs: Any) -> None:
+    def __init__(self, *, scenario: "Scenario", place: int, **kwargs: Any) -> None:
         super().__init__(**kwargs)
-        self.scenario = scenario
+        self.scenario, self._place = scenario, place
         # Other plugins inspect the function of every item: pytest-trio needs to see a synchronous one.
         self.obj = self.runtest
 
     def runtest(self) -> None:
         from brokerdemo.external import drill_report
-        from brokerdemo.scenario import report, runner
+        from brokerdemo.scenario import experiment, report, runner
+        from brokerdemo.scenario.variants import variants_of
 
         option = self.config.getoption
         external = external_options(self.config, "scenario") or external_options(self.config, "brokers")
@@ -65,15 +72,20 @@ class ScenarioItem(pytest.Item):
         scenario, choices = self.scenario, suite_choices(self.config)
         if any(choices.values()) and external is None:
             scenario = scenario.with_behaviour(defaults=choices, overrides={})
-        # The log must have the command that undoes each stop, even if pytest is killed before it shows captured output.
-        with nullcontext() if external is None else summary.uncaptured(self.config):
-            result = runner.run(scenario, options)
+        try:
+            variants = variants_of(scenario, {}, running="--bootstrap" if external else "")
+            # The log must have the command that undoes each stop, even if pytest is killed before it shows the output.
+            with nullcontext() if external is None else summary.uncaptured(self.config):
+                result = experiment.run_variant(variants, self._place, options)
+        except ValueError as error:
+            raise ScenarioFailed(f"{self.name}: {error}") from None
         if any(drill["stops"] for drill in result.drills()) and not result.trouble:
             summary.add(self.config, "\n".join([f"scenario {self.name}:", *drill_report.lines(result.drills())]))
         for metric, samples in result.samples().items():
             self.user_properties.append((metric, [sample.value for sample in samples]))
         self.user_properties.append(("brokerdemo_result", str(result.directory / "result.json")))
-        notes = [*result.skipped_lines(), *(f"warning: {sentence}" for sentence in result.warnings())]
+        notes = [*result.skipped_lines(), *(f"accepted: {sentence}" for sentence in result.accepted().values())]
+        notes += [f"warning: {sentence}" for sentence in result.warnings()]
         self.user_properties += [("brokerdemo_note", note) for note in notes]
         summary.add(self.config, *(f"scenario {self.name}: {note.strip()}" for note in notes))
         if result.trouble:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping,
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Concatenate, cast, get_args
 
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, by_precedence, parse_load
 from brokerdemo.durations import parse_ms
@@ -20,7 +20,9 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.requirements import NEEDS
 from brokerdemo.harness.control.cluster_arguments import FIELDS, check_names, options_of, reason_of
 from brokerdemo.harness.control.cluster_spec import ClusterSpec
+from brokerdemo.judge.verdict import parse_accepted
 from brokerdemo.observe.metrics import BUILT_IN, Kind
+from brokerdemo.plurals import plural
 from brokerdemo.scenario.assertions import ExplainingLoader
 from brokerdemo.scenario.mistakes import explain
 from brokerdemo.scenario.script import run_if_only_declared
@@ -30,8 +32,14 @@ from coordination.text_files import TextFileError, read_text
 if TYPE_CHECKING:
     from brokerdemo.harness.control.cluster import Cluster
 
-Story = Callable[["Cluster"], Awaitable[None]]
-_OWN_ARGUMENTS = ("thresholds", "external_thresholds", "metrics", "repeat", "timeout", "settings", "away", "needs")
+Story = Callable[Concatenate["Cluster", ...], Awaitable[None]]
+TIMEOUT = "30s"
+_OWN_ARGUMENTS = (
+    *("thresholds", "external_thresholds", "metrics", "accept", "vary"),
+    *("repeat", "timeout", "settings", "away", "needs"),
+)
+_DECLARED = "__scenarios__"
+"""The global variable in which `load_file` collects the declarations of a file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +72,17 @@ class Scenario:
     """The thresholds that apply only on an external cluster, and with `like_kafka`."""
     needs: tuple[str, ...] = ()
     """What the function declares that it needs from its cluster."""
+    accepted: frozenset[str] = frozenset()
+    """The findings that do not fail the scenario."""
+    vary: Mapping[str, Sequence[Any]] = field(default_factory=dict)
+    """The declared values of each name that is varied."""
+    variant: Mapping[str, str] = field(default_factory=dict)
+    """In one variant of a scenario: the value that each varied name has, as text."""
+    arguments: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """The values that this variant gives to the function's parameters."""
+    replaced_externally: frozenset[str] = field(default=frozenset(), repr=False)
+    """The metrics that `external_thresholds` names, with or without a limit."""
+    has_default_timeout: bool = field(default=False, repr=False)
 
     def __post_init__(self) -> None:
         try:
@@ -126,6 +145,23 @@ class Scenario:
         return self.spec.options.kafka_version if self.like_kafka else self.up_fields.get("kafka_version")
 
     @property
+    def full_name(self) -> str:
+        """The name with the variant, as in `failover[brokers=3]`."""
+        values = ",".join(f"{name}={value}" for name, value in self.variant.items())
+        return f"{self.name}[{values}]" if values else self.name
+
+    @property
+    def cluster_text(self) -> str:
+        """The cluster in a few words, such as `5 brokers, demo 6x3, session 1500 ms`."""
+        topics = [f"{topic.name} {topic.partitions}x{topic.rf}" for topic in self.topics] or ["no topic"]
+        parts = [plural(self.brokers, "broker"), *topics, f"session {self.session_timeout_ms} ms"]
+        if not self.certificates:
+            parts.append("no certificates")
+        if self.kafka_version:
+            parts.append(f"{'like ' if self.like_kafka else ''}Kafka {self.kafka_version}")
+        return ", ".join(parts)
+
+    @property
     def doc(self) -> str:
         """The function's docstring, dedented."""
         return inspect.getdoc(self.story) or ""
@@ -149,15 +185,15 @@ class Scenario:
         """Return the kind of a custom or built-in metric. Raise KeyError if the metric is unknown."""
         return self.metrics[metric] if metric in self.metrics else BUILT_IN[metric].kind
 
-    def __call__(self, cluster: "Cluster | EllipsisType" = ...) -> Coroutine[Any, Any, None]:
-        """Call the scenario's function with a running cluster. Await the result.
+    def __call__(self, cluster: "Cluster | EllipsisType" = ..., **arguments: Any) -> Coroutine[Any, Any, None]:
+        """Call the scenario's function with a running cluster, and any further `arguments`. Await the result.
 
         Raises:
             TypeError: If the cluster is missing. The message has the command that runs the scenario.
         """
         if cluster is ...:
             raise TypeError(f"{self.name} needs a cluster; run it with: brokerdemo scenario run {self.file}")
-        return cast("Coroutine[Any, Any, None]", self.story(cluster))
+        return cast("Coroutine[Any, Any, None]", self.story(cluster, **{**self.arguments, **arguments}))
 
 
 def scenario(
@@ -172,13 +208,15 @@ def scenario(
     metrics: Mapping[str, Kind] | None = None,
     repeat: int = 1,
     seed: int = 42,
-    timeout: str = "30s",
+    timeout: str | None = None,
     settings: Mapping[str, str] | None = None,
     away: int = 1,
     kafka_version: int | None = None,
     external_thresholds: Mapping[str, str | Sequence[str]] | None = None,
     needs: Collection[str] = (),
     like_kafka: bool | None = None,
+    vary: Mapping[str, Sequence[Any]] | None = None,
+    accept: str | Collection[str] = (),
     **cluster: Any,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
@@ -200,21 +238,25 @@ def scenario(
         metrics: Declares custom metrics for `Cluster.metric`. Maps each name to `"ms"`, `"count"` or `"rate"`.
         repeat: The number of runs, each on a new cluster.
         seed: The seed for the choice of the first controller and of `"random"` targets.
-        timeout: The timeout for the function in each run.
+        timeout: The timeout for the function in each run. The default is 30 s, or more if failovers are slow.
         settings: Cluster settings to apply before the function is called.
         away: The maximum number of brokers that are down at the same time. An external cluster must be large enough
             to survive this.
         kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4. By
             default, `scenario run` takes the version from the environment or brokerdemo.toml, or else uses 3.
         external_thresholds: The thresholds for an external cluster and for `like_kafka`, such as
-            `{"writable_ms": "max<30000"}`. There, those of `thresholds` are reported as skipped if they limit a time,
-            or a metric that is named here.
+            `{"writable_ms": "max<30000"}`. There they replace the `thresholds` of the same metrics, and all others
+            still apply. An empty list leaves a metric without a limit.
         needs: What the function needs, so that an external cluster that lacks it is refused before the first fault.
             `"kill"`, `"terminate"`, `"restart"` and `"pause"` need the user's commands, and `"controller"` needs a
             controller that is a broker. No external cluster has `"network"`, `"disk"`, `"requests"`, `"watch"`,
             `"coordination"`, `"resize"` or `"replica_moves"`. A call that the function always makes needs no entry.
         like_kafka: Use the defaults of Apache Kafka 4, also for `session_timeout`, `certificates` and `kafka_version`.
             By default, `scenario run` takes the switch from the environment or brokerdemo.toml.
+        vary: Maps names to lists of values, as `--vary` does. The scenario runs with each combination, and pytest
+            collects a test for each.
+        accept: Findings that do not fail the scenario: `"lost"` for acknowledged records that are lost, and `"stuck"`
+            for writes of the load that stay unacknowledged after the cluster is healed.
         **cluster: The other options of `brokerdemo up` that describe a cluster, such as `racks` or `observers`.
 
     Returns:
@@ -222,7 +264,7 @@ def scenario(
 
     Raises:
         ValueError: If a threshold, duration or other argument is invalid, or the function is not async.
-        ClusterError: If `load` is invalid.
+        ClusterError: If `load` or `accept` is invalid.
     """
     if brokers < 1:
         raise ValueError(f"brokers={brokers}: a scenario needs at least one broker")
@@ -252,25 +294,35 @@ def scenario(
     own = dict(metrics or {})
     if clash := sorted(own.keys() & BUILT_IN.keys()):
         raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
+    if unknown := [name for name, kind in own.items() if kind not in get_args(Kind)]:
+        raise ValueError(f"metrics: the kind of {unknown[0]} must be one of {', '.join(get_args(Kind))}")
+    if single := [name for name, values in (vary or {}).items() if not isinstance(values, list | tuple | range)]:
+        raise ValueError(f"vary: give a list of values for {single[0]}")
 
     def declare(story: Story) -> Scenario:
         if not inspect.iscoroutinefunction(story):
             raise ValueError(f"{getattr(story, '__name__', story)!r} must be an async function that takes a Cluster")
         run_if_only_declared(story, caller=sys._getframe(1))
-        return Scenario(
+        declared = Scenario(
             name=story.__name__,
             story=story,
             up_fields={name: value for name, value in up_fields.items() if value is not None},
             thresholds=parse_all(thresholds or {}, metrics=own),
             metrics=own,
             repeat=repeat,
-            timeout_ms=parse_ms(timeout),
+            timeout_ms=parse_ms(TIMEOUT if timeout is None else timeout),
             file=Path(inspect.getsourcefile(story) or "?"),
             settings=dict(settings or {}),
             away=away,
             needs=tuple(needs),
             external_thresholds=parse_all(external_thresholds or {}, metrics=own),
+            replaced_externally=frozenset(external_thresholds or ()),
+            accepted=parse_accepted(accept),
+            vary=dict(vary or {}),
+            has_default_timeout=timeout is None,
         )
+        story.__globals__.get(_DECLARED, []).append(declared)
+        return declared
 
     return declare
 
@@ -293,6 +345,8 @@ def load_file(path: Path) -> list[Scenario]:
     assert spec.loader is not None, path
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module  # dataclasses and pickle look up the module by name
+    declarations: list[Scenario] = []
+    vars(module)[_DECLARED] = declarations
     try:
         spec.loader.exec_module(module)
     except Exception as error:
@@ -300,7 +354,13 @@ def load_file(path: Path) -> list[Scenario]:
         raise ClusterError(
             Code.SCENARIO_BROKEN, f"{path} cannot be loaded", explain(error, path), f"correct {path}"
         ) from error
-    return [value for value in vars(module).values() if isinstance(value, Scenario) and value.file.name == path.name]
+    kept = [value for value in vars(module).values() if isinstance(value, Scenario) and value.file.name == path.name]
+    names = {declared.name for declared in kept}
+    if replaced := [declared.name for declared in declarations if declared.name in names and declared not in kept]:
+        what, why = f"{path} declares {replaced[0]} more than once", "only the last declaration would run"
+        do = "give each its own name, or declare one with vary={'session_timeout': ['1s', '3s']}"
+        raise ClusterError(Code.SCENARIO_BROKEN, what, why, do)
+    return kept
 
 
 def files() -> list[Path]:
@@ -352,6 +412,7 @@ def find(word: str) -> list[Scenario]:
         {*named_file, *defining, *mentioning}, key=lambda p: (p.parent != local, p not in named_file, p)
     ):
         if scenarios := [declared for declared in load_file(path) if declared.name == name]:
+            _check_is_only(name, path, others=[other for other in defining if other.parent == path.parent])
             return scenarios
     if named_file:
         return find(str(named_file[0]))
@@ -361,6 +422,14 @@ def find(word: str) -> list[Scenario]:
         f"there are {', '.join(path.stem for path in known) or 'none here'}",
         "brokerdemo scenario list, or give a file: brokerdemo scenario run ./my_scenario.py",
     )
+
+
+def _check_is_only(name: str, path: Path, others: Sequence[Path]) -> None:
+    """Raise ClusterError if another file beside `path` has a scenario of this name, which would silently not run."""
+    for other in others:
+        if other != path and name in [declared.name for declared in load_file(other)]:
+            what = f"both {path.name} and {other.name} have a scenario {name}"
+            raise ClusterError(Code.USAGE, what, "", f"rename one, or write {path}::{name}")
 
 
 def selector_of(declared: Scenario) -> str:

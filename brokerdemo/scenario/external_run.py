@@ -22,9 +22,11 @@ from brokerdemo.external.journal import NotRestored
 from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, new_journal
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.scenario.declare import Scenario
-from brokerdemo.scenario.report import Result, Run
+from brokerdemo.scenario.result import SCHEMA, Result
+from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import Threshold
+from brokerdemo.scenario.variants import varies_topics
 from brokerdemo.settings.assignments import as_texts
 
 _POSSIBLE_ANYWHERE = (
@@ -35,22 +37,24 @@ _POSSIBLE_ANYWHERE = (
 
 
 def split_thresholds(scenario: Scenario) -> tuple[tuple[Threshold, ...], tuple[Threshold, ...]]:
-    """Return the thresholds that are judged on an external cluster, and those that are skipped."""
-    replaced = {threshold.metric for threshold in scenario.external_thresholds}
+    """Return the thresholds that are judged with Kafka's timing, and those that `external_thresholds` replaces."""
     local = [t for t in scenario.thresholds if t not in scenario.external_thresholds]
-    skipped = tuple(t for t in local if t.metric in replaced or scenario.kind_of(t.metric) == "ms")
+    skipped = tuple(t for t in local if t.name in scenario.replaced_externally)
     return (*scenario.external_thresholds, *(t for t in local if t not in skipped)), skipped
 
 
-def last_result(external: ExternalOptions, name: str, directory: Path) -> Mapping[str, Any]:
+def last_result(external: ExternalOptions, scenario: Scenario, directory: Path) -> Mapping[str, Any]:
     """Return the latest result that has passed for this scenario on this external cluster, or `{}`."""
-    places = [directory, *sorted((state_dir.home() / "runs").glob(f"{name}-*"), reverse=True)]
+    places = [directory, *sorted((state_dir.home() / "runs").glob(f"{scenario.name}-*"), reverse=True)]
+    wanted = (scenario.variant, external.bootstrap)
     for place in places:
         try:
             result = json.loads((place / "result.json").read_text(encoding="utf-8"))
         except (OSError, ValueError):
             continue
-        is_same = result["name"] == name and result["environment"].get("bootstrap") == external.bootstrap
+        if (result.get("schema"), result.get("name")) != (SCHEMA, scenario.name):
+            continue
+        is_same = (result.get("variant", {}), result["environment"].get("bootstrap")) == wanted
         if is_same and result["status"] == "passed" and result["metrics"]:
             return dict(result)
     return {}
@@ -140,7 +144,8 @@ def _create_topics(scenario: Scenario, client: ControlClient) -> None:
         try:
             client.call(verbs.topics_create(name=topic.name, partitions=topic.partitions, rf=topic.rf))
         except ClusterError as error:
-            if error.code != Code.CONFLICT:  # an existing topic is reused, and not deleted afterwards
+            # An existing topic is reused, and not deleted afterwards. It would be the same in every variant.
+            if error.code != Code.CONFLICT or varies_topics(scenario):
                 raise
 
 

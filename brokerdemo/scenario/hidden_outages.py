@@ -11,6 +11,7 @@ from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Cause
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements.types import OutageLasted
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.scenario.thresholds import Threshold
@@ -36,9 +37,9 @@ class RunOutage(NamedTuple):
         return self.ended_ms - self.began_ms
 
 
-def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[RunOutage]:
-    """Return the outages between two times. `events` must begin with the start of the cluster."""
-    outages = ClusterModel(event for event in events if event["t_ns"] <= ended_ns).outages
+def measure(before: State, events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[RunOutage]:
+    """Return the outages between two times. `before` is the state that the first of the `events` meets."""
+    outages = ClusterModel((event for event in events if event["t_ns"] <= ended_ns), before.copy()).outages
     return [
         RunOutage(
             max(0, outage.began_ns - began_ns) / NS_PER_MS,
@@ -52,13 +53,14 @@ def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[RunOut
     ]
 
 
+def total_ms(outages: Iterable[RunOutage]) -> float:
+    """Return for how long at least one partition was out."""
+    return sum(max(outage.ended_ms for outage in group) - group[0].began_ms for group in _overlapping(outages))
+
+
 def warnings(by_run: Mapping[int, Sequence[RunOutage]], passed: Iterable[Threshold]) -> Iterator[str]:
     """Yield a sentence for each of the longest outages that exceed one of the `passed` thresholds on times."""
-    limits = [
-        threshold
-        for threshold in passed
-        if threshold.op in ("<", "<=") and threshold.aggregation not in ("count", "rate")
-    ]
+    limits = [threshold for threshold in passed if threshold.is_upper_limit]
     if not (limits := [threshold for threshold in limits if threshold.metric in _WHOLE_RECOVERY] or limits):
         return
     lowest_ms = min(threshold.limit for threshold in limits)

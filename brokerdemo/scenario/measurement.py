@@ -6,6 +6,7 @@ Every metric gets a value or the reason why it has none. If the measurement itse
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import zip_longest
 
 import trio
 
@@ -18,9 +19,11 @@ from brokerdemo.observe import metrics
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
-from brokerdemo.scenario import hidden_outages, run_warnings
+from brokerdemo.observe.model.outages import Outages
+from brokerdemo.plurals import plural
+from brokerdemo.scenario import findings, hidden_outages, run_warnings
 from brokerdemo.scenario.declare import Scenario
-from brokerdemo.scenario.report import Run, Trouble
+from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.scenario_cluster import LAST_CHECK_WITHIN_MS, ScenarioCluster
 
 MEASURE_WITHIN_S = 120.0
@@ -36,11 +39,27 @@ The margin is needed because a fault's wait is measured from the fault, while th
 class Measurement:
     """Measures one run. Create it just before the scenario's function is called. `since` is the last event's number."""
 
-    def __init__(self, run: Run, scenario: Scenario, cluster: ScenarioCluster, since: int) -> None:
+    def __init__(
+        self, run: Run, scenario: Scenario, cluster: ScenarioCluster, since: int, *, is_soak: bool = False
+    ) -> None:
         self._run, self._scenario, self._cluster, self._since = run, scenario, cluster, since
+        self._needs_share = is_soak or any(threshold.metric == "writable_share" for threshold in scenario.thresholds)
+        self._final_check: RecordsChecked | None = None
         self._since_ns = cluster._began_ns = time.monotonic_ns()
         self._leaders = cluster.view.assignment()
         self._has_load_at_start = bool(scenario.load_per_s or cluster.view.status.get("prober"))
+        self.ended_ns = self._since_ns
+        """When the measurement ended."""
+
+    def waits(self) -> Iterator[tuple[float, float]]:
+        """Yield when each of the prober's writes was due, in nanoseconds, and how many milliseconds it has waited."""
+        for acks in self._final_check.get("acks", ()) if self._final_check else ():
+            for (due_ms, acked_ms, records), following in zip_longest(acks, acks[1:]):
+                # A batch names only its first record's due time. The others follow evenly, up to the next batch.
+                span_ms = min(acked_ms, following[0] if following else acked_ms) - due_ms
+                for record in range(max(1, records)):
+                    record_due_ms = due_ms + span_ms * record / max(1, records)
+                    yield self._since_ns + record_due_ms * NS_PER_MS, acked_ms - record_due_ms
 
     async def finish(self) -> None:
         """Heal the cluster and record the metrics. This is shielded from cancellation."""
@@ -70,28 +89,56 @@ class Measurement:
             self._note(metrics.of_fault(await self._final_timeline(fault)), fault)
         # Beside faults, a restart's 0 would satisfy a threshold such as `min<500` that is meant for them.
         if cluster._restarts and not cluster.awaited:
-            for value in _writable_after_restarts(cluster._restarts, await cluster.events(since=0)):
+            model = ClusterModel(await cluster.events(since=cluster._past.seq), cluster._past.state.copy())
+            for value in _writable_after_restarts(cluster._restarts, model.outages):
                 self._note({"writable_ms": value}, "")
         for made in (*(load.last_check for load in cluster._stopped_loads), *([check] if check else [])):
             self._note_waits(made)
-        counts = metrics.of_cluster(story, self._leaders) | await self._record_counts()
+        events = await cluster.events(since=cluster._past.seq)
+        self.ended_ns = time.monotonic_ns()
+        own_events = [event for event in events if event["seq"] > self._since]
+        counts = metrics.of_cluster(story, self._leaders) | await self._record_counts(own_events)
         if story and story[0]["seq"] > self._since + 1:
             counts = dict.fromkeys(counts, "the run had more events than the supervisor keeps")
         self._note(counts, "")
-        run.faults += [await cluster.timeline(fault) for fault in injected]
+        for fault in dict.fromkeys(injected):
+            run.add_fault(await cluster.timeline(fault))
         if any(self._scenario.kind_of(threshold.metric) == "ms" for threshold in self._scenario.thresholds):
-            run.outages = hidden_outages.measure(await cluster.events(since=0), self._since_ns, ended_ns)
+            run.outages = hidden_outages.measure(cluster._past.state, events, self._since_ns, ended_ns)
+        if self._needs_share:
+            self._note_writable_share(events)
+        healed = [fault for fault in run.faults if unhealed[fault["fault"]]["healed_ms"] is not None]
         if run.trouble is None:
-            healed = [fault for fault in run.faults if unhealed[fault["fault"]]["healed_ms"] is not None]
             run.warnings += run_warnings.of_faults(list(unhealed.values()), cluster.awaited, self._scenario.thresholds)
             run.warnings += run_warnings.of_short_faults(healed, story)
-            if cluster.watches and not (await WatchStart.now(cluster)).request_logs:
-                run.warnings.append('`watch` saw nothing, because the brokers log no requests; add needs=["watch"]')
-            if not self._has_load_at_start:
-                run.warnings += run_warnings.of_late_load(story, self._scenario.thresholds)
             run.warnings += run_warnings.of_moves(
                 self._scenario, run.faults, story, heals_ns, cluster._replicated_calls_ns
             )
+        seen = findings.Seen(
+            events=own_events,
+            final_check=self._final_check,
+            not_triggered=run_warnings.why_not_triggered(run.faults, healed, story),
+            not_compared=await self._why_not_compared(story),
+        )
+        findings.judge(run, self._scenario, seen)
+
+    async def _why_not_compared(self, story: Sequence[Event]) -> str:
+        """Return why a check of records could not have noticed a loss, or ""."""
+        if self._final_check and (unreadable := self._final_check["unreadable"]):
+            return f"{plural(unreadable, 'acknowledged record')} cannot be read, although the cluster is healed"
+        if self._cluster.watches and not (await WatchStart.now(self._cluster)).request_logs:
+            return '`watch` saw nothing, because the brokers log no requests; add needs=["watch"]'
+        return "" if self._has_load_at_start else run_warnings.why_load_is_late(story, self._scenario.thresholds)
+
+    def _note_writable_share(self, events: Sequence[Event]) -> None:
+        past = self._cluster._past
+        began_ns = past.t_ns or self._since_ns  # the pause between two runs of a soak counts too
+        period_ms = (self.ended_ns - began_ns) / NS_PER_MS
+        outage_ms = hidden_outages.total_ms(hidden_outages.measure(past.state, events, began_ns, self.ended_ns))
+        if outage_ms or past.after(events, self.ended_ns).state.partitions:
+            self._run.note("writable_share", 1 - outage_ms / period_ms, "", period_ms)
+        else:
+            self._run.note("writable_share", metrics.BUILT_IN["writable_share"].missing, "")
 
     def _note(self, values: Mapping[str, metrics.Value], fault: str) -> None:
         for metric, value in values.items():
@@ -118,7 +165,7 @@ class Measurement:
                 nursery.cancel_scope.cancel()
             healed_s = trio.current_time()
         waited_ms = (trio.current_time() - healed_s) * 1000
-        await self._check(max(CHECK_WITHIN_MS - waited_ms, LAST_CHECK_WITHIN_MS))
+        self._final_check = await self._check(max(CHECK_WITHIN_MS - waited_ms, LAST_CHECK_WITHIN_MS))
         return first
 
     async def _check(self, within_ms: float) -> RecordsChecked | None:
@@ -146,9 +193,8 @@ class Measurement:
         if check["unavailable_ms"] > max(known, default=-AT_ANOTHER_TIME_MS) + AT_ANOTHER_TIME_MS:
             run.note("unavailable_ms", check["unavailable_ms"], "")
 
-    async def _record_counts(self) -> dict[str, metrics.Value]:
+    async def _record_counts(self, events: Sequence[Event]) -> dict[str, metrics.Value]:
         """Return `acked_lost` and `duplicates`, which cover the records of every load of the run."""
-        events = await self._cluster.events(since=self._since)
         counts = metrics.of_records(events)
         if isinstance(lost := counts["acked_lost"], str):
             return counts
@@ -161,12 +207,11 @@ class Measurement:
         return counts | {"acked_lost": lost + lost_later}
 
 
-def _writable_after_restarts(restarts: Sequence[Restarted], events: Sequence[Event]) -> Iterator[metrics.Value]:
+def _writable_after_restarts(restarts: Sequence[Restarted], outages: Outages) -> Iterator[metrics.Value]:
     """Yield `writable_ms` for each restart of a running broker.
 
     That is the end of the last outage that began while the broker was away, or 0 if there was none.
     """
-    outages = ClusterModel(events).outages
     for restart in restarts:
         if (stopped_ns := restart.raw.get("stopped_ns")) is None or restart.registered_ms is None:
             continue

@@ -1,8 +1,7 @@
 """Recognises typical mistakes in a scenario, and says what to write instead.
 
-Some mistakes raise no error, but leave a scenario that tests less than it seems to: a call without `await`, or a
-threshold on the wrong aggregation. They get a warning, like those in `run_warnings.py`. Others end in a Python error,
-which gets the line of the user's file and advice.
+A call without its `await` or its `async with` raises no error, but does nothing, so the run ends as one that could not
+run. Other mistakes end in a Python error, which gets the line of the user's file and advice.
 """
 
 import difflib
@@ -13,13 +12,12 @@ import re
 import sys
 import traceback
 import warnings
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import CoroutineType
 
 from brokerdemo.harness.observation.unentered import UnenteredFaultWarning
-from brokerdemo.scenario.thresholds import Threshold
 
 _ADVICE = {
     r"'coroutine' object|coroutine.* is not": "an `await` is missing in this line or before it",
@@ -72,18 +70,6 @@ def advice_for(error: BaseException) -> str:
         plain = inspect.Signature([parameter.replace(annotation=parameter.empty) for parameter in parameters])
         return f"the call is `cluster.{call[1]}{plain}`"
     return ""
-
-
-def of_thresholds(thresholds: Sequence[Threshold], times: Container[str]) -> Iterator[str]:
-    """Yield a warning for each threshold that limits the number of samples where a duration was probably meant.
-
-    For example, `count<200` on `recovery_ms` passes however slow the recovery is; the user probably meant `max<200`.
-    `times` are the names of the metrics that measure a duration.
-    """
-    for threshold in thresholds:
-        if threshold.aggregation == "count" and threshold.op in ("<", "<=") and threshold.metric in times:
-            limit = f"max{threshold.op}{threshold.limit:g}"
-            yield f"`{threshold.expr}` counts the samples of {threshold.metric}; to limit the time, write `{limit}`"
 
 
 @contextmanager

@@ -36,29 +36,42 @@ def of_faults(faults: Sequence[FaultReport], awaited: Container[str], thresholds
 def of_short_faults(healed: Sequence[FaultReport], events: Sequence[JSON]) -> Iterator[str]:
     """Yield a warning for each fault that the scenario has healed before it had any effect."""
     for fault in healed:
-        lasted_ms = fault["healed_ms"] or 0
-        if fault["kind"] not in ("pause", "cut", "slow", "disk") or fault["detected_by"] is not None:
-            continue
-        end_ns = fault["t_ns"] + lasted_ms * 1e6
-        has_reaction = any(
-            event["event"] in _REACTIONS and fault["t_ns"] <= event["t_ns"] <= end_ns for event in events
-        )
-        has_delayed_writes = min(lasted_ms, fault["unavailable_ms"] or 0) >= NOTICEABLE_MS
-        has_delayed_messages = lasted_ms >= fault.get("delay_ms", math.inf)
-        # The prober does not use a coordination server, so it cannot show what that server's own clients noticed.
-        may_have_delayed_clients = isinstance(fault["target"], str) and lasted_ms >= NOTICEABLE_MS
-        if not (has_reaction or has_delayed_writes or has_delayed_messages or may_have_delayed_clients):
+        if not _has_had_effect(fault, events):
             advice = "wait for the effect first, as with `await cluster.recovered(fault)`"
             yield f"{_name(fault)} was healed before it had any effect; {advice}"
 
 
-def of_late_load(events: Sequence[JSON], thresholds: Sequence[Threshold]) -> Iterator[str]:
-    """Yield a warning if a scenario that starts without a load judges lost records, but writes none before a fault."""
+def why_not_triggered(faults: Sequence[FaultReport], healed: Sequence[FaultReport], events: Sequence[JSON]) -> str:
+    """Return why a run's faults have tested nothing, because each was healed at once. Otherwise return "".
+
+    A longer fault, or one whose duration the scenario has set, may be meant to show that nothing happens.
+    """
+    at_once = [fault for fault in healed if (fault["healed_ms"] or 0) < NOTICEABLE_MS and "for_ms" not in fault]
+    sentences = list(of_short_faults(at_once, events))
+    return sentences[0] if faults and len(sentences) == len(faults) else ""
+
+
+def _has_had_effect(fault: FaultReport, events: Sequence[JSON]) -> bool:
+    if fault["kind"] not in ("pause", "cut", "slow", "disk") or fault["detected_by"] is not None:
+        return True
+    lasted_ms = fault["healed_ms"] or 0
+    end_ns = fault["t_ns"] + lasted_ms * 1e6
+    has_reaction = any(event["event"] in _REACTIONS and fault["t_ns"] <= event["t_ns"] <= end_ns for event in events)
+    has_delayed_writes = min(lasted_ms, fault["unavailable_ms"] or 0) >= NOTICEABLE_MS
+    has_delayed_messages = lasted_ms >= fault.get("delay_ms", math.inf)
+    # The prober does not use a coordination server, so it cannot show what that server's own clients noticed.
+    may_have_delayed_clients = isinstance(fault["target"], str) and lasted_ms >= NOTICEABLE_MS
+    return has_reaction or has_delayed_writes or has_delayed_messages or may_have_delayed_clients
+
+
+def why_load_is_late(events: Sequence[JSON], thresholds: Sequence[Threshold]) -> str:
+    """Return a sentence if a scenario that starts without a load judges losses, but writes nothing before a fault."""
     names = [event["event"] for event in events]
     if "first_ack" in names and any(threshold.metric == "acked_lost" for threshold in thresholds):
         first_ack = names.index("first_ack")
         if "fault_injected" in names and not {"fault_injected", "fault_healed"} & set(names[first_ack:]):
-            yield "the load began after the last fault, so no fault could have lost a record; declare `load=`"
+            return "the load began after the last fault, so no fault could have lost a record; declare `load=`"
+    return ""
 
 
 def of_moves(

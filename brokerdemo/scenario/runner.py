@@ -1,9 +1,9 @@
-"""Runs scenarios: starts a cluster for each run, calls the scenario's function, heals the cluster and writes results.
+"""Runs one scenario: starts a cluster for each run, calls the scenario's function, and heals the cluster.
 
-`run` blocks, and starts one trio event loop per run. Both the CLI and the pytest plugin use it.
+The methods block, and start one trio event loop per cluster. `experiment.py` decides which run comes next.
 
-* Each run gets a new cluster on free ports, unless the options name a running cluster. That cluster gets its
-  settings and its load back afterwards, and keeps its records.
+* Each run gets a new cluster on free ports, unless the options name a running cluster, or ask for a soak. A running
+  cluster gets its settings and its load back afterwards, and keeps its records.
 * The cluster must reach the steady state before the function is called. Otherwise the result is "could not run".
 * The cluster is always healed afterwards, shielded from cancellation up to a timeout. If that fails, the run fails.
 * An AssertionError means that the system under test failed (exit code 10). Any other exception means that the scenario
@@ -17,10 +17,9 @@ import os
 import random
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -29,26 +28,31 @@ import trio
 
 from brokerdemo.client.undo import Journal
 from brokerdemo.cluster import state_dir
+from brokerdemo.durations import NS_PER_S, parse_ms
 from brokerdemo.errors import ClusterError, Code, is_interruption
-from brokerdemo.external import drill_report, notices
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
 from brokerdemo.harness.observation.observer import WITHIN
+from brokerdemo.harness.observation.waiting import Event
 from brokerdemo.observe.metrics import BUILT_IN
-from brokerdemo.observe.visible_text import displayed
 from brokerdemo.scenario import earlier_records, external_run, mistakes
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.measurement import Measurement
-from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, environment_of, html, junit
+from brokerdemo.scenario.result import Result, environment_of, environment_of_running
+from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
+from brokerdemo.scenario.soak import Soak
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 from brokerdemo.settings.assignments import as_texts
 from brokerdemo.syntax_trees import is_method_call, nodes_of
 
 STEADY_WITHIN = WITHIN
 CLEAN_UP_WITHIN_S = 30.0
+BUDGET_MS = 600_000
+SESSIONS_PER_WAIT = 3
+"""A default timeout is at least this many session timeouts, so that a long session timeout can be tried."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,83 +63,210 @@ class RunOptions:
     seed: int | None = None
     only_run: int | None = None
     thresholds: tuple[str, ...] = ()
+    accept: frozenset[str] = frozenset()
     out: Path | None = None
-    junit: Path | None = None
     cluster: str | None = None
     dedicated: bool = False
     """Whether the scenario may destroy the records that the running `cluster` has."""
     external: ExternalOptions | None = None
-    """An external cluster to run on. The scenario's `external_thresholds` replace its limits on times."""
+    """An external cluster to run on. The scenario's `external_thresholds` apply there."""
     self_test: bool = False
+    against: Path | None = None
+    """Another checkout, whose runs are the baseline."""
+    passed_on: tuple[str, ...] = ()
+    """The options of the command line that the other checkout gets too."""
+    budget_ms: int = BUDGET_MS
+    """After this time, no further runs are started to decide a ratio."""
+    for_ms: int | None = None
+    """Repeat the scenario on one cluster for this long."""
 
 
-Progress = Callable[[Run], None]
+class Runner:
+    """Makes the runs of one scenario or variant, and collects them in `result`.
 
-
-def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run: None) -> Result:
-    """Run a scenario the requested number of times, and evaluate its thresholds.
-
-    `progress` is called after each run. If a threshold in `options` is invalid, ThresholdError is raised before any
-    cluster is started.
+    Raises ThresholdError if a threshold in `options` is invalid. Nothing is started or written before `open`.
     """
-    spec = _spec_of(scenario, options)
-    declared, skipped = external_run.split_thresholds(scenario) if spec.has_kafka_timing else (scenario.thresholds, ())
-    extra = parse_all({}, options.thresholds, metrics=scenario.metrics)
-    scenario = replace(scenario, thresholds=(*declared, *extra))
-    if options.self_test and not scenario.thresholds:
-        where = " for an external cluster or --like-kafka" if skipped else ""
-        raise ThresholdError(f"{scenario.name} has no thresholds{where}: there is no gate to test")
-    repeat = 1 if options.self_test else options.repeat or scenario.repeat
-    seed = scenario.seed if options.seed is None else options.seed
-    directory = (
-        options.out or state_dir.home() / "runs" / f"{scenario.name}-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
-    )
-    environment = environment_of(scenario)
-    last: Mapping[str, Any] = {}
-    if spec.external:
-        environment["bootstrap"] = spec.external.bootstrap
-        last = external_run.last_result(spec.external, scenario.name, directory)
-    result = Result(
-        scenario, seed, repeat, directory, environment, self_test=options.self_test, last=last, skipped=skipped
-    )
+
+    def __init__(self, scenario: Scenario, options: RunOptions, repeat: int, directory: Path) -> None:
+        self._options, self._spec = options, _spec_of(scenario, options)
+        is_slow = self._spec.has_kafka_timing
+        declared, skipped = external_run.split_thresholds(scenario) if is_slow else (scenario.thresholds, ())
+        extra = parse_all({}, options.thresholds, metrics=scenario.metrics)
+        scenario = replace(scenario, thresholds=(*declared, *extra), accepted=scenario.accepted | options.accept)
+        if options.self_test and not scenario.thresholds:
+            where = " for an external cluster or --like-kafka" if skipped else ""
+            raise ThresholdError(f"{scenario.name} has no thresholds{where}: there is no gate to test")
+        seed = scenario.seed if options.seed is None else options.seed
+        self.result = Result(
+            scenario, seed, repeat, directory, environment_of(scenario), self_test=options.self_test, skipped=skipped
+        )
+        if options.external:
+            self.result.environment["bootstrap"] = options.external.bootstrap
+            self.result.last = external_run.last_result(options.external, scenario, directory)
+        self._protected_topics: list[str] = []
+
+    @property
+    def has_stopped(self) -> bool:
+        """True if the next run would fail as the last one has."""
+        runs = self.result.runs
+        return bool(self.result.not_restored or (runs and not runs[-1].is_complete))
+
+    def open(self) -> None:
+        """Prepare for the first run."""
+        if self._spec.is_running and not self._options.dedicated:
+            with open_cluster(self._spec, Cluster) as cluster:
+                self._protected_topics = trio.run(earlier_records.topics_with_records, cluster)
+
+    def close(self) -> None:
+        """Release what `open` has taken."""
+
+    def run(self, number: int) -> Run:
+        """Make one run."""
+        run = Run(number, self.result.seed)
+        self.result.runs.append(run)
+        with _noting_interruption(run):
+            self._on_cluster(run, partial(self._run_story, run))
+        return run
+
+    def soak(self, for_ms: int, progress: Callable[[Run], None]) -> None:
+        """Make runs on one cluster until the time is over, or until one cannot run or fails an assertion."""
+        result = self.result
+        # This stands for the cluster as a whole, and gets the troubles of its start and its end.
+        whole = Run(1, result.seed)
+        result.runs.append(whole)
+        soak = result.soak = Soak(result.directory)
+        try:
+            self._on_cluster(whole, partial(self._repeat_story, soak, for_ms, progress))
+        finally:
+            result.runs[:] = soak.finish() or [whole]
+            last = result.runs[-1]
+            if last is not whole:
+                last.trouble = whole.trouble or last.trouble
+                last.warnings += whole.warnings
+                last.harm, last.drill = whole.harm, whole.drill
+            result.repeat = len(result.runs)
+
+    def _on_cluster(self, run: Run, work: Callable[[ScenarioCluster], Awaitable[object]]) -> None:
+        began = time.monotonic()
+        try:
+            with self._opened(run) as cluster:
+                run.up_ms = round((time.monotonic() - began) * 1000, 1)
+                cluster._protected_topics = self._protected_topics
+                trio.run(partial(_restoring, run, work) if self._spec.is_running else work, cluster)
+        except ClusterError as error:
+            phase = "heal" if run.story_ms else "setup"
+            run.trouble = run.trouble or Trouble("could_not_run", phase, str(error))
+
+    @contextmanager
+    def _opened(self, run: Run) -> Iterator[ScenarioCluster]:
+        """Yield the cluster for one run, with the scenario's topics unless it was running already."""
+        spec, result, scenario = self._spec, self.result, self.result.scenario
+        arguments = self._arguments_for(run)
+        if spec.external:
+            with external_run.prepared(result, run, spec.external, arguments) as cluster:
+                yield cluster
+            return
+        if (for_sessions_ms := SESSIONS_PER_WAIT * spec.options.session_timeout_ms) > parse_ms(WITHIN):
+            arguments["patience_ms"] = max(spec.min_timeout_ms, for_sessions_ms)
+        if spec.is_running:
+            with open_cluster(spec, ScenarioCluster, **arguments) as cluster:
+                yield cluster
+            return
+        spec = spec.changed(
+            name=f"{scenario.cluster_prefix}-{os.getpid()}-{run.number}",
+            base_port=0,
+            seed=run.seed,
+            load_per_s=0,  # the load begins once the cluster is steady
+            # Request logging takes time and would distort the metrics, so enable it only if the scenario needs it.
+            logs_requests="watch" in scenario.needs
+            or any(is_method_call(node, "watch") for node in nodes_of(str(scenario.file))),
+        )
+        # Choose the controller from the seed, so that roles do not depend on which broker starts first.
+        controller = random.Random(f"{run.seed}/{run.number}/controller").choice(spec.options.ids)
+        with open_cluster(spec.changed(controller=controller), ScenarioCluster, **arguments) as cluster:
+            try:
+                yield cluster
+            finally:
+                last = result.soak.latest if result.soak and result.soak.latest else run
+                if last.trouble is not None:
+                    keep_logs(state_dir.layout(spec.options.name), result.directory / f"logs-run{last.number}")
+
+    def _arguments_for(self, run: Run) -> dict[str, Any]:
+        # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
+        return {"rng": random.Random(f"{run.seed}/{run.number}"), "record": partial(_record, self.result.scenario, run)}
+
+    async def _repeat_story(
+        self, soak: Soak, for_ms: int, progress: Callable[[Run], None], cluster: ScenarioCluster
+    ) -> None:
+        soak.began_ns, past, number = time.monotonic_ns(), cluster._past, 0
+        while number == 0 or time.monotonic_ns() < soak.began_ns + for_ms * NS_PER_S // 1000:
+            number += 1
+            run = Run(number, self.result.seed)
+            cluster = cluster._for_next_run(past, **self._arguments_for(run))
+            course = _Course()
+            try:
+                with _noting_interruption(run):
+                    await self._run_story(run, cluster, course)
+            finally:
+                soak.add(run, past.state, course.events, course.waits)
+            progress(run)
+            if run.trouble and run.trouble.kind in ("assertion", "could_not_run"):
+                return
+            past = past.after(course.events, course.ended_ns)
+
+    async def _run_story(self, run: Run, cluster: ScenarioCluster, course: "_Course | None" = None) -> None:
+        """Call the scenario's function once, and measure the run. A soak passes a `course`, to have it filled."""
+        scenario = self.result.scenario
+        try:
+            await _prepare(scenario, run, cluster)
+            measurement = Measurement(run, scenario, cluster, await cluster.now(), is_soak=course is not None)
+        except (AssertionError, ClusterError) as error:
+            run.trouble = Trouble("could_not_run", "steady state before", str(error))
+            return
+        if self._spec.is_running:
+            self.result.environment |= environment_of_running(cluster.view.status)
+        fields = {"scenario": scenario.name, "run": run.number}
+        await cluster.emit({"event": "scenario_started", "seed": run.seed, **fields})
+        began = trio.current_time()
+        aborted: Trouble | None = None
+        try:
+            async with cluster._until_aborted():
+                run.trouble = await _call(scenario, cluster, _timeout_ms(scenario, cluster))
+        except ClusterError as error:
+            aborted = Trouble("could_not_run", "story", str(error))
+        finally:
+            run.story_ms = round((trio.current_time() - began) * 1000, 1)
+            if cluster.external and (aborted or sys.exception() is not None):
+                # Its supervisor restores the cluster, and a measurement could take minutes.
+                run.trouble = aborted or INTERRUPTED
+            else:
+                await measurement.finish()
+            with _shielded(), suppress(ClusterError, AssertionError):
+                status = "failed" if run.trouble else "passed"
+                await cluster.emit({"event": "scenario_ended", "status": status, **fields})
+                events = await cluster.events(since=cluster._past.seq)
+                with (self.result.directory / "events.ndjson").open("a", encoding="utf-8") as file:
+                    file.writelines(json.dumps({"run": run.number, **event}) + "\n" for event in events)
+                if course is not None:
+                    course.events, course.waits, course.ended_ns = events, measurement.waits(), measurement.ended_ns
+
+
+@dataclass(slots=True)
+class _Course:
+    """What a soak needs of a run, beyond its values."""
+
+    events: Sequence[Event] = ()
+    waits: Iterable[tuple[float, float]] = ()
+    ended_ns: int = 0
+
+
+@contextmanager
+def _noting_interruption(run: Run) -> Iterator[None]:
     try:
-        check_replaceable(directory)
-        result.write()  # write the status `running` before anything can fail
-        (directory / "events.ndjson").unlink(missing_ok=True)  # left by an earlier run with the same --out
-    except OSError as error:
-        raise ClusterError(Code.ENVIRONMENT, f"{directory} cannot be written", str(error), "--out elsewhere") from None
-    numbers = [options.only_run] if options.only_run else range(1, repeat + 1)
-    unfinished: Run | None = None
-    protected_topics: list[str] = []
-    if spec.is_running and not options.dedicated:
-        with open_cluster(spec, Cluster) as cluster:
-            protected_topics = trio.run(earlier_records.topics_with_records, cluster)
-    try:
-        for number in numbers:
-            current = Run(number, seed)
-            result.runs.append(current)
-            unfinished = current
-            _run_once(result, current, spec, protected_topics)
-            unfinished = None
-            progress(current)
-            result.write()
-            if result.not_restored or (current.trouble and current.trouble.kind == "could_not_run"):
-                break  # the next run would fail in the same way
-    finally:
-        # Also after an interruption, so that the measured values are kept and the status is not `running`.
-        result.finish()
-        if sys.exception() is not None:
-            interrupted = Trouble("could_not_run", "story", "interrupted")
-            result.trouble = result.trouble or interrupted
-            if unfinished is not None:
-                unfinished.trouble = unfinished.trouble or interrupted
-        result.write()
-        for path in [directory / "junit.xml", *([options.junit] if options.junit else [])]:
-            path.write_text(junit(result), encoding="utf-8")
-        (directory / "report.html").write_text(html(result), encoding="utf-8")
-        if sys.exception() is not None and result.drills():  # the caller gets no result to print
-            notices.say(displayed([*drill_report.lines(result.drills()), f"results  {directory}"]))
-    return result
+        yield
+    except BaseException:
+        run.trouble = run.trouble if run.trouble and run.trouble.kind != "not_judged" else INTERRUPTED
+        raise
 
 
 def _spec_of(scenario: Scenario, options: RunOptions) -> ClusterSpec:
@@ -148,62 +279,28 @@ def _spec_of(scenario: Scenario, options: RunOptions) -> ClusterSpec:
     return replace(spec, is_running=True).changed(name=options.cluster)
 
 
-def _run_once(result: Result, run: Run, spec: ClusterSpec, protected_topics: list[str]) -> None:
-    began = time.monotonic()
-    # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
-    arguments = {"rng": random.Random(f"{run.seed}/{run.number}"), "record": partial(_record, result.scenario, run)}
-    try:
-        with _opened(result, run, spec, arguments) as cluster:
-            run.up_ms = round((time.monotonic() - began) * 1000, 1)
-            cluster._protected_topics = protected_topics
-            trio.run(_run_and_restore if spec.is_running else _run_story, result, run, cluster)
-    except ClusterError as error:
-        phase = "heal" if run.story_ms else "setup"
-        run.trouble = run.trouble or Trouble("could_not_run", phase, str(error))
-
-
 def _record(scenario: Scenario, run: Run, metric: str, value: float | None, fault: str) -> None:
     if metric not in scenario.metrics and metric not in BUILT_IN:
         raise ValueError(f"the metric {metric!r} is not declared: add metrics={{{metric!r}: 'ms'}} to @scenario(...)")
-    run.note(metric, f"the scenario recorded {value}" if value is None or math.isnan(value) else value, fault)
+    if value is None or not math.isfinite(value):
+        run.note(metric, f"the scenario recorded {value}", fault)
+    else:
+        run.note(metric, value if type(value) is int else float(value), fault)  # such as True, or a number of numpy
 
 
-async def _run_story(result: Result, run: Run, cluster: ScenarioCluster) -> None:
-    scenario = result.scenario
-    try:
-        await cluster.steady(within=STEADY_WITHIN)
-        if scenario.load_per_s:
-            await cluster.load(f"{scenario.load_per_s}/s")
-        if warning := await _apply_settings(cluster, scenario.settings):
-            run.warnings.append(warning)
-        measurement = Measurement(run, scenario, cluster, await cluster.now())
-    except (AssertionError, ClusterError) as error:
-        run.trouble = Trouble("could_not_run", "steady state before", str(error))
-        return
-    fields = {"scenario": scenario.name, "run": run.number}
-    await cluster.emit({"event": "scenario_started", "seed": run.seed, **fields})
-    began = trio.current_time()
-    timeout_ms = scenario.timeout_ms + cluster._patience_ms * len(cluster.brokers)  # allow for a rolling restart
-    aborted: Trouble | None = None
-    try:
-        async with cluster._until_aborted():
-            with mistakes.noting_idle_calls(run.idle_calls):
-                run.trouble = await _call(scenario, cluster, timeout_ms)
-    except ClusterError as error:
-        aborted = Trouble("could_not_run", "story", str(error))
-    finally:
-        run.story_ms = round((trio.current_time() - began) * 1000, 1)
-        if cluster.external and (aborted or sys.exception() is not None):
-            # Its supervisor restores the cluster, and a measurement could take minutes.
-            run.trouble = aborted or Trouble("could_not_run", "story", "interrupted")
-        else:
-            await measurement.finish()
-        with _shielded(), suppress(ClusterError, AssertionError):
-            status = "failed" if run.trouble else "passed"
-            await cluster.emit({"event": "scenario_ended", "status": status, **fields})
-            with (result.directory / "events.ndjson").open("a", encoding="utf-8") as file:
-                for event in await cluster.events(since=0):
-                    file.write(json.dumps({"run": run.number, **event}) + "\n")
+async def _prepare(scenario: Scenario, run: Run, cluster: ScenarioCluster) -> None:
+    """Bring the cluster to the steady state, with the scenario's load and settings."""
+    await cluster.steady(within=STEADY_WITHIN)
+    if scenario.load_per_s and cluster._last_load != (scenario.load_per_s, None):
+        await cluster.load(f"{scenario.load_per_s}/s")
+    if warning := await _apply_settings(cluster, scenario.settings):
+        run.warnings.append(warning)
+
+
+def _timeout_ms(scenario: Scenario, cluster: ScenarioCluster) -> float:
+    if not scenario.has_default_timeout:
+        return scenario.timeout_ms
+    return scenario.timeout_ms + cluster._patience_ms * len(cluster.brokers)  # allow for a rolling restart
 
 
 def _shielded() -> trio.CancelScope:
@@ -225,12 +322,12 @@ async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> str:
     return change.warning
 
 
-async def _run_and_restore(result: Result, run: Run, cluster: ScenarioCluster) -> None:
-    """Run the scenario on a user's cluster, and give that cluster its earlier settings and load afterwards."""
+async def _restoring(run: Run, work: Callable[[ScenarioCluster], Awaitable[object]], cluster: ScenarioCluster) -> None:
+    """Do the work on a user's cluster, and give that cluster its earlier settings and load afterwards."""
     before = await _load_of(cluster)
     journal = cluster._journal = Journal()
     try:
-        await _run_story(result, run, cluster)
+        await work(cluster)
     finally:
         problem = f"that took longer than {CLEAN_UP_WITHIN_S:g} s"
         with _shielded():
@@ -261,6 +358,16 @@ async def _load_of(cluster: Cluster) -> _Load:
 
 async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trouble | None:
     """Call the scenario's function, and return why it has failed, if it has."""
+    idle_calls: list[str] = []
+    with mistakes.noting_idle_calls(idle_calls):
+        trouble = await _trouble_of_call(scenario, cluster, timeout_ms)
+    if not idle_calls:
+        return trouble
+    mistake = "; ".join(dict.fromkeys(idle_calls))
+    return Trouble("could_not_run", "story", f"{mistake}; then {trouble.message}" if trouble else mistake)
+
+
+async def _trouble_of_call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trouble | None:
     try:
         with trio.fail_after(timeout_ms / 1000):
             await scenario(cluster)
@@ -277,34 +384,3 @@ async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trou
             raise
         return Trouble.of(error, scenario.file)
     return None
-
-
-@contextmanager
-def _opened(result: Result, run: Run, spec: ClusterSpec, arguments: Mapping[str, Any]) -> Iterator[ScenarioCluster]:
-    """Yield the cluster for one run, with the scenario's topics unless it was running already."""
-    if spec.is_running:
-        with open_cluster(spec, ScenarioCluster, **arguments) as cluster:
-            yield cluster
-        return
-    if spec.external:
-        with external_run.prepared(result, run, spec.external, arguments) as cluster:
-            yield cluster
-        return
-    scenario = result.scenario
-    spec = spec.changed(
-        name=f"{scenario.cluster_prefix}-{os.getpid()}-{run.number}",
-        base_port=0,
-        seed=run.seed,
-        load_per_s=0,  # the load begins once the cluster is steady
-        # Request logging takes time and would distort the metrics, so enable it only if the scenario needs it.
-        logs_requests="watch" in scenario.needs
-        or any(is_method_call(node, "watch") for node in nodes_of(str(scenario.file))),
-    )
-    # Choose the controller from the seed, so that roles do not depend on which broker starts first.
-    controller = random.Random(f"{run.seed}/{run.number}/controller").choice(spec.options.ids)
-    with open_cluster(spec.changed(controller=controller), ScenarioCluster, **arguments) as cluster:
-        try:
-            yield cluster
-        finally:
-            if run.trouble is not None:
-                keep_logs(state_dir.layout(spec.options.name), result.directory / f"logs-run{run.number}")

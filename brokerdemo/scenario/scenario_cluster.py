@@ -26,6 +26,8 @@ from brokerdemo.harness.observation.waiting import Event
 from brokerdemo.kafka.api.list_offsets import EARLIEST
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.state import State
 from brokerdemo.scenario import earlier_records
 
 LAST_CHECK_WITHIN_MS = 1_000
@@ -52,6 +54,20 @@ class StoppedLoad:
     """The number of the last event before it stopped."""
 
 
+class Past(NamedTuple):
+    """What the earlier runs on the same cluster have left. With it, a run needs only its own events."""
+
+    state: State
+    seq: int = 0
+    """The number of the last event that `state` includes."""
+    t_ns: int | None = None
+    """When the previous run ended."""
+
+    def after(self, events: Sequence[Event], t_ns: int) -> "Past":
+        state = ClusterModel(events, self.state.copy()).state
+        return Past(state, events[-1]["seq"] if events else self.seq, t_ns)
+
+
 class ScenarioCluster(Cluster):
     """A `Cluster` that records the loads it has stopped, and when it was healed."""
 
@@ -67,6 +83,17 @@ class ScenarioCluster(Cluster):
         """When each fault was first passed to `replicated`."""
         self._protected_topics: Sequence[str] = ()
         """The topics of a running cluster whose records the scenario must not destroy."""
+        self._past = Past(State())
+        self._last_load: tuple[int, str | None] | None = None
+        """The rate and the topic of the last call of `load`. That load continues in the next run of a soak."""
+
+    def _for_next_run(self, past: Past, **options: Any) -> "ScenarioCluster":
+        """Return a new handle to the same cluster, which has forgotten the faults and measurements of this run."""
+        shared = {"patience_ms": self._patience_ms, "client_settings": self._client_settings}
+        other = ScenarioCluster(self._client, **shared, **options)
+        other._protected_topics, other._journal = self._protected_topics, self._journal
+        other._past, other._last_load = past, self._last_load
+        return other
 
     async def _ask(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
         earlier_records.check(call, self._protected_topics)
@@ -99,7 +126,7 @@ class ScenarioCluster(Cluster):
         return await super().replicated(fault, within=within)
 
     async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
-        parse_load(rate)
+        self._last_load = parse_load(rate), topic
         if self._began_ns is not None:
             await self._stop_load(self._began_ns)
         await super().load(rate, topic=topic)

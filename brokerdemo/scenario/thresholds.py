@@ -1,6 +1,6 @@
-"""Thresholds on metrics, in k6's syntax: `max<500`, `p(95)<=200`, `count==0`.
+"""Thresholds on metrics, in k6's syntax: `max<500`, `p(95)<=200ms`, `count==0`, and `ratio<1.3` for a comparison.
 
-* A threshold on an unknown metric is rejected before anything runs.
+* A threshold on an unknown metric, or one that cannot fail as its author meant, is rejected before anything runs.
 * A threshold fails if its metric has no samples, or lacks one for a fault that the scenario waited for.
 * p(N) uses the nearest-rank method, so it is always a measured value. With few samples it equals the maximum, and the
   verdict notes this.
@@ -11,18 +11,22 @@ import operator
 import re
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from typing import Final
 
-from brokerdemo.observe import metrics as measured
-from brokerdemo.observe.metrics import Kind
+from brokerdemo.observe.metrics import BUILT_IN, Kind
+from brokerdemo.scenario.fault_names import FAULT_KINDS
+from brokerdemo.scenario.intervals import Estimate
 
-BUILT_IN: Mapping[str, tuple[Kind, str]] = {
-    name: (metric.kind, f"from {metric.begins} until {metric.ends}") for name, metric in measured.BUILT_IN.items()
-}
-"""The kind and description of each built-in metric, by name."""
-
-_AGGREGATIONS = "min avg med max count rate p(N)"
-_EXPRESSION = re.compile(r"\s*(min|avg|med|max|count|rate|p\(\s*(\d+(?:\.\d+)?)\s*\))\s*(<=|>=|==|!=|<|>)\s*(\S+)\s*")
+RATIO: Final = "ratio"
+_AGGREGATIONS = "min avg med max count rate ratio p(N)"
+_EXPRESSION = re.compile(
+    r"\s*(?P<aggregation>min|avg|med|max|count|rate|ratio|p\s*\(\s*(?P<rank>\d+(\.\d+)?)\s*\)|p(?P<bare_rank>\d+))"
+    r"\s*(?P<op><=|>=|==|!=|<|>)\s*(?P<number>\S+?)\s*(?P<unit>ms|s|m|%)?\s*"
+)
+_NAME = re.compile(r"(?P<metric>.*?)(\{\s*(?P<fault_kind>[^{}]*?)\s*\})?", re.DOTALL)
+_UNITS: Final[Mapping[str, int | Decimal]] = {"": 1, "ms": 1, "s": 1000, "m": 60_000, "%": Decimal("0.01")}
 _OPERATORS: Mapping[str, Callable[[float, float], bool]] = {
     "<": operator.lt,
     "<=": operator.le,
@@ -44,6 +48,8 @@ class Sample:
     value: float
     run: int = 1
     fault: str = ""
+    period_ms: float | None = None
+    """If the value is a share of some time: the length of that time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,16 +71,36 @@ class Threshold:
     percentile: float
     op: str
     limit: float
+    unit: str = ""
+    """The unit in which the limit was written. `limit` is converted already."""
+    fault_kind: str = ""
+    """If set, only the values of this kind of fault count."""
+
+    @property
+    def name(self) -> str:
+        """The metric as it was written, such as `writable_ms{kill}`."""
+        return f"{self.metric}{{{self.fault_kind}}}" if self.fault_kind else self.metric
 
     @property
     def label(self) -> str:
         """The name of the threshold in reports, such as `recovery_ms max<500`."""
-        return f"{self.metric} {self.expr}"
+        return f"{self.name} {self.expr}"
+
+    @property
+    def is_ratio(self) -> bool:
+        return self.aggregation == RATIO
+
+    @property
+    def is_upper_limit(self) -> bool:
+        return self.op in ("<", "<=")
+
+    def is_met_by(self, value: float) -> bool:
+        return _OPERATORS[self.op](value, self.limit)
 
     def impossible(self) -> "Threshold":
         """Return a copy with a limit that no value can meet, for `--self-test`."""
         op, limit = (">", math.inf) if self.op in (">", ">=") else ("<", -math.inf)
-        return Threshold(self.metric, f"{self.aggregation}{op}{limit}", self.aggregation, self.percentile, op, limit)
+        return replace(self, expr=f"{self.aggregation}{op}{limit}", op=op, limit=limit)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,48 +113,71 @@ class ThresholdVerdict:
     passed: bool
     note: str = ""
     worst: Sample | None = None
+    is_judged: bool = True
+    """False if there is too little evidence for either verdict. Such a threshold has not `passed`."""
+    ratio: Estimate | None = None
+
+    @property
+    def has_failed(self) -> bool:
+        return self.is_judged and not self.passed
 
     def as_json(self) -> dict[str, object]:
         row: dict[str, object] = {
-            "metric": self.threshold.metric,
+            "metric": self.threshold.name,
             "expr": self.threshold.expr,
-            "value": self.value,
+            "value": finite(self.value),
             "n": self.n,
-            "passed": self.passed,
+            "passed": self.passed if self.is_judged else None,
         }
         if self.note:
             row["note"] = self.note
         if self.worst is not None:
             row["worst"] = {"run": self.worst.run, "fault": self.worst.fault, "value": self.worst.value}
+        if self.ratio is not None:
+            row["interval"] = [finite(self.ratio.low), finite(self.ratio.high)]
         return row
 
 
-def parse_threshold(metric: str, expr: str) -> Threshold:
-    """Parse an expression such as `p(95)<200`. Raise ThresholdError if it is invalid."""
-    match = _EXPRESSION.fullmatch(expr)
-    if match is None:
+def finite(value: float | None) -> float | None:
+    """Replace infinity, which JSON lacks, by None."""
+    return value if value is not None and math.isfinite(value) else None
+
+
+def parse_threshold(name: str, expr: str) -> Threshold:
+    """Parse an expression such as `p(95)<200` on a metric. Raise ThresholdError if it is invalid."""
+    parts, named = _EXPRESSION.fullmatch(expr), _NAME.fullmatch(name)
+    assert named is not None
+    if parts is None:
         raise ThresholdError(
-            f"{metric}: {expr!r} is not a threshold: write AGGREGATION OPERATOR NUMBER, as in 'p(95)<200'; "
+            f"{name}: {expr!r} is not a threshold: write AGGREGATION OPERATOR NUMBER, as in 'p(95)<200'; "
             f"aggregations are {_AGGREGATIONS}"
         )
-    aggregation, percentile, op, number = match.groups()
+    unit, rank = parts["unit"] or "", parts["rank"] or parts["bare_rank"]
     try:
-        limit = float(number)
-    except ValueError:
-        hint = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|s|m)", number)
-        scale = {"ms": 1, "s": 1000, "m": 60_000}
-        advice = f"write {float(hint[1]) * scale[hint[2]]:g}" if hint else "write a plain number"
-        raise ThresholdError(f"{metric}: {number!r} in {expr!r} is not a number: {advice}") from None
-    if percentile is not None and not 0 < float(percentile) <= 100:
-        raise ThresholdError(f"{metric}: p({percentile}) does not exist: write p(0.1) to p(100)")
+        limit = float(Decimal(parts["number"]) * _UNITS[unit])  # not in floats, in which 7% is more than 0.07
+    except ArithmeticError:
+        limit = math.nan
+    if not math.isfinite(limit):
+        raise ThresholdError(f"{name}: {parts['number'] + unit!r} in {expr!r} is not a number: write one such as 1500")
+    if rank is not None and not 0 < float(rank) <= 100:
+        raise ThresholdError(f"{name}: p({rank}) does not exist: write p(0.1) to p(100)")
+    if named["fault_kind"] not in (None, *FAULT_KINDS):
+        raise ThresholdError(f"{name}: there is no such kind of fault; there are {', '.join(FAULT_KINDS)}")
     return Threshold(
-        metric, expr.strip(), re.sub(r"\s", "", aggregation), float(percentile) if percentile else 0.0, op, limit
+        metric=named["metric"],
+        expr=expr.strip(),
+        aggregation=f"p({rank})" if rank else parts["aggregation"],
+        percentile=float(rank or 0),
+        op=parts["op"],
+        limit=limit,
+        unit=unit,
+        fault_kind=named["fault_kind"] or "",
     )
 
 
 def parse_flag(text: str) -> Threshold:
     """Parse the value of `--threshold`, such as `recovery_ms:p(95)<200`."""
-    metric, colon, expr = text.partition(":")
+    metric, colon, expr = text.rpartition(":")
     if not colon or not metric.strip():
         raise ThresholdError(f"{text!r}: write METRIC:EXPRESSION, as in 'recovery_ms:max<500'")
     return parse_threshold(metric.strip(), expr)
@@ -147,21 +196,44 @@ def parse_all(
         thresholds += [parse_threshold(metric, expr) for expr in expressions]
     thresholds += [parse_flag(text) for text in extra]
     for threshold in thresholds:
-        check_known(threshold, metrics)
+        if mistake := _mistake_in(threshold, kind_of(threshold.metric, metrics)):
+            raise ThresholdError(f"{threshold.name}: {mistake}")
     return tuple(thresholds)
 
 
-def check_known(threshold: Threshold, metrics: Mapping[str, Kind]) -> None:
-    """Raise ThresholdError if the metric is unknown, or does not support the threshold's aggregation."""
-    known: dict[str, Kind] = {name: kind for name, (kind, _) in BUILT_IN.items()} | dict(metrics)
-    kind = known.get(threshold.metric)
-    if kind is None:
-        raise ThresholdError(
-            f"{threshold.metric}: nothing records this metric; there are {', '.join(sorted(known))}, "
-            f"and a scenario adds its own with metrics={{'{threshold.metric}': 'ms'}}"
-        )
+def kind_of(metric: str, own: Mapping[str, Kind]) -> Kind:
+    """Return the kind of one of a scenario's `own` metrics, or of a built-in one. Raise ThresholdError for another."""
+    if metric in own:
+        return own[metric]
+    if metric in BUILT_IN:
+        return BUILT_IN[metric].kind
+    raise ThresholdError(
+        f"{metric}: nothing records this metric; there are {', '.join(sorted({*BUILT_IN, *own}))}, "
+        f"and a scenario adds its own with metrics={{'{metric}': 'ms'}}"
+    )
+
+
+def _mistake_in(threshold: Threshold, kind: Kind) -> str:
+    """Return why a threshold does not suit a metric of this kind, or an empty string."""
+    unit, written = unit_of(threshold.aggregation, kind), threshold.expr.partition(threshold.op)[2].strip()
     if threshold.aggregation == "rate" and kind != "rate":
-        raise ThresholdError(f"{threshold.metric}: 'rate' needs a metric of kind 'rate', not {kind!r}")
+        return f"'rate' needs a metric of kind 'rate', not {kind!r}"
+    if threshold.aggregation == "count" and kind == "ms" and threshold.is_upper_limit:
+        return f"`{threshold.expr}` limits the number of values; to limit the time, write `max{threshold.op}{written}`"
+    if threshold.is_ratio and (threshold.op in ("==", "!=") or threshold.limit <= 0):
+        return "a ratio needs `<` or `>` and a positive limit, as in `ratio<1.3`"
+    if threshold.unit and unit != ("%" if threshold.unit == "%" else "ms"):
+        return f"`{threshold.aggregation}` of this metric is not measured in {threshold.unit}"
+    if unit == "%" and not 0 <= threshold.limit <= 1:
+        return f"a rate lies between 0 and 1; write `{written}%` for a percentage"
+    return ""
+
+
+def unit_of(aggregation: str, kind: Kind) -> str:
+    """Return the unit of an aggregated metric: `ms`, `%`, or an empty string for a plain number."""
+    if aggregation == "rate":
+        return "%"
+    return "ms" if kind == "ms" and aggregation not in ("count", RATIO) else ""
 
 
 def nearest_rank(values: Sequence[float], percentile: float) -> float:
@@ -172,10 +244,11 @@ def nearest_rank(values: Sequence[float], percentile: float) -> float:
     return ordered[max(rank, 1) - 1]
 
 
-def aggregate(threshold: Threshold, values: Sequence[float], kind: Kind) -> float:
-    """Apply the threshold's aggregation. `count` sums a metric of kind `count`, and counts the samples of others."""
+def aggregate(aggregation: str, samples: Sequence[Sample], kind: Kind) -> float:
+    """Reduce the samples to one number. `count` sums a metric of kind `count`, and counts the samples of others."""
+    values = [sample.value for sample in samples]
     assert values
-    match threshold.aggregation:
+    match aggregation:
         case "min":
             return min(values)
         case "max":
@@ -184,34 +257,38 @@ def aggregate(threshold: Threshold, values: Sequence[float], kind: Kind) -> floa
             return statistics.fmean(values)
         case "med":
             return statistics.median(values)
+        case "rate" if samples[0].period_ms is not None:
+            return statistics.fmean(values, [sample.period_ms or 0 for sample in samples])
         case "rate":
             return sum(1 for value in values if value) / len(values)
         case "count":
             return sum(values) if kind == "count" else len(values)
         case _:
-            return nearest_rank(values, threshold.percentile)
+            return nearest_rank(values, float(aggregation.strip("p()")))
 
 
 def judge(
     threshold: Threshold, samples: Sequence[Sample], kind: Kind, missing: Sequence[NoValue] = ()
 ) -> ThresholdVerdict:
     """Evaluate a threshold against the samples. It fails if there are none, or if any are `missing`."""
-    notes = [_missing_note(missing, len(samples))] if missing else []
+    notes = [missing_note(missing, len(samples))] if missing else []
+    if not samples and not missing and threshold.fault_kind:
+        note = f"there was no fault of the kind {threshold.fault_kind}"
+        return ThresholdVerdict(threshold, None, 0, passed=False, note=note, is_judged=False)
     if not samples:
         return ThresholdVerdict(
             threshold, None, 0, passed=False, note="; ".join(notes) or "nothing in the run measured it"
         )
-    values = [sample.value for sample in samples]
-    value = aggregate(threshold, values, kind)
-    if threshold.percentile and is_maximum(values, threshold.percentile):
-        notes.append(f"{threshold.aggregation} of {len(values)} = max")
+    value = aggregate(threshold.aggregation, samples, kind)
+    if threshold.percentile and is_maximum([sample.value for sample in samples], threshold.percentile):
+        notes.append(f"{threshold.aggregation} of {len(samples)} = max")
     pick = min if threshold.op in (">", ">=") else max
     worst = pick(samples, key=lambda sample: sample.value)
-    passed = not missing and _OPERATORS[threshold.op](value, threshold.limit)
-    return ThresholdVerdict(threshold, value, len(values), passed, "; ".join(notes), worst)
+    passed = not missing and threshold.is_met_by(value)
+    return ThresholdVerdict(threshold, value, len(samples), passed, "; ".join(notes), worst)
 
 
-def _missing_note(missing: Sequence[NoValue], measured: int) -> str:
+def missing_note(missing: Sequence[NoValue], measured: int) -> str:
     first = missing[0]
     of = f"{len(missing)} of {measured + len(missing)} values missing"
     return f"{of}: run {first.run}{f', fault {first.fault}' if first.fault else ''}: {first.why}"
@@ -224,19 +301,34 @@ def is_maximum(values: Sequence[float], percentile: float) -> bool:
 
 def summary(samples: Sequence[Sample], kind: Kind) -> dict[str, object]:
     """Return a metric's entry for result.json: n, min, med, p95, max and unit, plus `total` or `rate` by kind."""
-    values = [sample.value for sample in samples]
-    if not values:
+    if not samples:
         return {"n": 0, "unit": kind}
-    row: dict[str, object] = {
-        "n": len(values),
-        "min": min(values),
-        "med": statistics.median(values),
-        "p95": nearest_rank(values, 95),
-        "max": max(values),
-        "unit": kind,
-    }
-    if kind == "count":
-        row["total"] = sum(values)
-    if kind == "rate":
-        row["rate"] = sum(1 for value in values if value) / len(values)
-    return row
+    aggregations = {"min": "min", "med": "med", "p95": "p(95)", "max": "max"}
+    aggregations |= {"count": {"total": "count"}, "rate": {"rate": "rate"}}.get(kind, {})
+    values = {key: aggregate(aggregation, samples, kind) for key, aggregation in aggregations.items()}
+    return {"n": len(samples), **values, "unit": kind}
+
+
+def number(value: float, unit: str = "", thresholds: Iterable[Threshold] = ()) -> str:
+    """Format a number without its unit. It gets three digits, or as many as it takes to agree with the thresholds."""
+    if not math.isfinite(value):
+        return str(value)
+    scale = 100 if unit == "%" else 1
+    checks: list[Callable[[float], bool]] = [threshold.is_met_by for threshold in thresholds]
+    if unit == "%":
+        checks.append(lambda share: share == 1)  # almost always is not always
+    leading = math.floor(math.log10(abs(value * scale))) + 1 if value else 1
+    for decimals in range(max(0, 3 - leading), 330):
+        text = f"{value * scale:.{decimals}f}"
+        if all(check(float(Decimal(text) / scale)) == check(value) for check in checks):
+            break
+    else:
+        text = repr(value * scale)
+    return text.rstrip("0").rstrip(".") if "." in text else text
+
+
+def shown(value: float | None, unit: str = "", thresholds: Iterable[Threshold] = ()) -> str:
+    """Format a value as `number` does, with its unit. The result can be typed as the limit of a threshold."""
+    if value is None:
+        return "no value"
+    return number(value, unit, thresholds) + {"ms": " ms", "%": "%", "": ""}[unit]

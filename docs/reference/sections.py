@@ -27,7 +27,10 @@ INTERNAL = {
     "Cluster": "awaited unique_topics watches",
     "ConfigChange": "warn_if_rejected",
     "ClusterError": "from_json to_json",
-    "Scenario": "cluster_prefix kind_of spec topic_flags up_fields with_behaviour",
+    "Scenario": (
+        "arguments cluster_prefix cluster_text has_default_timeout kind_of replaced_externally spec topic_flags"
+        " up_fields with_behaviour"
+    ),
     "Seen": "is_known",
     "SelectedRequest": "blocking client group nth owner request times topic",
     "StateChanges": "end publish",

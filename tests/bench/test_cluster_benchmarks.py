@@ -5,8 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from bench import differences, idle, latency, like_kafka, many_partitions, prober, request_costs
+from bench import differences, idle, latency, like_kafka, many_partitions, request_costs
 from brokerdemo.broker.serving.connection import HANDLERS
+from brokerdemo.scenario import experiment
+from brokerdemo.scenario.declare import load_file
+from brokerdemo.scenario.runner import RunOptions
+from brokerdemo.scenario.variants import variants_of
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -60,9 +64,10 @@ def test_latency(capsys: pytest.CaptureFixture[str]) -> None:
     assert [line["latency_ms"]["ours"] > 0 for line in json.loads(capsys.readouterr().out)["lines"]] == [True, True]
 
 
-def test_prober(capsys: pytest.CaptureFixture[str]) -> None:
-    assert prober.main(["--rounds", "1", "--json"]) == 0
-    assert [len(kills) for kills in json.loads(capsys.readouterr().out)["serving_ms"].values()] == [4, 4]
+def test_prober(tmp_path: Path) -> None:
+    (prober,) = load_file(Path(idle.__file__).with_name("prober.py"))
+    result = experiment.run_variant(variants_of(prober, {}), 1, RunOptions(only_run=1, out=tmp_path))
+    assert [len(measured.samples_of("recovery_ms")) for measured in (result.baseline, result)] == [4, 4]
 
 
 def test_request_costs_covers_every_api_of_clients(capsys: pytest.CaptureFixture[str]) -> None:

@@ -111,7 +111,7 @@ def test_scale(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     said = capsys.readouterr().out
     for name in ("1 znodes", "1 sessions", "bytes per znode", "s to start from the snapshot"):
         assert name in said
-    assert picture.read_text().count("<polyline") >= 4
+    assert all(label in picture.read_text() for label in ("znodes", "sessions"))
 
 
 @pytest.mark.processes

@@ -22,6 +22,7 @@ RUN_ELSEWHERE = {
     "README.md": "tests/tour/test_readme.py",
     "certify.md": "tests/brokerdemo/certify/test_examples.py",
     "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
+    "experiments.md": "tests/docs/test_experiments.py",
     "discovery.md": "tests/coordination/recipes/test_docs.py",
     "guarantees.md": "tests/docs/test_examples.py",
     "containers.md": "tests/docs/test_containers.py",

@@ -296,9 +296,10 @@ class TestBrokersThatAreControllers:
         combined.pytest(example("docs/testing.md", "test_orders"))
 
     def test_tutorial(self, combined):
-        (skipped,) = combined.passes("twice.py", example("docs/tutorial.md", "kill_twice"))["skipped_thresholds"]
-        assert (skipped["metric"], skipped["n"]) == ("writable_ms", 2)
-        assert skipped["value"] > 5000
+        result = combined.scenario("twice.py", example("docs/tutorial.md", "kill_twice"))
+        (failed,) = (row for row in result["thresholds"] if not row["passed"])
+        assert (result["exit_code"], failed["metric"], failed["n"]) == (10, "writable_ms", 2)
+        assert failed["value"] > 5000
 
 
 class TestSeparateControllerAndSasl:

@@ -373,12 +373,13 @@ function replayWith(fault, run) {
 }
 
 /** Create a button that shows a threshold and its value, and opens the fault with the worst value. */
-function thresholdButton({ metric, expr, value, passed, skipped, worst }) {
+function thresholdButton({ metric, expr, shown, note, passed, skipped, worst }) {
   const id = replayWith(worst?.fault, worst?.run);
   return button(
     { class: skipped ? "skipped" : passed ? "passed" : "failed", disabled: !id, onclick: () => scheduler.watch(id) },
-    element("b", {}, skipped ? "skipped" : passed ? "✓" : "✗"),
+    element("b", {}, skipped ? "skipped" : passed ? "✓" : passed === null ? "not judged" : "✗"),
     ` ${metric} ${expr}`,
-    element("span", {}, value === null ? "no value" : `${Number(value.toFixed(1))}`),
+    element("span", {}, shown),
+    note && !passed ? ` (${note})` : "",
   );
 }

@@ -73,8 +73,8 @@ class Update:
 class ClusterModel:
     """Everything that is known about one cluster. Pass each event to `apply`, in the order of `seq`."""
 
-    def __init__(self, events: Iterable[JSON] = ()) -> None:
-        self.state = State()
+    def __init__(self, events: Iterable[JSON] = (), state: State | None = None) -> None:
+        self.state = state or State()
         self.history: deque[Entry] = deque(maxlen=HISTORY_MAX)
         """The latest changes, in the order in which their evidence arrived."""
         self.outages = Outages(self.state)

@@ -12,7 +12,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore import exploration
 from brokerdemo.harness.control import fresh_cluster
 from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
-from brokerdemo.scenario import runner
+from brokerdemo.scenario import experiment
 from tests.brokerdemo.cli.conftest import Cli
 
 Passed = Callable[[str], tuple[Any, ...]]
@@ -36,7 +36,7 @@ def passed(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Passed:
 
     for owner, name in [
         (launcher, "start"), (fresh_cluster, "fresh_cluster"), (exploration, "explore"), (certification, "certify"),
-        (runner, "run"), (ShellFixture, "begin_watch"), (ShellFixture, "end_watch"),
+        (experiment, "Runner"), (ShellFixture, "begin_watch"), (ShellFixture, "end_watch"),
     ]:  # fmt: skip
         monkeypatch.setattr(owner, name, stop)
 

@@ -69,7 +69,7 @@ ROWS = [
     Row(SCENARIO, KAFKAS, 63_000, declared="like_kafka=True", file=SLOW_SESSION),
     Row(f"{SCENARIO} --like-kafka", session(KAFKAS, 20), 140_000, file=SLOW_SESSION),
     Row(f"{SCENARIO} --like-kafka", session(KAFKAS, 2), 14_000, declared="session_timeout='2s'", file=SLOW_SESSION),
-    Row(SCENARIO, Behaviour(False, 9000, False, 3), 0, declared="session_timeout='9s', certificates=False"),
+    Row(SCENARIO, Behaviour(False, 9000, False, 3), 27_000, declared="session_timeout='9s', certificates=False"),
     Row(SCENARIO, OURS._replace(kafka_version=4), 0, file="kafka-version = 4"),
     Row(SCENARIO, OURS, 0, declared="kafka_version=3", file="kafka-version = 4"),
     Row(f"{SCENARIO} --kafka-version 3", KAFKAS._replace(kafka_version=3), 63_000, declared="like_kafka=True"),

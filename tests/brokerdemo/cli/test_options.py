@@ -21,7 +21,7 @@ from brokerdemo.harness.control import fresh_cluster
 from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.scenario import runner
-from brokerdemo.scenario.report import Result, Trouble
+from brokerdemo.scenario.run import Run, Trouble
 from tests.brokerdemo.cli.conftest import Cli, Fake
 from tests.brokerdemo.cli.passed_arguments import Passed
 from tests.brokerdemo.cli.passed_arguments import _project as _project
@@ -177,7 +177,10 @@ def test_certify_gives_one_verdict_as_exit_code_json_and_junit(
 SCENARIO = {
     "--repeat 3 --seed 7 --only-run 2": {"repeat": 3, "seed": 7, "only_run": 2},
     "--threshold recovery_ms:max<9": {"thresholds": ("recovery_ms:max<9",)},
-    "--out results --junit junit.xml": {"out": Path("results"), "junit": Path("junit.xml")},
+    "--out results": {"out": Path("results")},
+    "--accept lost": {"accept": frozenset({"lost"})},
+    "--against other --budget 1m": {"against": Path("other"), "budget_ms": 60_000},
+    "--for 5m": {"for_ms": 300_000},
     "--self-test": {"self_test": True},
     "--on default": {"cluster": "default"},
 }
@@ -198,16 +201,17 @@ def test_a_scenario_gets_the_commands_for_an_external_cluster(passed: Passed) ->
 
 @pytest.mark.parametrize("failing", ["kill_master", "kill_worker"])
 def test_one_failed_scenario_fails_the_command(failing: str, cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
-    def run(scenario: Any, *_: object) -> Result:
-        result = Result(scenario, 1, 1, Path("results"), {})
-        if scenario.name == failing:
-            result.trouble = Trouble("assertion", "story", "a record was lost")
-        return result
+    def run(self: runner.Runner, run: Run, *_: object) -> None:
+        run.note("writable_ms", 1, "")
+        run.note("epoch_changes", 1, "")
+        run.note("elect_ms", 0, "")
+        if self.result.name == failing:
+            run.trouble = Trouble("assertion", "story", "a record was lost")
 
-    monkeypatch.setattr(runner, "run", run)
+    monkeypatch.setattr(runner.Runner, "_on_cluster", run)
     assert cli("scenario run kill_master kill_worker --junit junit.xml").code == 10
     suites = ElementTree.parse("junit.xml").iter("testsuite")
-    assert len(list(suites)) == 2
+    assert sorted(suite.get("failures") for suite in suites) == ["0", "1"]
 
 
 @pytest.fixture

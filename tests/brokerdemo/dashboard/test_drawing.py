@@ -14,11 +14,12 @@ from tests.brokerdemo.observe.recorded import Log, waited
 
 def test_a_report_lists_skipped_thresholds_last(page: Any, tmp_path: Path) -> None:
     outcomes = [{"passed": None, "skipped": True}, {"passed": True}, {"passed": False}]
-    rows = [{"metric": "m", "expr": "max < 5", "value": 7.25, **outcome} for outcome in outcomes]
+    rows = [{"metric": "m", "expr": "max < 5", "shown": "7.25 ms", "note": "why", **outcome} for outcome in outcomes]
     (tmp_path / "report.html").write_text(page_with("", [Recording()], status="failed", thresholds=rows))
     page.goto((tmp_path / "report.html").as_uri())
     assert page.locator("#verdict button b").all_inner_texts() == ["✗", "✓", "skipped"]
-    assert page.locator("#verdict .skipped span").inner_text() == "7.3"
+    assert page.locator("#verdict .skipped span").inner_text() == "7.25 ms"
+    assert page.locator("#verdict button.failed").inner_text().endswith("(why)")
 
 
 @pytest.mark.parametrize("external", [False, True])

@@ -79,16 +79,21 @@ def scenario_run(tmp_path_factory):
 def test_a_scenario_passes_on_its_external_thresholds(scenario_run):
     assert scenario_run.code == 0, scenario_run.report
     assert scenario_run.report["status"] == "passed"
-    assert {row["metric"] for row in scenario_run.report["thresholds"]} == {"writable_ms", "acked_lost", "duplicates"}
+    assert {row["metric"] for row in scenario_run.report["thresholds"]} == {
+        "writable_ms",
+        "first_ack_ms",
+        "acked_lost",
+        "duplicates",
+    }
 
 
 @pytest.mark.processes
-def test_a_threshold_for_our_own_timing_is_measured_and_not_judged(scenario_run):
+def test_a_replaced_threshold_is_measured_and_not_judged(scenario_run):
     (skipped,) = scenario_run.report["skipped_thresholds"]
     assert skipped["expr"] == "min<500"
     assert skipped["value"] == scenario_run.report["metrics"]["first_ack_ms"]["min"]
     junit = Path(scenario_run.report["directory"], "junit.xml").read_text()
-    assert f"measured {skipped['value']:.1f}".removesuffix(".0") in junit
+    assert f"measured {skipped['shown']}" in junit
 
 
 @pytest.mark.processes
@@ -113,6 +118,35 @@ def test_a_scenario_leaves_the_topics_and_leaders_that_it_found(scenario_run):
     assert list(leaders(scenario_run.after)) == ["demo"]
     assert leaders(scenario_run.after) == leaders(scenario_run.before)
     assert scenario_run.after["internal_topics"] == [], "the prober's topic must be deleted"
+
+
+VARIED = """
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=3, topics={"varied": (1, 3)}, metrics={"partitions": "count", "min_isr": "count"})
+async def mine(cluster):
+    cluster.metric("partitions", len(cluster.view.topic("varied")))
+    cluster.metric("min_isr", int(await cluster.config.in_force("topic:varied", "min.insync.replicas")))
+"""
+
+
+@pytest.mark.long
+def test_partitions_and_settings_vary_on_an_external_cluster(elsewhere, capfd, tmp_path):
+    client, options = elsewhere
+    (tmp_path / "mine.py").write_text(VARIED)
+    vary = ["--vary", "partitions=2,5", "--vary", "min.insync.replicas=1,3", "--repeat", "1"]
+    code, found = run(capfd, options, str(tmp_path / "mine.py"), *vary)
+    measured = [(row["metrics"]["partitions"]["max"], row["metrics"]["min_isr"]["max"]) for row in found["results"]]
+    assert (code, measured) == (0, [(2, 1), (2, 3), (5, 1), (5, 3)])
+    assert [topic["name"] for topic in client.call("status")["topics"]] == ["demo"]
+
+
+@pytest.mark.long
+def test_a_soak_on_an_external_cluster_is_one_drill(elsewhere, capfd):
+    code, found = run(capfd, elsewhere[1], "soak", "--for", "20s", "--vary", "kinds=kill", "--vary", "quiet_s=0")
+    (drill,) = (run["drill"] for run in found["runs"] if "drill" in run)
+    assert (code, len(drill["stops"])) == (0, len(found["runs"])), found["trouble"]
+    assert len(found["runs"]) > 1
 
 
 @pytest.mark.processes
@@ -356,7 +390,7 @@ DRILL = """
 import os, signal, trio
 from brokerdemo.scenario import scenario
 
-@scenario(brokers=3, topics={{}}, thresholds={{"writable_ms": "max<0.5"}})
+@scenario(brokers=3, topics={{}}, thresholds={{"writable_ms": "max<0.5"}}, external_thresholds={{"writable_ms": []}})
 async def drill(cluster):
     await cluster.create_topic("pair", partitions=1, rf=2, config={{"min.insync.replicas": "1"}})
     await cluster.load("50/s", topic="pair")
@@ -381,7 +415,7 @@ def test_a_run_is_judged_on_its_own_topics_with_their_own_min_isr(elsewhere, tmp
     assert done.returncode == 0, done.stdout
     assert done.stdout.splitlines()[1].endswith("takes partitions of other topics offline: scratch")
     assert "skip  writable_ms" in done.stdout
-    assert "0 thresholds met, 1 skipped: writable_ms max<0.5" in done.stdout
+    assert "1 run, 1 skipped: writable_ms max<0.5" in done.stdout
     assert "no value" not in done.stdout
     assert "; but stopping broker" in done.stdout.splitlines()[-1]
 

@@ -13,7 +13,9 @@ from hypothesis import strategies as st
 from brokerdemo.cli import screen
 from brokerdemo.observe import event_line
 from brokerdemo.observe.visible_text import visible_line, visible_lines
-from brokerdemo.scenario import report, scenario
+from brokerdemo.scenario import exports, html_report, scenario
+from brokerdemo.scenario.result import Result
+from brokerdemo.scenario.run import Run, Trouble
 
 EVIL = "a\x1b[2J\x1b[31m\r\nb\x7f\x9b1m\u202e\udcff\t"
 
@@ -48,13 +50,13 @@ def test_the_files_of_a_failed_scenario_are_well_formed() -> None:
     async def story(cluster: object) -> None:
         """An example scenario."""
 
-    result = report.Result(story, 42, 1, Path("results"), {"load_before": 0.0})
-    run = report.Run(1, 42, trouble=report.Trouble("assertion", "story", f"{EVIL} is not in sync\nbroker 2"))
+    result = Result(story, 42, 1, Path("results"), {"load_before": 0.0})
+    run = Run(1, 42, trouble=Trouble("assertion", "story", f"{EVIL} is not in sync\nbroker 2"))
     result.runs.append(run)
     result.finish()
-    page = report.html(result)
+    page = html_report.of_result(result)
     page.encode()
-    failure = ElementTree.fromstring(report.junit(result).encode()).find(".//failure")
+    failure = ElementTree.fromstring(exports.junit(result).encode()).find(".//failure")
     assert failure is not None
     assert str(failure.text).startswith(r"a\u001b[2J\u001b[31m")
     assert str(failure.text).endswith("is not in sync\nbroker 2")

@@ -186,13 +186,13 @@ EXTERNAL_CONFTEST = """
 from dataclasses import astuple
 import pytest
 from brokerdemo.external import supervisor
-from brokerdemo.scenario import runner
+from brokerdemo.scenario import experiment
 
 def stop(user, options):
     pytest.fail(f"{user} got {astuple(options)}", pytrace=False)
 
 supervisor.supervised = lambda options, *_: stop("the fixture", options)
-runner.run = lambda _, options: stop("the scenario", options.external)
+experiment.run_variant = lambda _, __, options: stop("the scenario", options.external)
 """
 
 

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from brokerdemo.scenario import runner, scenario
+from brokerdemo.scenario import experiment, runner, scenario
 
 pytestmark = pytest.mark.processes
 
@@ -34,6 +34,6 @@ def test_restarts_and_settings_are_timed_from_their_request_to_their_event(tmp_p
         expected.update(rejoin_ms=[one.registered_ms], in_sync_ms=[one.in_sync_ms])
         expected.update(config_delay_ms=list(change.applied_ms.values()))
 
-    result = runner.run(restarts, runner.RunOptions())
+    result = experiment.run_variant([restarts], 0, runner.RunOptions())
     assert result.trouble is None
     assert {name: [sample.value for sample in result.runs[0].samples[name]] for name in expected} == expected

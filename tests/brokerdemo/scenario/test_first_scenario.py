@@ -101,7 +101,7 @@ def test_the_rerun_line_keeps_what_was_typed(typed, rerun, cli, tmp_path, monkey
 
 
 def test_the_rerun_line_of_a_failed_threshold_repeats_every_run(cli, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(runner, "_run_once", lambda *_: None)  # no run fails, but no threshold gets a value
+    monkeypatch.setattr(runner.Runner, "_on_cluster", lambda *_: None)  # no run fails, but no threshold gets a value
     assert (
         "rerun    brokerdemo scenario run kill_worker --seed 42 --repeat 7"
         in cli("scenario run kill_worker --repeat 7").lines

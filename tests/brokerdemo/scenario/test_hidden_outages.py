@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from brokerdemo.scenario import runner, scenario
+from brokerdemo.scenario import experiment, runner, scenario
 from brokerdemo.scenario.hidden_outages import RunOutage, warnings
 from brokerdemo.scenario.thresholds import parse_flag
 
@@ -15,7 +15,7 @@ from brokerdemo.scenario.thresholds import parse_flag
         ("recovery_ms:max<100 writable_ms:med<=5000 replicated_ms:max<9000", "writable_ms med<=5000"),
         ("detect_ms:max<100", "detect_ms max<100"),
         ("elect_ms:max<100 writable_ms:max<7000", ""),
-        ("writable_ms:min>100 writable_ms:count<2", ""),
+        ("writable_ms:min>100", ""),
     ],
 )
 def test_the_warning_names_the_highest_limit_that_is_exceeded(thresholds, named):
@@ -52,7 +52,7 @@ async def never_waits(cluster):
 @pytest.mark.processes
 def test_the_outages_of_a_run_are_measured_without_a_load_or_a_wait(tmp_path, monkeypatch):
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
-    result = runner.run(never_waits, runner.RunOptions())
+    result = experiment.run_variant([never_waits], 0, runner.RunOptions())
     (run,) = result.runs
     cut, pause = run.outages
     assert (result.exit_code, cut.is_over, pause.is_over) == (0, True, False)

@@ -14,7 +14,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.scenario import run_warnings
 from brokerdemo.scenario.declare import scenario
 from brokerdemo.scenario.measurement import Measurement
-from brokerdemo.scenario.report import Run
+from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster, StoppedLoad, StoredRecord
 from tests.brokerdemo.cli.conftest import FAULT as SHORT_REPORT
 from tests.brokerdemo.cli.conftest import STATUS
@@ -62,12 +62,12 @@ class ScriptedSupervisor(Supervisor):
         return reply
 
 
-async def measured(supervisor, stopped_loads=(), awaited=()):
+async def measured(supervisor, stopped_loads=(), awaited=(), **declared):
     run, cluster = Run(1, 42), ScenarioCluster(supervisor)
     await cluster.refresh()
     cluster._stopped_loads += stopped_loads
     cluster.awaited |= dict.fromkeys(awaited)
-    await Measurement(run, scenario()(story), cluster, 0).finish()
+    await Measurement(run, scenario(**declared)(story), cluster, 0).finish()
     return run
 
 
@@ -90,11 +90,35 @@ async def measured(supervisor, stopped_loads=(), awaited=()):
 )
 async def test_a_metric_has_a_value_only_with_evidence(checks, events, metric, expected, autojump_clock):
     run = await measured(ScriptedSupervisor(checks, events))
-    assert run.trouble is None
+    assert run.is_complete
     if isinstance(expected, str):
         assert expected in run.missing[metric][0].why
     else:
         assert ([sample.value for sample in run.samples[metric]], metric in run.missing) == (expected, False)
+
+
+LOST = {"partition": "orders/0", "first": 3, "last": 8, "is_exact": True, "acks": ["1"]}
+USERS_LOSS = {"event": "records_lost", "records": [LOST]}
+
+
+@pytest.mark.parametrize(
+    ("check", "events", "declared", "trouble", "lost"),
+    [
+        pytest.param({}, [], {}, None, 0, id="nothing"),
+        pytest.param({}, [USERS_LOSS], {"thresholds": {"acked_lost": "count==0"}}, "finding", 6, id="a user's topic"),
+        pytest.param({}, [USERS_LOSS], {"accept": "lost"}, None, 6, id="accepted"),
+        pytest.param({}, [USERS_LOSS], {"accept": "stuck"}, "finding", 6, id="something else is accepted"),
+        pytest.param({"lost": 3}, [], {}, "finding", 3, id="the load, without a threshold"),
+        pytest.param({"lost": 3}, [], {"thresholds": {"acked_lost": "count<5"}}, None, 3, id="the threshold decides"),
+        pytest.param({"lost": 6, "topic": "orders"}, [USERS_LOSS], {}, "finding", 6, id="the load on a user's topic"),
+        pytest.param({"waiting_ms": 20_000}, [], {}, "finding", 0, id="a stall"),
+        pytest.param({"unreadable": 2}, [], {"accept": "lost"}, "not_judged", 0, id="unreadable"),
+    ],
+)
+async def test_a_loss_or_a_stall_needs_no_threshold(check, events, declared, trouble, lost, autojump_clock):
+    run = await measured(ScriptedSupervisor([CHECK | {"topic": "__prober"} | check], events), **declared)
+    assert (run.trouble and run.trouble.kind, run.lost) == (trouble, lost)
+    assert list(run.accepted) == ["lost"] * (declared.get("accept") == "lost" and lost > 0)
 
 
 async def test_a_stopped_load_counts_with_its_waits_and_needs_readable_records(autojump_clock, monkeypatch):
@@ -211,6 +235,6 @@ def test_timing_something_other_than_the_move_gets_a_warning(metric, brokers, ev
     ("names", "warnings"),
     [("fault_injected first_ack", 1), ("first_ack fault_injected", 0), ("fault_injected first_ack fault_healed", 0)],
 )
-def test_a_load_that_begins_after_the_faults_gets_a_warning(names, warnings):
+def test_a_load_that_begins_after_the_faults_is_noticed(names, warnings):
     thresholds = scenario(thresholds={"acked_lost": "count==0"})(story).thresholds
-    assert len(list(run_warnings.of_late_load([{"event": name} for name in names.split()], thresholds))) == warnings
+    assert bool(run_warnings.why_load_is_late([{"event": name} for name in names.split()], thresholds)) == warnings

@@ -157,13 +157,13 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
 @pytest.mark.parametrize(
     ("body", "thresholds", "code", "verdict"),
     [
-        ("pass", {}, 0, "PASSED  mine: 1 run"),
+        ("pass", {}, 0, "MEASURED  mine: 1 run"),
         ("assert cluster.controller == 77", {}, 10, "assert cluster.controller == 77"),
         ("assert False, 'too few'", {}, 10, "FAILED  mine: run 1: too few"),
         ("1 / 0", {}, 11, "COULD NOT RUN  mine: run 1: ZeroDivisionError: division by zero"),
         ("pass", {"recovery_ms": "max<500"}, 10, "never calls `await cluster.recovered(fault)`"),
         ("fault = cluster.kill(1)\nawait cluster.recovered(fault)", {}, 11, "mine.py:6 calls `kill` without `await`"),
-        ("cluster.cut(1)", {}, 0, "mine.py:6 calls `cut` without `async with`"),
+        ("cluster.cut(1)", {}, 11, "mine.py:6 calls `cut` without `async with`"),
         ("await cluster.kill('random,!controller')", {}, 0, "is never passed to `await cluster.recovered(fault)`"),
         ("await cluster.cut(1)", {}, 11, "(mine.py:6)"),
         ("assert len(cluster.live) == 77", {}, 10, "where len(cluster.live) is 2"),
@@ -171,8 +171,8 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
         ("cluster.metric('typo', 1)", {}, 11, "the metric 'typo' is not declared"),
         ("cluster.metric('rejoin_ms', 1)\ncluster.metric('rejoin_ms', None)", {"rejoin_ms": "max<9"}, 10, "None"),
         ("cluster.metric('rejoin_ms', float('nan'))", {"rejoin_ms": "max!=9"}, 10, "the scenario recorded nan"),
-        ("async with cluster.slow(1, 2, '9s'): pass", {}, 0, "was healed before it had any effect"),
-        ("cluster.kill(1)", {"epoch_changes": "max==1"}, 10, "mine.py:6 calls `kill` without `await`"),
+        ("async with cluster.slow(1, 2, '9s'): pass", {}, 11, "was healed before it had any effect"),
+        ("cluster.kill(1)", {"epoch_changes": "max==0"}, 11, "mine.py:6 calls `kill` without `await`"),
     ],
 )
 def test_the_last_line_is_the_verdict(
@@ -188,11 +188,10 @@ def test_the_verdict_says_that_writes_failed_for_longer_than_recovery_ms(
     home: Path, call: Call, shared: Shared
 ) -> None:
     body = "await cluster.recovered(await cluster.kill('random,!controller'))"  # the last replica rejects writes
-    file = write(home, "hidden", body, SMALL + ", thresholds={'recovery_ms': ['max<20000', 'count<1000']}")
+    file = write(home, "hidden", body, SMALL + ", thresholds={'recovery_ms': 'max<20000'}")
     code, out, _ = call(*shared, str(file))
     assert code == 0
     assert "writable_ms max<20000 would fail" in out.splitlines()[-1]
-    assert "to limit the time, write `max<1000`" in out
 
 
 @pytest.mark.processes
@@ -229,7 +228,7 @@ def test_the_example_of_the_manual_passes(home: Path, call: Call) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("name", ["result.json", "junit.xml", "events.ndjson", "report.html"])
+@pytest.mark.parametrize("name", ["result.json", "junit.xml", "events.ndjson", "report.html", "runs.csv"])
 def test_out_replaces_earlier_results_but_no_other_file(name: str, home: Path, call: Call, shared: Shared) -> None:
     words = (*shared, str(write(home, "fine", "pass")), "--out", ".")
     assert [call(*words)[0], call(*words, "--junit", "junit.xml")[0]] == [0, 0]
@@ -306,14 +305,15 @@ def test_the_records_of_a_stopped_load_are_read_back_at_the_end(clean: bool, cod
 
 @pytest.mark.processes
 def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: Shared) -> None:
-    file = write(home, "fine", "pass")
-    code, out, _ = call(*shared, str(file), "--threshold", "leader_moves:count>0")
+    file = write(home, "fine", "pass", "brokers=7")
+    code, out, _ = call(*shared, str(file), "--threshold", "leader_moves:count>0", "--out", "out")
     assert code == 10
+    assert ("7 brokers" in out, json.loads(Path("out/result.json").read_text())["environment"]["brokers"]) == (False, 2)
     assert "FAIL  leader_moves" in out
     assert f" --on {SHARED}" in out, "the suggested rerun keeps the cluster"
 
 
-@pytest.mark.parametrize("flag", ["recovery:max<1", "recovery_ms:max<1s", "recovery_ms"])
+@pytest.mark.parametrize("flag", ["recovery:max<1", "recovery_ms:count<1000", "recovery_ms"])
 def test_an_invalid_threshold_is_rejected_before_any_run(flag: str, home: Path, call: Call) -> None:
     code, out, err = call(str(write(home, "fine", "pass")), "--threshold", flag)
     assert code == 2
@@ -391,7 +391,7 @@ def test_self_test_proves_that_the_gate_can_fail(home: Path, call: Call, shared:
     )
     code, out, _ = call(*shared, str(file), "--self-test")
     assert code == 0, out
-    assert "self-test passed: 1 impossible thresholds gave exit code 10" in out
+    assert "self-test passed: 1 impossible threshold gave exit code 10" in out
 
 
 @pytest.mark.processes
@@ -415,7 +415,7 @@ def test_an_interrupted_scenario_has_failed_and_is_healed(home: Path, call: Call
     file = write(home, "stopped", "await cluster.pause(1)\nraise KeyboardInterrupt")
     assert call(*shared, str(file), "--out", "out")[0] == 130
     result = json.loads((home / "out" / "result.json").read_text())
-    assert result["trouble"]["message"] == "interrupted"
+    assert (result["trouble"]["message"], result["exit_code"]) == ("interrupted", None)
     assert [run["passed"] for run in result["runs"]] == [False]
     assert [row["state"] for row in ControlClient.find(SHARED).call("status")["brokers"]] == ["live", "live"]
 
@@ -524,15 +524,15 @@ def test_built_in_scenarios_load_and_are_documented() -> None:
         "reassign_while_killing", "random_faults", "kill_coordination_leader", "stale_read",
         "isolate_controller", "isolate_leader_from_coordination", "leader_without_followers", "one_way_link",
         "slow_follower", "flapping_link", "partition_coordination", "full_disk", "lost_disk", "last_replica_standing",
-        "power_cut", "lose_broker",
+        "power_cut", "lose_broker", "soak",
     }  # fmt: skip
     for story in stories:
         assert story.thresholds, story.name
         assert len(story.doc) > 400, f"{story.name} teaches nothing"
         text = story.file.read_text()
-        assert "sleep(" not in text or story.name == "random_faults", "a story waits for events"
+        assert "sleep(" not in text or story.name in ("random_faults", "soak"), "a story waits for events"
         judged = "cluster.check()" if story.load_per_s else "assert "
-        assert judged in text, f"{story.name} checks neither events nor records"
+        assert judged in text or story.name == "soak", f"{story.name} checks neither events nor records"
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,8 @@
 import math
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from brokerdemo.durations import format_ms, parse_ms
 from brokerdemo.scenario.thresholds import (
@@ -10,11 +12,14 @@ from brokerdemo.scenario.thresholds import (
     Sample,
     ThresholdError,
     judge,
+    kind_of,
     nearest_rank,
     parse_all,
     parse_flag,
     parse_threshold,
+    shown,
     summary,
+    unit_of,
 )
 
 TEN = [Sample(float(v), run=v) for v in range(1, 11)]
@@ -35,6 +40,9 @@ TEN = [Sample(float(v), run=v) for v in range(1, 11)]
         ("p(95)<10", 10, False),
         ("p( 90 )<=9", 9, True),
         ("p(99.9)<1e3", 10, True),
+        ("p95<10", 10, False),
+        ("max<=10 ms", 10, True),
+        ("max<0.01s", 10, False),
     ],
 )
 def test_expressions(expr: str, value: float, passed: bool) -> None:
@@ -48,12 +56,13 @@ def test_expressions(expr: str, value: float, passed: bool) -> None:
         ("", "AGGREGATION OPERATOR NUMBER"),
         ("200", "'p(95)<200'"),
         ("<200", "AGGREGATION OPERATOR NUMBER"),
-        ("p95<200", "p(N)"),
-        ("median<200", "min avg med max count rate p(N)"),
+        ("median<200", "min avg med max count rate ratio p(N)"),
         ("max=200", "is not a threshold"),
-        ("max<2s", "write 2000"),
-        ("max<250ms", "write 250"),
-        ("max<soon", "write a plain number"),
+        ("max<soon", "is not a number"),
+        ("max<1,500", "is not a number"),
+        ("max<nan", "is not a number"),
+        ("max!=NaN", "is not a number"),
+        ("max<inf", "is not a number"),
         ("p(0)<1", "p(0) does not exist"),
         ("p(101)<1", "p(101) does not exist"),
     ],
@@ -78,6 +87,59 @@ def test_a_declared_metric_is_known() -> None:
 def test_the_rate_aggregation_needs_a_rate_metric() -> None:
     with pytest.raises(ThresholdError, match="needs a metric of kind 'rate'"):
         parse_all({"recovery_ms": "rate<1"}, metrics={})
+
+
+@pytest.mark.parametrize(
+    ("flag", "says"),
+    [
+        ("writable_ms:count<1000", "to limit the time, write `max<1000`"),
+        ("acked_lost:count<1s", "not measured in s"),
+        ("writable_ms:max<5%", "not measured in %"),
+        ("writable_share:rate<99", "write `99%`"),
+        ("writable_ms:ratio==1", "needs `<` or `>`"),
+        ("writable_ms:ratio<0", "a positive limit"),
+        ("writable_ms{crash}:max<1", "there are kill, terminate"),
+        ("reassign_ms:max<1", "leader_election_ms"),
+    ],
+)
+def test_a_threshold_that_cannot_mean_what_it_says_is_refused(flag, says):
+    with pytest.raises(ThresholdError) as refused:
+        parse_all({}, [flag], metrics={})
+    assert says in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("flag", "value", "text"),
+    [
+        ("writable_ms:max<100", 1540.34, "1540 ms"),
+        ("writable_ms:max<100", 99.9996, "99.9996 ms"),
+        ("writable_ms:max<=100", 100.004, "100.004 ms"),
+        ("writable_ms:max==0", 0.00004, "0.00004 ms"),
+        ("writable_share:rate>0.5", 0.99996, "99.996%"),
+        ("writable_share:rate>=7%", 0.07, "7%"),
+        ("writable_ms:ratio<1.3", 1.2996, "1.2996"),
+    ],
+)
+def test_a_value_is_shown_with_enough_digits_to_agree_with_its_verdict(flag, value, text):
+    threshold = parse_flag(flag)
+    assert shown(value, unit_of(threshold.aggregation, kind_of(threshold.metric, {})), [threshold]) == text
+
+
+@given(st.floats(0, 1e9), st.floats(0, 1e9), st.sampled_from(["<", "<=", ">", ">=", "==", "!="]))
+def test_a_shown_value_can_be_typed_and_never_contradicts_its_verdict(value, limit, op):
+    threshold = parse_threshold("writable_ms", f"max{op}{limit!r}")
+    typed = parse_threshold("writable_ms", f"max<{shown(value, 'ms', [threshold])}")
+    assert threshold.is_met_by(typed.limit) == threshold.is_met_by(value)
+
+
+def test_a_share_of_time_weighs_each_run_by_its_length():
+    samples = [Sample(1.0, period_ms=9000), Sample(0.0, period_ms=1000)]
+    assert judge(parse_flag("writable_share:rate>=90%"), samples, "rate").passed
+
+
+def test_a_kind_of_fault_that_has_not_occurred_is_not_judged():
+    verdict = judge(parse_flag("writable_ms{pause}:max<1"), [], "ms")
+    assert (verdict.passed, verdict.is_judged) == (False, False)
 
 
 def test_several_expressions_and_flags_add_up() -> None:

@@ -7,11 +7,16 @@ import pytest
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.scenario import html_report
 from brokerdemo.scenario.declare import scenario
+from brokerdemo.scenario.exports import junit
 from brokerdemo.scenario.external_run import last_result
-from brokerdemo.scenario.report import Result, Run, Trouble, html, junit, verdict_line
+from brokerdemo.scenario.report import lines, verdict_line
+from brokerdemo.scenario.result import Result, environment_of
+from brokerdemo.scenario.run import Run, Trouble
 
 FAILED, BROKEN = Trouble("assertion", "story", "too few"), Trouble("could_not_run", "heal", "broker 1 stays dead")
+NOT_JUDGED = Trouble("not_judged", "story", "the load began after the last fault")
 
 
 async def story(cluster):
@@ -21,7 +26,7 @@ async def story(cluster):
 def finished(outcomes, metric="recovery_ms", **options):
     """Judge `max<500` on runs that each have a value, a reason for none, nothing, or a `Trouble` and a good value."""
     declared = scenario(thresholds={metric: "max<500"}, metrics={"mine": "ms"})(story)
-    result = Result(declared, 42, len(outcomes), Path(), {}, **options)
+    result = Result(declared, 42, len(outcomes), Path(), environment_of(declared), **options)
     for number, outcome in enumerate(outcomes, 1):
         result.runs.append(run := Run(number, 42))
         if isinstance(outcome, Trouble):
@@ -42,7 +47,9 @@ def finished(outcomes, metric="recovery_ms", **options):
         ([1, None], 10, ["failure"]),
         ([None, 1], 10, ["failure"]),
         ([1, FAILED], 10, ["failure"]),
-        ([FAILED, BROKEN], 11, ["failure"]),
+        ([FAILED, BROKEN], 11, ["error"]),
+        ([1, NOT_JUDGED], 11, ["error"]),
+        ([500, NOT_JUDGED], 10, ["error", "failure"]),
         ([500, BROKEN], 11, ["error", "failure"]),
         ([], 11, ["error", "failure"]),
     ],
@@ -50,7 +57,9 @@ def finished(outcomes, metric="recovery_ms", **options):
 def test_every_run_must_meet_the_threshold_with_a_value(outcomes, exit_code, tags):
     result = finished(outcomes)
     assert (result.exit_code, result.status) == (exit_code, "failed" if exit_code else "passed")
-    assert [element.tag for element in ElementTree.fromstring(junit(result)).iterfind(".//testcase/*")] == tags
+    assert [
+        element.tag for element in ElementTree.fromstring(junit(result)).iterfind(".//testcase/*[@message]")
+    ] == tags
 
 
 @pytest.mark.parametrize(
@@ -68,20 +77,37 @@ def test_a_run_without_a_value_says_why(metric, why):
     assert "1 of 2 values missing: run 2: " in result.trouble.message
 
 
-def test_a_pass_without_a_threshold_begins_by_saying_so():
-    result = Result(scenario()(story), 42, 1, Path(), {}, runs=[Run(1, 42)])
-    result.finish()
-    assert result.exit_code == Code.OK
-    assert verdict_line(result, lambda text, _role: text).startswith("NO THRESHOLD WAS JUDGED; PASSED  story: 1 run")
-    assert verdict_line(finished([1]), lambda text, _role: text).startswith("PASSED")
+def plain(text, _role):
+    return text
 
 
-def test_the_html_report_of_a_pass_without_a_threshold_says_so(monkeypatch):
-    monkeypatch.setattr("brokerdemo.dashboard.recording.page_with", lambda *_, message, **__: message)
-    result = Result(scenario()(story), 42, 1, Path(), {}, runs=[Run(1, 42)])
+def test_a_run_without_a_threshold_is_a_measurement_that_begins_with_the_recovery():
+    result = Result(scenario()(story), 42, 1, Path(), environment_of(scenario()(story)), runs=[run := Run(1, 42)])
+    for metric, value in {"acked_lost": 0, "detect_ms": 12.34, "writable_ms": 63.21}.items():
+        run.note(metric, value, "")
     result.finish()
-    assert html(result) == "no threshold was judged"
-    assert html(finished([1])) == ""
+    assert (result.exit_code, verdict_line(result, plain)) == (Code.OK, "MEASURED  story: 1 run")
+    assert [line.split()[:3] for line in lines(result, plain)[1:3]] == [
+        ["writable_ms", "63.2", "ms"],
+        ["detect_ms", "12.3", "ms"],
+    ]
+    assert '"status":"measured"' in html_report.of_result(result)
+
+
+def test_one_run_prints_each_value_once():
+    result = finished([123])
+    assert " ".join([*lines(result, plain), verdict_line(result, plain)]).count("123") == 1
+
+
+def test_junit_has_the_value_of_a_threshold_that_has_passed():
+    case = ElementTree.fromstring(junit(finished([499.96]))).find(".//testcase[@name='recovery_ms max<500']")
+    assert case.findtext("system-out") == "measured 499.96 ms (n=1)"
+
+
+def test_the_html_report_says_why_a_threshold_has_failed():
+    assert "1 of 2 values missing: run 2: there was no failover" in html_report.of_result(
+        finished([1, "there was no failover"])
+    )
 
 
 def test_the_self_test_fails_a_good_run():
@@ -117,4 +143,4 @@ def test_a_run_is_compared_only_with_one_that_has_passed(outcome, is_compared, t
     earlier = finished([outcome])
     earlier.directory, earlier.environment["bootstrap"] = tmp_path, "kafka:1"
     earlier.write()
-    assert bool(last_result(ExternalOptions(bootstrap="kafka:1"), "story", tmp_path)) == is_compared
+    assert bool(last_result(ExternalOptions(bootstrap="kafka:1"), earlier.scenario, tmp_path)) == is_compared

@@ -1,0 +1,57 @@
+"""Applies the rule of all our tools to a run: a loss or a stall fails it, even if no threshold asks about them."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from brokerdemo.harness.observation.waiting import Event
+from brokerdemo.judge.verdict import Evidence, Verdict
+from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements.wording import say
+from brokerdemo.plurals import plural
+from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.run import Run, Trouble
+
+
+class Seen(NamedTuple):
+    """What a run has shown, beyond its metrics."""
+
+    events: Sequence[Event]
+    """From the call of the scenario's function until the cluster was healed."""
+    final_check: RecordsChecked | None
+    """The prober's check after the healing, if there is a load."""
+    not_triggered: str
+    """Why the run's faults have tested nothing, or an empty string."""
+    not_compared: str
+    """Why a loss would not have been noticed, or an empty string."""
+
+
+def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
+    """Note a run's losses and accepted findings, and give it a trouble if the rule says so and it has none yet."""
+    ranges = [lost for event in seen.events if event["event"] == "records_lost" for lost in event["records"]]
+    of_users = answers.total_of(ranges)
+    of_load = round(sum(sample.value for sample in run.samples_of("acked_lost")))
+    # If the load writes to one of the user's topics, both counts include its records.
+    is_counted_twice = seen.final_check is not None and any(
+        lost["partition"].startswith(f"{seen.final_check['topic']}/") for lost in ranges
+    )
+    run.lost = max(of_users.records, of_load) if is_counted_twice else of_users.records + of_load
+    if any(threshold.name == "acked_lost" and not threshold.is_ratio for threshold in scenario.thresholds):
+        of_load = 0  # that limit is judged as written
+    losses = [say(of_users)] if ranges else []
+    losses += [f"the load has lost {plural(of_load, 'acknowledged record')}"] if of_load else []
+    sentences = {"lost": "; ".join(losses), "stuck": "writes of the load still wait, although the cluster is healed"}
+    evidence = Evidence(
+        is_triggered=not seen.not_triggered,
+        is_finished=seen.final_check is None or seen.final_check["waiting_ms"] is None,
+        is_compared=not seen.not_compared,
+        lost=of_users.records + of_load,
+        accepted=scenario.accepted,
+    )
+    run.accepted = {finding: sentences[finding] for finding in evidence.accepted_findings}
+    if run.trouble is None and evidence.verdict is Verdict.FAILED:
+        finding = evidence.failures[0]
+        advice = f'if that is expected, declare accept="{finding}" or pass --accept {finding}'
+        run.trouble = Trouble("finding", "story", f"{sentences[finding]}\n{advice}")
+    elif run.trouble is None and evidence.verdict is Verdict.NOT_JUDGED:
+        run.trouble = Trouble("not_judged", "story", seen.not_triggered or seen.not_compared)

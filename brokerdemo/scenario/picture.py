@@ -1,0 +1,143 @@
+"""Draws the table of some results, or the course of a soak, with matplotlib from the extra `plot`."""
+
+import importlib.util
+import io
+import warnings
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.scenario import comparison
+from brokerdemo.scenario.fault_names import FAULT_KINDS, STAGES
+from brokerdemo.scenario.intervals import CONFIDENCE_MIN
+from brokerdemo.scenario.result import Result
+from brokerdemo.scenario.table import MISSING, Row, Table, tables_of
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+FORMATS: Final = ("svg", "png", "pdf")
+_COLOURS: Final = ("#e69f00", "#cc79a7", "#009e73", "#0072b2", "#56b4e9", "#d55e00", "#f0e442", "#999999", "#7b2fb5")
+"""Okabe and Ito's, which people with a colour vision deficiency can tell apart, and one more."""
+_INK, _PLAIN = "#15191d", "#b8bec5"
+_WIDTH_IN, _ROW_IN, _PANEL_IN = 9.0, 0.42, 1.05
+_STYLE: Final[dict[Any, Any]] = {
+    "text.parse_math": False,  # a user's `$` stays a dollar
+    "svg.fonttype": "none",
+    "svg.hashsalt": "brokerdemo",
+    "font.size": 10,
+    "axes.spines.top": False,
+    "axes.spines.right": False,
+    "axes.titlelocation": "left",
+    "legend.frameon": False,
+}
+
+
+def is_available() -> bool:
+    return importlib.util.find_spec("matplotlib") is not None
+
+
+def colour_of(stage: str) -> str:
+    return _COLOURS[STAGES.index(stage)]
+
+
+def drawn(results: Sequence[Result], file_format: str) -> bytes:
+    """Return the picture of these results in one of the `FORMATS`."""
+    import matplotlib
+    from matplotlib.figure import Figure
+
+    content = io.BytesIO()
+    with matplotlib.rc_context(_STYLE), warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Glyph .* missing from font")  # an SVG viewer uses its own fonts
+        figure = Figure(layout="constrained")
+        if all(result.soak for result in results):
+            _draw_soaks(figure, results)
+        else:
+            _draw_tables(figure, tables_of(results))
+        handles = {
+            label: handle
+            for axes in figure.axes
+            for handle, label in zip(*axes.get_legend_handles_labels(), strict=True)
+        }
+        if handles:
+            figure.legend(handles.values(), handles, loc="outside lower center", ncols=min(len(handles), 7), fontsize=9)
+        figure.savefig(content, format=file_format, dpi=150, metadata={"Date": None} if file_format == "svg" else None)
+    return content.getvalue()
+
+
+def _draw_tables(figure: "Figure", tables: Sequence[Table]) -> None:
+    panels = [(table, name, rows) for table in tables for name, rows in table.by_scenario().items()]
+    heights_in = [_PANEL_IN + _ROW_IN * len(rows) for _, _, rows in panels]
+    figure.set_size_inches(_WIDTH_IN, sum(heights_in) + 0.3)
+    all_axes = figure.subplots(len(panels), squeeze=False, height_ratios=heights_in)[:, 0]
+    for axes, (table, name, rows) in zip(all_axes, panels, strict=True):
+        axes.set_title(visible_line(name), fontweight="bold")
+        lacks_unit = table.kind == "ms" and not table.metric.endswith("_ms")
+        axes.set_xlabel(visible_line(table.metric) + (", ms" if lacks_unit else ""))
+        axes.set_ylabel(", ".join(map(visible_line, table.label_names)))
+        axes.set_yticks(range(len(rows)), [", ".join(row.labels) for row in rows])
+        axes.set_ylim(len(rows) - 0.5, -0.5)
+        axes.grid(axis="x", alpha=0.3)
+        axes.set_axisbelow(True)
+        for at, row in enumerate(rows):
+            _draw_row(axes, at, row, table)
+        if all(row.median is None or row.median.low >= 0 for row in rows):
+            axes.set_xlim(left=0)
+
+
+def _draw_row(axes: "Axes", at: int, row: Row, table: Table) -> None:
+    if row.stages and table.metric in comparison.STAGE_METRICS:
+        began_ms = 0.0
+        stages = STAGES[:-1] if table.metric == "recovery_ms" else STAGES
+        for stage in stages:
+            axes.barh(at, row.stages[stage], left=began_ms, height=0.6, color=colour_of(stage), label=stage)
+            began_ms += row.stages[stage]
+    elif row.median:
+        axes.barh(at, row.median.value, height=0.6, color=_PLAIN)
+    if median := row.median:
+        has_interval = median.confidence >= CONFIDENCE_MIN
+        if has_interval and row.worst is not None:
+            axes.hlines(at, median.low, median.high, color=_INK)
+            axes.plot([row.worst], [at], "x", color=_INK, clip_on=False, label="max")
+        label = "median and interval" if has_interval else "median"
+        axes.plot([median.value], [at], "o", color=_INK, markersize=5, clip_on=False, label=label)
+    beside = {"xycoords": ("axes fraction", "data"), "xytext": (10, 0), "textcoords": "offset points"}
+    axes.annotate(_caption(row, table), (1, at), va="center", fontsize=9, **beside)  # type: ignore[arg-type]
+
+
+def _caption(row: Row, table: Table) -> str:
+    """Return the cells that the bar does not show, on two lines."""
+    main, others = [], []
+    for column, cell in zip(table.columns, row.cells, strict=True):
+        if column.name == table.metric or column.is_text:
+            main.append(cell)
+        elif cell and column.aggregation == "ratio" and not column.name:
+            main.append(f"ratio {cell}")
+        elif cell and column.name.strip() and column.aggregation:
+            others.append(f"{visible_line(column.name)} {cell}")
+    return "\n".join(filter(None, [", ".join(main), ", ".join(others)]))
+
+
+def _draw_soaks(figure: "Figure", results: Sequence[Result]) -> None:
+    figure.set_size_inches(_WIDTH_IN, 0.4 + 3 * len(results))
+    for axes, result in zip(figure.subplots(len(results), squeeze=False)[:, 0], results, strict=True):
+        soak = result.soak
+        assert soak is not None
+        axes.set_title(visible_line(result.name), fontweight="bold")
+        axes.set_xlabel("seconds since the start")
+        axes.set_ylabel("wait of a write, ms")
+        for kind, colour in zip(FAULT_KINDS, _COLOURS, strict=True):
+            if spans := [(it.began_s, it.ended_s - it.began_s) for it in soak.periods if it.kind == kind]:
+                full_height = axes.get_xaxis_transform()
+                axes.broken_barh(spans, (0, 1), transform=full_height, color=colour, alpha=0.35, lw=0.6, label=kind)
+        waits = [(due_s, wait_ms) for due_s, wait_ms in soak.waits if wait_ms > 0]
+        if waits:
+            # As one image, the dots of an hour take no more space in the file than those of a minute.
+            axes.plot(*zip(*waits, strict=True), ".", color=_INK, markersize=2.5, rasterized=True)
+            axes.set_yscale("log")
+            axes.yaxis.set_major_formatter("{x:g}")
+            axes.yaxis.set_minor_formatter("")
+        else:
+            axes.text(0.5, 0.5, f"{MISSING}: there was no load", transform=axes.transAxes, ha="center")
+        axes.set_xlim(0, max(soak.seconds, 1))

@@ -1,0 +1,308 @@
+"""The result of a scenario's runs: its verdict, and result.json.
+
+* result.json is written at the start with `"status": "running"`, which distinguishes a killed run from one that never
+  started. It is replaced atomically, so a reader never sees a partial file.
+* Every number is traceable: a metric lists its samples, and a threshold names its worst run and fault.
+* The conditions that affect the numbers are recorded with them: CPUs, load average, versions and session timeout.
+"""
+
+import json
+import os
+import platform
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+import brokerdemo
+from brokerdemo.cluster.replies import Status
+from brokerdemo.errors import Code
+from brokerdemo.external.drill_report import DrillReport
+from brokerdemo.judge.verdict import Verdict
+from brokerdemo.observe.metrics import BUILT_IN, NOT_CHECKED, OF_AWAITED_FAULTS
+from brokerdemo.plurals import plural, some
+from brokerdemo.scenario import comparison, hidden_outages
+from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.run import INTERRUPTED, Kind, Run, Trouble
+from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, ThresholdVerdict, judge, shown, summary, unit_of
+from coordination.durable_file import replace_file
+
+if TYPE_CHECKING:
+    from brokerdemo.scenario.soak import Soak
+
+SCHEMA = "brokerdemo.result/1"
+_PRECEDENCE: Final[tuple[Kind, ...]] = ("could_not_run", "assertion", "finding", "threshold", "not_judged")
+"""The first kind of trouble that has occurred decides."""
+
+
+@dataclass(slots=True)
+class Result:
+    """The runs of a scenario, or of one of its variants, and their outcome."""
+
+    scenario: Scenario
+    seed: int
+    repeat: int
+    directory: Path
+    environment: dict[str, Any]
+    runs: list[Run] = field(default_factory=list)
+    verdicts: list[ThresholdVerdict] = field(default_factory=list)
+    finished: bool = False
+    trouble: Trouble | None = None
+    self_test: bool = False
+    last: Mapping[str, Any] = field(default_factory=dict)
+    """The result.json of the last passed run of this scenario on the same external cluster, or an empty mapping."""
+    skipped: Sequence[Threshold] = ()
+    """The declared thresholds that `external_thresholds` has replaced."""
+    not_restored: str = ""
+    """What the run has left changed on an external cluster, with the commands that restore it."""
+    baseline: "Result | None" = None
+    """What a `ratio` refers to."""
+    checkout: str = ""
+    """The directory of the other checkout, if these are its runs. They are only measured, and not judged."""
+    soak: "Soak | None" = None
+    is_interrupted: bool = False
+
+    @property
+    def name(self) -> str:
+        """The scenario's name, with its variant."""
+        return self.scenario.full_name + (f" in {self.checkout}" if self.checkout else "")
+
+    @property
+    def status(self) -> Literal["running", "passed", "failed"]:
+        if not self.finished:
+            return "running"
+        return "failed" if self.trouble else "passed"
+
+    @property
+    def could_not_run(self) -> bool:
+        return self.trouble is not None and self.trouble.kind == "could_not_run"
+
+    @property
+    def verdict(self) -> Verdict:
+        if self.trouble is None:
+            return Verdict.PASSED
+        return Verdict.NOT_JUDGED if self.trouble.kind in ("could_not_run", "not_judged") else Verdict.FAILED
+
+    @property
+    def exit_code(self) -> int:
+        """The exit code: 0 if passed, 10 if failed, and 11 if the scenario could not run or was not judged."""
+        return {Verdict.PASSED: Code.OK, Verdict.FAILED: Code.THRESHOLD}.get(self.verdict, Code.SCENARIO_BROKEN)
+
+    @property
+    def severity(self) -> int:
+        """Orders results, so that the one which decides an exit code is the greatest."""
+        return 0 if self.trouble is None else len(_PRECEDENCE) - _PRECEDENCE.index(self.trouble.kind)
+
+    @property
+    def measured_runs(self) -> list[Run]:
+        """The runs without the one that an interruption has cut short."""
+        return [run for run in self.runs if run.trouble != INTERRUPTED]
+
+    def samples(self) -> dict[str, list[Sample]]:
+        """Return the samples of all runs, by metric."""
+        metrics = dict.fromkeys(metric for run in self.measured_runs for metric in run.samples)
+        return {metric: self.samples_of(metric) for metric in metrics}
+
+    def samples_of(self, metric: str, fault_kind: str = "") -> list[Sample]:
+        return [sample for run in self.measured_runs for sample in run.samples_of(metric, fault_kind)]
+
+    def missing_of(self, metric: str, fault_kind: str = "") -> list[NoValue]:
+        """Return the samples of a metric that could not be measured, in all runs."""
+        return [missing for run in self.measured_runs for missing in run.missing_of(metric, fault_kind)]
+
+    @property
+    def pairs(self) -> comparison.Pairs:
+        return comparison.paired(self.runs, self.baseline.runs if self.baseline else ())
+
+    def judged(self, threshold: Threshold) -> ThresholdVerdict:
+        """Evaluate a threshold on the runs so far."""
+        metric, kind = threshold.metric, self.scenario.kind_of(threshold.metric)
+        if threshold.is_ratio:
+            return comparison.judge_ratio(threshold, self.pairs, kind)
+        fault_kind = threshold.fault_kind
+        verdict = judge(threshold, self.samples_of(metric, fault_kind), kind, self.missing_of(metric, fault_kind))
+        if metric != "offline" or not self.drills():
+            return verdict
+        # On an external cluster, other topics cause no events.
+        topics = sorted({topic for drill in self.drills() for topic in drill["run_topics"]})
+        scope = f"only the run's topics: {some(topics) or 'none'}"
+        return replace(verdict, note="; ".join(filter(None, [verdict.note, scope])))
+
+    def value_of(self, verdict: ThresholdVerdict) -> str:
+        """Format the value of a threshold, with its unit."""
+        threshold = verdict.threshold
+        return shown(
+            verdict.value, unit_of(threshold.aggregation, self.scenario.kind_of(threshold.metric)), [threshold]
+        )
+
+    def skipped_verdicts(self) -> list[ThresholdVerdict]:
+        """Evaluate the skipped thresholds, so that reports can show their values."""
+        return [self.judged(threshold) for threshold in self.skipped]
+
+    def skipped_lines(self) -> list[str]:
+        """Return each skipped threshold with its value, as in `writable_ms max<1000 (9120 ms)`."""
+        return [f"{verdict.threshold.label} ({self.value_of(verdict)})" for verdict in self.skipped_verdicts()]
+
+    def skipped_json(self) -> list[dict[str, object]]:
+        return [self.threshold_json(it) | {"passed": None, "skipped": True} for it in self.skipped_verdicts()]
+
+    def accepted(self) -> dict[str, str]:
+        """Return the first sentence for each finding that has occurred, and that the user has accepted."""
+        return {finding: text for run in reversed(self.runs) for finding, text in run.accepted.items()}
+
+    def warnings(self) -> list[str]:
+        """Return a sentence for each harm to others, and for each reason why the scenario tests less than it seems to.
+
+        The worst comes first.
+        """
+        passed = [verdict.threshold for verdict in self.verdicts if verdict.passed]
+        limits = [it for it in passed if unit_of(it.aggregation, self.scenario.kind_of(it.metric)) == "ms"]
+        # A limit for one kind of fault says nothing about the outages of the others.
+        limits = [limit for limit in limits if not limit.fault_kind]
+        outages = hidden_outages.warnings({run.number: run.outages for run in self.runs}, limits)
+        harm = [sentence for run in self.runs for sentence in run.harm]
+        of_runs = [sentence for run in self.runs for sentence in run.warnings]
+        return list(dict.fromkeys([*harm, *self._later_writes(limits), *outages, *of_runs]))
+
+    def _later_writes(self, limits: Iterable[Threshold]) -> Iterator[str]:
+        """Yield a sentence for each threshold on `recovery_ms` that is met although clients could not write."""
+        samples = self.samples_of("writable_ms")
+        missing = [missing for missing in self.missing_of("writable_ms") if missing.why != NOT_CHECKED]
+        for threshold in limits:
+            if threshold.metric != "recovery_ms" or not threshold.is_upper_limit or not (samples or missing):
+                continue
+            same = judge(threshold, samples, "ms", missing)
+            if not same.passed:
+                why = missing[0].why if missing else self.value_of(same)
+                yield f"clients could write only later: writable_ms {threshold.expr} would fail ({why})"
+
+    def _note_unmeasured(self, run: Run) -> None:
+        """Give a run that has ended a reason for each value that it lacks, so that it cannot drop out of a verdict."""
+        for metric in dict.fromkeys([*(it.metric for it in self.scenario.thresholds), *self.scenario.metrics]):
+            if metric not in run.samples and metric not in run.missing:
+                run.note(metric, _why_unmeasured(metric, run, self.scenario), "")
+
+    def finish(self) -> None:
+        """Evaluate the thresholds and set the overall outcome."""
+        self.environment["load_after"] = machine_load()
+        for run in self.runs:
+            self._note_unmeasured(run)
+        thresholds = () if self.checkout else self.scenario.thresholds
+        self.verdicts = [self.judged(it.impossible() if self.self_test else it) for it in thresholds]
+        self.trouble = min(self._troubles(), key=lambda trouble: _PRECEDENCE.index(trouble.kind), default=None)
+        self.finished = True
+
+    def _troubles(self) -> Iterator[Trouble]:
+        if self.is_interrupted:
+            yield INTERRUPTED
+        if not self.runs:
+            yield Trouble("could_not_run", "setup", "nothing was run")
+        # That the other checkout fails its own assertions says nothing about this one.
+        yield from (run.trouble for run in self.runs if run.trouble and not (self.checkout and run.is_complete))
+        if failed := [verdict for verdict in self.verdicts if verdict.has_failed]:
+            yield Trouble("threshold", "thresholds", self._reasons(failed))
+        if undecided := [verdict for verdict in self.verdicts if not verdict.is_judged]:
+            pairs, reasons = self.pairs, self._reasons(undecided)
+            if len(pairs) >= comparison.PAIRS_MIN and any(self.needs_more_pairs(it) for it in undecided):
+                reasons += f"; the machine is too noisy, or the ratio too close to the limit, for {len(pairs)} pairs"
+            elif pairs and any(self.needs_more_pairs(it) for it in undecided):
+                reasons += f"; {plural(len(pairs), 'pair')} of runs cannot decide a ratio"
+            yield Trouble("not_judged", "thresholds", reasons)
+
+    def needs_more_pairs(self, verdict: ThresholdVerdict) -> bool:
+        return verdict.threshold.is_ratio and comparison.needs_more_pairs(verdict, self.pairs)
+
+    def _reasons(self, verdicts: Iterable[ThresholdVerdict]) -> str:
+        return "; ".join(
+            f"{it.threshold.label}: {self.value_of(it)}" + (f" ({it.note})" if it.note else "") for it in verdicts
+        )
+
+    def drills(self) -> list[DrillReport]:
+        return [run.drill for run in self.runs if run.drill is not None]
+
+    def threshold_json(self, verdict: ThresholdVerdict) -> dict[str, object]:
+        return verdict.as_json() | {"shown": self.value_of(verdict)}
+
+    def as_json(self, *, has_runs: bool = True) -> dict[str, Any]:
+        has_ended = self.finished and not self.is_interrupted
+        return {
+            "schema": SCHEMA,
+            "name": self.scenario.name,
+            "variant": dict(self.scenario.variant),
+            "checkout": self.checkout or None,
+            "status": self.status,
+            "verdict": self.verdict if self.finished else None,
+            # That of an interrupted process depends on the signal, and that of a self-test is the opposite.
+            "exit_code": self.exit_code if has_ended and not self.self_test else None,
+            "trouble": asdict(self.trouble) if self.trouble else None,
+            "accepted": list(self.accepted()),
+            "warnings": self.warnings(),
+            "seed": self.seed,
+            "repeat": self.repeat,
+            "thresholds": [self.threshold_json(verdict) for verdict in self.verdicts],
+            "skipped_thresholds": self.skipped_json(),
+            "not_restored": self.not_restored or None,
+            "metrics": {m: summary(s, self.scenario.kind_of(m)) for m, s in sorted(self.samples().items())},
+            **({"runs": [run.as_json() for run in self.runs]} if has_runs else {}),
+            "environment": dict(self.environment),
+            "directory": str(self.directory),
+        }
+
+    def write(self) -> None:
+        write_json(self.directory, self.as_json())
+
+
+def write_json(directory: Path, content: Mapping[str, Any]) -> None:
+    """Replace result.json atomically."""
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    replace_file(directory / "result.json", json.dumps(content, indent=1) + "\n", sync=False)
+
+
+def worst_of(results: Iterable[Result]) -> Result:
+    return max(results, key=lambda result: result.severity)
+
+
+def _why_unmeasured(metric: str, run: Run, scenario: Scenario) -> str:
+    """Say why a run has recorded nothing for a metric."""
+    if run.trouble:
+        return "the run did not get as far"
+    if metric in scenario.metrics:
+        return f"the scenario never calls `cluster.metric({metric!r}, ...)`"
+    if metric in OF_AWAITED_FAULTS:
+        method = {"writable_ms": "writable", "replicated_ms": "replicated"}.get(metric, "recovered")
+        return f"the scenario never calls `await cluster.{method}(fault)`, which measures it"
+    return BUILT_IN[metric].missing or "nothing in the run measured it"
+
+
+def environment_of(scenario: Scenario) -> dict[str, Any]:
+    """Return the machine and cluster properties that affect the measurements."""
+    return {
+        "cpus": os.cpu_count(),
+        "load_before": machine_load(),
+        "python": platform.python_version(),
+        "system": platform.platform(),
+        "brokerdemo": brokerdemo.__version__,
+        "began": f"{datetime.now():%Y-%m-%d %H:%M}",
+        "brokers": scenario.brokers,
+        "topics": scenario.topic_flags,
+        "session_timeout_ms": scenario.session_timeout_ms,
+        "certificates": scenario.certificates,
+        "writes_per_s": scenario.load_per_s,
+    }
+
+
+def environment_of_running(status: Status) -> dict[str, Any]:
+    """Return those of the properties in which a running cluster may differ from a scenario's declaration."""
+    partitions = {topic["name"]: topic["partitions"] for topic in status["topics"] if topic["partitions"]}
+    return {
+        "brokers": len(status["brokers"]),
+        "topics": [f"{name}:{len(rows)}:{len(rows[0]['replicas'])}" for name, rows in partitions.items()],
+        "session_timeout_ms": status["session_timeout_ms"],
+        "certificates": status["certificates"],
+    }
+
+
+def machine_load() -> float:
+    """Return the system's one-minute load average."""
+    return round(os.getloadavg()[0], 2)

@@ -1,0 +1,65 @@
+"""Draws the table of some results for the terminal, with a bar of each row's stages."""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from brokerdemo.scenario.fault_names import STAGES, Stages
+from brokerdemo.scenario.table import Table
+
+Paint = Callable[[str, str], str]
+_GLYPHS: Final = {True: "░▒▓█·", False: ":+=#."}
+"""A character for each stage, with and without Unicode."""
+_ROLES: Final = {"passed": "good", "failed": "bad", "not judged": "warn", "could not run": "bad", "stopped": "warn"}
+_BAR_MIN, _BAR_MAX = 12, 40
+_GAP: Final = "  "
+
+
+def lines(table: Table, paint: Paint, *, width: int, unicode: bool) -> Iterator[str]:
+    """Yield the lines of a table. If it has several scenarios, each gets a heading, and its own scale for the bars."""
+    groups = table.by_scenario()
+    heads = [
+        [*("" for _ in table.label_names), *(column.name for column in table.columns)],
+        [*table.label_names, *(column.aggregation for column in table.columns)],
+    ]
+    for at, column in enumerate(table.columns, len(table.label_names)):
+        if not column.aggregation:
+            heads[0][at], heads[1][at] = "", column.name
+    is_text = [*(True for _ in table.label_names), *(column.is_text for column in table.columns)]
+    all_cells = [*heads, *([*row.labels, *row.cells] for row in table.rows)]
+    widths = [max(map(len, column)) for column in zip(*all_cells, strict=True)]
+    bar_width = min(_BAR_MAX, max(_BAR_MIN, width - sum(widths) - len(_GAP) * (len(widths) + 1)))
+
+    def padded(cells: Sequence[str]) -> list[str]:
+        return [
+            cell.ljust(size) if left else cell.rjust(size)
+            for cell, size, left in zip(cells, widths, is_text, strict=True)
+        ]
+
+    has_stages = any(row.stages for row in table.rows)
+    yield _line(padded(heads[0]))
+    yield _line([*padded(heads[1]), "stages" if has_stages else ""])
+    for name, rows in groups.items():
+        if len(groups) > 1:
+            yield paint(name, "strong")
+        longest_ms = max(sum(row.stages.values()) if row.stages else 0 for row in rows)
+        for row in rows:
+            cells = padded([*row.labels, *row.cells])
+            if table.columns[-1].is_text:
+                cells[-1] = paint(cells[-1], _ROLES.get(row.cells[-1], ""))
+            yield _line([*cells, _bar(row.stages, bar_width / longest_ms, unicode) if row.stages else ""])
+    if has_stages:
+        legend = (f"{glyph} {stage}" for glyph, stage in zip(_GLYPHS[unicode], STAGES, strict=True))
+        yield paint(_line(["stages:", *legend, "(a scale for each scenario)" if len(groups) > 1 else ""]), "dim")
+    yield from (paint(_line([note]), "warn") for note in table.notes)
+
+
+def _line(cells: Sequence[str]) -> str:
+    return _GAP.join(["", *cells]).rstrip()
+
+
+def _bar(stages: Stages, per_ms: float, unicode: bool) -> str:
+    bar, ended_ms = "", 0.0
+    for glyph, stage in zip(_GLYPHS[unicode], STAGES, strict=True):
+        ended_ms += stages[stage]
+        bar += glyph * (round(ended_ms * per_ms) - len(bar))
+    return bar

@@ -1,0 +1,36 @@
+"""One random fault under load. With `--for`, one fault follows another on the same cluster."""
+
+from typing import Literal
+
+import trio
+
+from brokerdemo.scenario import Cluster, scenario
+
+Kind = Literal["kill", "terminate", "pause", "cut", "power-cut", "lose-disk"]
+
+
+@scenario(brokers=5, load="100/s", thresholds={"acked_lost": "count==0", "duplicates": "count==0"})
+async def soak(
+    cluster: Cluster, kinds: tuple[Kind, ...] = ("kill", "terminate", "pause", "cut"), quiet_s: float = 1.0
+) -> None:
+    """A random leader is killed, shut down, paused or cut off while a client writes, and then comes back.
+
+    Run it with `--for 5m`. The cluster is healed and the records are read back after each fault, so each fault meets a
+    steady cluster that has lived through all the earlier ones. `--vary kinds=kill+power-cut+lose-disk` chooses other
+    kinds, and `--vary quiet_s=5` leaves more time between two faults.
+
+    Watch for: a kill or a shutdown costs milliseconds, while a pause or a cut costs the session timeout. No kind loses
+    a record, and a late fault takes no longer than an early one.
+    """
+    await trio.sleep(quiet_s)
+    kind = cluster.random.choice(kinds)
+    leader = f"leader:demo/{cluster.random.randrange(len(cluster.view.topic('demo')))}"
+    if kind in ("pause", "cut"):
+        async with cluster.paused(leader) if kind == "pause" else cluster.cut(leader) as fault:
+            await cluster.writable(fault)
+    else:
+        signal = "TERM" if kind == "terminate" else "KILL"
+        fault = await cluster.kill(leader, signal=signal, power_cut=kind == "power-cut", lose_disk=kind == "lose-disk")
+        await cluster.writable(fault)
+        await cluster.restart(fault.target)
+    await cluster.replicated(fault)

@@ -1,0 +1,103 @@
+"""Another checkout, a soak, and a loss, on real clusters."""
+
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.brokerdemo.cli.conftest import cli, environ_of, home  # noqa: F401 (fixtures)
+
+pytestmark = pytest.mark.processes
+
+OWN_METRIC = """
+import shop
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=1, topics={}, metrics={"cost": "count"})
+async def mine(cluster):
+    cluster.metric("cost", shop.COST)
+"""
+
+
+def command(home, directory, *words, **options):  # noqa: F811
+    words = [sys.executable, "-P", "-m", "brokerdemo", "scenario", "run", *words]
+    environment = environ_of(home) | {"PYTHONPATH": str(directory / "src")}
+    return subprocess.Popen(words, cwd=directory, env=environment, stdout=subprocess.PIPE, text=True, **options)
+
+
+@pytest.mark.parametrize(("repeat", "code"), [(1, 11), pytest.param(8, 10, marks=pytest.mark.long)])
+def test_the_other_checkout_runs_its_own_code(repeat, code, tmp_path, home):  # noqa: F811
+    for name, cost in {"main": 10, "branch": 30}.items():
+        (tmp_path / name / "src").mkdir(parents=True)
+        (tmp_path / name / "src" / "shop.py").write_text(f"COST = {cost}\n")
+    (tmp_path / "branch" / "mine.py").write_text(OWN_METRIC)  # main has not got the scenario yet
+    options = ["--threshold", "cost:ratio<1.3", "--repeat", str(repeat), "--budget", "1ms", "--json"]
+    with command(home, tmp_path / "branch", "mine.py", "--against", "../main", *options) as process:
+        result = json.load(process.stdout)
+    assert [(row["checkout"], row["median"]["value"]) for row in result["results"]] == [("../main", 10), (None, 30)]
+    assert (process.returncode, result["results"][1]["thresholds"][0]["value"]) == (code, 3)
+
+
+def test_a_directory_without_the_project_is_no_baseline(cli, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.chdir(tmp_path)
+    Path("empty").mkdir()
+    ran = cli("scenario run kill_master --against empty")
+    assert (ran.code, "nothing to compare with" in ran.err) == (2, True)
+
+
+def test_a_soak_stays_on_one_cluster_and_ctrl_c_gives_its_summary(tmp_path, home):  # noqa: F811
+    options = ["--vary", "brokers=3", "--vary", "kinds=kill", "--vary", "quiet_s=0", "--out", "out"]
+    limits = ["--threshold", "writable_ms{kill}:count>=2", "--threshold", "writable_share:rate<100%"]
+    with command(home, tmp_path, "soak", "--for", "1h", *options, *limits) as process:
+        next(line for line in process.stdout if line.split()[1:3] == ["f2", "kill"])
+        process.send_signal(signal.SIGINT)
+        summary = process.stdout.read()
+    assert process.returncode == 130
+    for part in ("pass  writable_ms{kill}", "pass  writable_share", "lost: 0 ", "the worst fault: f", "STOPPED"):
+        assert part in summary
+    result = json.loads((tmp_path / "out" / "result.json").read_text())
+    assert sum(bool(run["faults"]) for run in result["runs"]) == 1, "only the worst run is kept whole"
+    events = [json.loads(line) for line in (tmp_path / "out" / "events.ndjson").read_text().splitlines()]
+    assert [event["seq"] for event in events] == list(range(1, len(events) + 1))
+
+
+LOSS = """
+import confluent_kafka
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=1, topics={"orders": (1, 1)}, thresholds={"registrations": "count==1"})
+async def mine(cluster):
+    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+    producer.produce("orders", b"paid")
+    assert producer.flush(60) == 0
+    await cluster.kill(1, lose_disk=True)
+    await cluster.restart(1)
+"""
+
+
+@pytest.mark.parametrize(
+    ("option", "code", "says"),
+    [("", 10, "FAILED  mine: run 1: "), pytest.param("--accept lost", 0, "; accepted: ", marks=pytest.mark.long)],
+)
+def test_a_loss_on_any_topic_fails_unless_it_is_accepted(option, code, says, cli, tmp_path):  # noqa: F811
+    (tmp_path / "mine.py").write_text(LOSS)
+    ran = cli(f"scenario run {tmp_path / 'mine.py'} {option}")
+    assert (ran.code, says in ran.lines[-1], "orders/0" in ran.lines[-1]) == (code, True, True), ran.out
+
+
+@pytest.mark.long
+def test_pytest_collects_a_test_for_each_variant(tmp_path, home):  # noqa: F811
+    (tmp_path / "scenarios").mkdir()
+    (tmp_path / "scenarios" / "mine.py").write_text(
+        "from brokerdemo.scenario import scenario\n"
+        "@scenario(topics={}, vary={'brokers': [1, 2]})\n"
+        "async def mine(cluster):\n"
+        "    assert len(cluster.live) == 1\n"
+    )
+    words = [sys.executable, "-m", "pytest", "-rA"]
+    done = subprocess.run(words, cwd=tmp_path, env=environ_of(home), capture_output=True, text=True)
+    assert "PASSED scenarios/mine.py::mine[brokers=1]" in done.stdout
+    assert "FAILED scenarios/mine.py::mine[brokers=2]" in done.stdout
