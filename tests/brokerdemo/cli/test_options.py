@@ -179,7 +179,7 @@ SCENARIO = {
     "--threshold recovery_ms:max<9": {"thresholds": ("recovery_ms:max<9",)},
     "--out results": {"out": Path("results")},
     "--accept lost": {"accept": frozenset({"lost"})},
-    "--against other --budget 1m": {"against": Path("other"), "budget_ms": 60_000},
+    "--budget 1m": {"budget_ms": 60_000},
     "--for 5m": {"for_ms": 300_000},
     "--self-test": {"self_test": True},
     "--on default": {"cluster": "default"},
