@@ -190,7 +190,7 @@ def test_the_marker_kills_a_service_and_starts_it_again(tmp_path, is_fixed, poin
 def test_runs_with_a_check_take_turns(tmp_path):
     Path("billing.py").write_text(f"open('state', 'w').close()\n{FIXED}")
     command = [word for word in COMMAND if word not in ("--jobs", "1")]
-    check = f"echo $KAFKA_BOOTSTRAP_SERVERS >> {tmp_path}/clusters"
+    check = f"echo $KAFKA_BOOTSTRAP_SERVERS >> {tmp_path}/clusters && test -e state"
     options = ["--check", check, "--at", "Produce:after:drop", "--at", "OffsetCommit:after:drop"]
     assert subprocess.run([*command, *options], capture_output=True, check=False).returncode == Code.OK
     assert len(set(Path("clusters").read_text().split())) == 1
