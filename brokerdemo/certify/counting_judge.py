@@ -452,7 +452,9 @@ class CountingJudge:
         deployment = self._deployment
         if all(topic in counted_topics for topic, _ in deployment.history.writes.partitions):
             return
-        deadline_s = trio.current_time() + self._retry_within_s
+        deadline_s = trio.current_time() + (
+            deployment.late_output_s if self._unanswered_since_ns else self._retry_within_s
+        )
         while self._program.runs():
             findings = await deployment.logs.preview(cut_ns, lambda _: False)
             if all(batch.partition.topic in counted_topics for batch in findings.given_up):
