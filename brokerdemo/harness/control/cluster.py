@@ -11,7 +11,7 @@ waiting when the new leaders are already serving.
 
 import random
 import uuid
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, cast
@@ -43,6 +43,7 @@ from brokerdemo.harness.observation.view import (
 )
 from brokerdemo.harness.observation.waiting import Event, NotInTime, NotRecovered
 from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.judge.identifiers import Message
 from brokerdemo.kafka.request_faults import Rule
 from brokerdemo.observe import event_types
 from brokerdemo.observe.event_types import RecordsChecked
@@ -595,8 +596,14 @@ class Cluster(ClusterObserver):
         self,
         expect: Mapping[str, str] | None = None,
         *,
+        reads: str | Sequence[str] = (),
+        writes: str | Sequence[str] = (),
+        id_of: str | Sequence[str] | Callable[[Message], object] = (),
         id_field: str | None = None,
+        decode: str | Callable[[Message], object] = "",
         group: str | None = None,
+        once: bool = False,
+        accept: str | Sequence[str] = (),
         drain: str | None = None,
     ) -> Watch:
         """Return a context manager that checks the clients inside the block for lost and duplicated records.
@@ -604,17 +611,41 @@ class Cluster(ClusterObserver):
         It yields a `Seen` object, whose results are available after the block.
 
         Args:
-            expect: Maps output topics to input topics. `{"invoices": "orders"}` requires a record in `invoices` for
-                each record that was consumed from `orders`.
+            expect: Another way to give `reads` and `writes`, such as `{"invoices": "orders"}`.
+            reads: The input topic of the service. Each of its records must get an output.
+            writes: The output topic, or a list of topics that each need an output for every input.
+                `"invoices,rejected"` accepts an output in either topic.
+            id_of: A function that returns the id of an input or an output, or its place, as `--id` takes it:
+                `"key"`, `"header:order"` or `"invoices=field:order.id"`.
             id_field: The JSON field that links an output record to its input record. Inferred by default.
+            decode: Turns the value of each input and output into text, or into data that is treated as JSON.
             group: The consumer group of the service under test. Inferred by default.
-            drain: A timeout, such as `"60s"`. The end of the block waits that long for the output of every input, and
-                raises `AssertionError` unless the verdict is "passed". It needs `expect`. Without `drain`, clients
-                have 15 s to deliver the records that they have sent. Inputs without an output are then named in the
-                verdict and counted in `unprocessed`, but fail nothing.
+            once: Fail if a record is written twice.
+            accept: The findings to tolerate: `"lost"`, `"at-risk"` or `"stuck"`.
+            drain: A timeout, such as `"60s"`. The end of the block waits that long for the output of every input,
+                and fails without it. By default it waits 15 s, and an input without an output leaves it not judged.
+
+        Raises:
+            AssertionError: At the end of the block, unless the verdict is "passed", or the block names no topic and
+                no client has written or read a record.
+            ClusterError: If the cluster is external, or the arguments contradict each other. At the end of the block,
+                if an expected topic does not exist, nobody read the input, or the two topics are swapped.
         """
-        self.watches.append(Watch(self, expect, id_field=id_field, group=group, drain=drain))
-        return self.watches[-1]
+        created = Watch(
+            self,
+            expect,
+            reads=reads,
+            writes=writes,
+            id_of=id_of,
+            id_field=id_field,
+            decode=decode,
+            group=group,
+            once=once,
+            accept=accept,
+            drain=drain,
+        )
+        self.watches.append(created)
+        return created
 
     async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
         """Start, change or stop the write load of the prober, the built-in client that measures outages.
