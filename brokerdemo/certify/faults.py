@@ -14,7 +14,7 @@ import trio
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.external.requirements import MAJORITY_DOWN, REQUEST_LOGS
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.observation.observer import DefaultTimeout
+from brokerdemo.harness.observation.observer import LONGER, DefaultTimeout
 from brokerdemo.harness.observation.view import Fault as InjectedFault
 from brokerdemo.judge.records import SentBatch
 from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
@@ -117,7 +117,7 @@ async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]
     else:
         write = cluster.on("Produce", topic=batch.partition.topic, client=batch.client_id or "")
         async with write.kill_leader_ahead() as armed:
-            kill = await cluster.struck(armed, within="20s")
+            kill = await cluster.struck(armed, within=LONGER)
     async with _dead(cluster, kill):
         yield
 
@@ -168,7 +168,7 @@ async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     else:  # the broker dies with a batch in hand, because no request would show a record that expires in a queue
         write = cluster.on("Produce", topic=used.partition.topic)
         async with write.kill_broker(after=False, outage=f"{OUTAGE_MS}ms") as armed:
-            kill = await cluster.struck(armed, within="20s")
+            kill = await cluster.struck(armed, within=LONGER)
     async with _dead(cluster, kill):
         yield
 

@@ -62,6 +62,8 @@ READ_WITHIN_S = 10.0
 READ_OFFLINE_WITHIN_S = 0.5
 """The read timeout while some partition accepts no writes. A later pass reads that partition again."""
 FETCH_BYTES_MAX = 1 << 20
+BATCHES_PER_TURN = 50
+"""A fetch can have 15,000 small batches. Checking them at once would delay our writes, and look like an outage."""
 FETCH_WAIT_MS = 50
 RETRY_S = 0.02
 PROBE_EVERY_S = 0.1
@@ -382,6 +384,8 @@ class _PartitionReader:
             data = partition.records
             if data is not None:
                 assert isinstance(data, (bytes, bytearray, memoryview))
-                for header, _ in record_batch.batches(data):
+                for count, (header, _) in enumerate(record_batch.batches(data), 1):
                     reading.add(header)
+                    if count % BATCHES_PER_TURN == 0:
+                        await trio.lowlevel.checkpoint()
         return True
