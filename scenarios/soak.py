@@ -9,7 +9,7 @@ from brokerdemo.scenario import Cluster, scenario
 Kind = Literal["kill", "terminate", "pause", "cut", "power-cut", "lose-disk"]
 
 
-@scenario(brokers=5, load="100/s", thresholds={"acked_lost": "count==0", "duplicates": "count==0"})
+@scenario(brokers=5, load="100/s", thresholds={"acked_lost": "count==0", "duplicates": "count==0"}, needs=["kill"])
 async def soak(
     cluster: Cluster, kinds: tuple[Kind, ...] = ("kill", "terminate", "pause", "cut"), quiet_s: float = 1.0
 ) -> None:
@@ -17,7 +17,8 @@ async def soak(
 
     Run it with `--for 5m`. The cluster is healed and the records are read back after each fault, so each fault meets a
     steady cluster that has lived through all the earlier ones. `--vary kinds=kill+power-cut+lose-disk` chooses other
-    kinds, and `--vary quiet_s=5` leaves more time between two faults.
+    kinds, and `--vary quiet_s=5` leaves more time between two faults. On an external cluster, choose among
+    `kill`, `terminate` and `pause`.
 
     Watch for: a kill or a shutdown costs milliseconds, while a pause or a cut costs the session timeout. No kind loses
     a record, and a late fault takes no longer than an early one.

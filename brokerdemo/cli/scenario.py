@@ -218,7 +218,8 @@ def run(
             checkout, as those of an editable install do, lead into the other one there. Its thresholds and assertions
             are not judged. With `--vary`, each variant is compared with the same variant there.
         --for: The cluster is healed and measured after each run, and keeps its records, topics and settings. A failed
-            assertion ends the soak, and a loss does not. Each variant gets this time, one after the other.
+            assertion ends the soak, and a loss does not. Each variant gets this time, one after the other. The runs
+            are kept in a file until the end, and the supervisor keeps only its latest 10,000 events and 1,000 faults.
         --markdown: The name must end in `.md`, `.markdown` or `.txt`, or have no suffix.
         --on: The cluster keeps the topics that the scenario has created. If a topic has records already, the scenario
             is refused at a step that could destroy them: a lost disk, a power cut, a clean restart, the topic's

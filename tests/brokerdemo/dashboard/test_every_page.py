@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from bench import plot
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 
 FAILING_TESTS = """
@@ -57,7 +56,7 @@ def written(tmp_path_factory):
     (folder / "sheet.html").write_bytes(run("brokerdemo", "exercise", "sheet", exit_code=0))
     (folder / "lock.py").write_text("async def exclusively(zk, buy):\n    await buy()\n")
     run("brokerdemo", "exercise", "check", "7", exit_code=10)
-    (folder / "curves.svg").write_text(plot.svg("CPU time", {"znodes": {"get": [(10, 2.0), (100, 3.0)]}}))
+    run("brokerdemo", "scenario", "run", "too_strict.py", "--repeat=1", "--out=varied", "--vary=load=0,9", exit_code=10)
     return folder
 
 
@@ -70,7 +69,7 @@ TEXTS = {
     "timeline.svg": ["DETECT", "fault f1"],
     "sheet.html": ["Answer"],
     "lock.check.html": ["The lock does not keep buyers apart."],
-    "curves.svg": ["CPU time", "znodes"],
+    "varied/report.html": ["too_strict", "missing", "never calls"],
 }
 
 

@@ -1,4 +1,4 @@
-"""Tests the limits that a test writes for its waits, on a cluster whose timeouts are raised."""
+"""Tests the limits that a test writes for its waits, on a cluster whose default timeouts are raised."""
 
 import re
 
@@ -39,10 +39,9 @@ def test_a_written_limit_is_kept_even_if_it_equals_the_default(brokers, monkeypa
 """
 
 
-def test_the_summary_names_each_wait_that_outlasts_its_limit(project):
+def test_a_wait_that_outlasts_its_written_limit_fails(project):
     (project / "pyproject.toml").write_text("")
     (project / "test_waits.py").write_text(WAITS)
-    code, out = run(project, *PLAIN)
-    assert code == 0, out
-    named = re.findall(r'::test_(\w+): (\w+)\(within="\w+"\) took .* raised to', out)
-    assert named == [("blocking", "until"), ("async", "until"), ("nested", "replicated")]
+    _, out = run(project, *PLAIN, "-rf")
+    assert re.findall(r"^FAILED \S+::test_(\w+)", out, re.MULTILINE) == ["blocking", "async", "nested"], out
+    assert "2 passed" in out
