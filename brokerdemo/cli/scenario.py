@@ -213,10 +213,11 @@ def run(
             its annotation or default gives its type. `+` separates the items of one value, as in `kinds=kill+pause`.
             A name replaces the same one in the scenario's `vary`. With `--on` or `--bootstrap`, only the load,
             settings and parameters can vary, and with `--bootstrap` also the topics. The limit is 100 variants.
-        --against: The other checkout runs its own file at the scenario's path, or ours if it has none. It uses the
-            brokerdemo of its `.venv`, or the package in its top directory, or else ours. Imports that lead into this
-            checkout, as those of an editable install do, lead into the other one there. Its thresholds and assertions
-            are not judged. With `--vary`, each variant is compared with the same variant there.
+        --against: The other checkout runs its own file at the scenario's path, or ours in that place. It uses the
+            brokerdemo of its `.venv`, or the package in its top directory, or else ours. Its top directory, its `src`
+            and its counterparts of our `sys.path` come first for imports, and it is refused if it still imports a
+            module of ours. Its thresholds and assertions are not judged. With `--vary`, each variant is compared with
+            the same variant there. `--against .` shows how much equal code differs.
         --for: The cluster is healed and measured after each run, and keeps its records, topics and settings. A failed
             assertion ends the soak, and a loss does not. Each variant gets this time, one after the other. The runs
             are kept in a file until the end, and the supervisor keeps only its latest 10,000 events and 1,000 faults.

@@ -91,6 +91,8 @@ class Exploration(Results[Description]):
     seconds: float = 0
     head_start_s: float = 0
     """How long the first points had been running when progress was first reported."""
+    dismissed: list[Point] = field(default_factory=list)
+    """The points whose only exit or stall happened while we ran more programs than usual at the user's server."""
 
     @property
     def doubt_before_points(self) -> str:
@@ -384,6 +386,7 @@ class _Explorer:
             return await self._try_point(runner, point)  # from the beginning, with the longer wait
         if was_oversubscribed and result.status is Status.NOT_REPEATED:
             if self._is_due_to_load(first) and all(again.status is Status.SURVIVED for again in outcomes[1:]):
+                self._exploration.dismissed.append(point)
                 return replace(outcomes[-1], point=point, runs=len(outcomes))
             hint = f"more than {self._usual_jobs} runs were active; --jobs helps if a server limits its connections"
             return replace(result, cause=result.cause or hint)

@@ -18,7 +18,7 @@ from typing import Final
 import brokerdemo
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.metrics import BUILT_IN
-from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.declare import BUILT_IN_PLACES, Scenario
 from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble
 from brokerdemo.scenario.runner import CLEAN_UP_WITHIN_S, Runner, RunOptions
 
@@ -31,10 +31,18 @@ for descriptor in sys.argv[1:]:
     os.set_inheritable(int(descriptor), False)
 print(json.dumps(os.path.dirname(brokerdemo.__file__)), file=replies)
 for line in commands:
-    code = main(json.loads(line))
+    main(json.loads(line))
     sys.stdout.flush()
-    print(code, file=replies)
+    files = (getattr(module, "__dict__", {}).get("__file__") for module in list(sys.modules.values()))
+    print(json.dumps([file for file in files if isinstance(file, str)]), file=replies)
 """
+"""The program of that process. It answers each command with the files of the modules that it has imported."""
+_IN_PLACE_OF: Final = """
+__file__ = {twin!r}
+with open({ours!r}, "rb") as _file:
+    exec(compile(_file.read(), {ours!r}, "exec"))
+"""
+"""A scenario file that runs ours as if it were in the other checkout, so that paths beside it lead there."""
 _LINES_SHOWN: Final = 8
 
 
@@ -51,16 +59,28 @@ class Checkout:
         self._scripts = scripts if (scripts / "brokerdemo").exists() else None
         self._stack = ExitStack()
         self._process: subprocess.Popen[bytes] | None = None
+        self._imported: set[str] = set()
         self.package = ""
         """The directory from which it imports brokerdemo, once it has been opened."""
 
+    @property
+    def is_ours(self) -> bool:
+        """True for `--against .`, which shows how much equal code differs."""
+        return self._root == self._our_root
+
+    def place_of(self, path: Path) -> Path | None:
+        """Return where the other checkout would have one of our files, or None if the file is no part of ours."""
+        path = path.resolve()
+        is_nested = self._root.is_relative_to(self._our_root) and not self.is_ours
+        is_foreign = path.is_relative_to(Path(sys.prefix).resolve()) or (is_nested and path.is_relative_to(self._root))
+        if is_foreign or not path.is_relative_to(self._our_root):
+            return None
+        return self._root / path.relative_to(self._our_root)
+
     def twin_of(self, path: Path) -> Path | None:
         """Return what the other checkout has in the place of one of our files or directories, if anything."""
-        path = path.resolve()
-        if not path.is_relative_to(self._our_root) or path.is_relative_to(Path(sys.prefix).resolve()):
-            return None
-        twin = self._root / path.relative_to(self._our_root)
-        return twin if twin.exists() else None
+        place = self.place_of(path)
+        return place if place and place.exists() else None
 
     def open(self) -> None:
         """Start the process, unless it is running. Raise ClusterError if it cannot import brokerdemo."""
@@ -103,12 +123,15 @@ class Checkout:
             process.wait()
         self._stack.close()
 
-    def execute(self, words: list[str]) -> None:
-        """Execute a command of its brokerdemo, and wait until that has ended."""
+    def execute(self, words: list[str]) -> Path | None:
+        """Execute a command of its brokerdemo. Return a module of ours that it has imported instead of its own."""
         self._output.truncate(0)
         with suppress(BrokenPipeError):  # the caller finds no result, and shows the output
             self._commands.write(json.dumps(words).encode() + b"\n")
-        self._replies.readline()
+        imported = set(json.loads(self._replies.readline() or "[]")) - self._imported
+        self._imported |= imported
+        ours = (Path(file) for file in sorted(imported) if self.twin_of(Path(file)) not in (None, Path(file).resolve()))
+        return next(ours, None)
 
     def last_lines(self) -> str:
         self._output.seek(0)
@@ -117,8 +140,8 @@ class Checkout:
     def _environment(self) -> dict[str, str]:
         """Return our environment, changed so that imports find the other checkout's code instead of ours."""
         inherited = [Path(entry) for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
-        # An editable install points to our checkout, also in a copy of our virtual environment.
-        ours = [*map(Path, sys.path), Path(brokerdemo.__file__).parent.parent]
+        # An installed project is our code, even in a copy of our virtual environment. These paths come before it.
+        ours = [*map(Path, sys.path), self._our_root, self._our_root / "src", Path(brokerdemo.__file__).parent.parent]
         paths = [*(self.twin_of(path) or path.resolve() for path in inherited), *filter(None, map(self.twin_of, ours))]
         if (self._root / "brokerdemo" / "__main__.py").exists():
             paths.insert(0, self._root)
@@ -144,18 +167,31 @@ class CheckoutRunner(Runner):
     ) -> None:
         super().__init__(scenario, options, repeat, directory)
         self._checkout = checkout
-        self._file = checkout.twin_of(scenario.file)
+        self._file = checkout.twin_of(scenario.file) or scenario.file.resolve()
         self.result.checkout = checkout.name
 
     def open(self) -> None:
         checkout, scenario = self._checkout, self.result.scenario
         checkout.open()
-        has_our_package = Path(checkout.package).resolve() == Path(brokerdemo.__file__).resolve().parent
-        if has_our_package and not any(map(checkout.twin_of, Path.cwd().glob("[!.]*"))):
-            what = f"{checkout.name} has neither this directory's files nor a brokerdemo of its own"
-            why = "so there is nothing to compare with"
+        our_package = Path(brokerdemo.__file__).resolve().parent
+        if Path(checkout.package).resolve() == our_package and not checkout.is_ours:
+            self._check_has_own_code()
+        self.result.environment |= {"file": str(self._file), "package": checkout.package}
+        place = checkout.place_of(scenario.file)
+        if place and not place.exists():
+            source = _IN_PLACE_OF.format(twin=str(place), ours=str(self._file))
+            self._file = self.result.directory.resolve() / scenario.file.name
+            self._file.write_text(source, encoding="utf-8")
+
+    def _check_has_own_code(self) -> None:
+        """Raise ClusterError if a checkout that uses our brokerdemo would run nothing but our code."""
+        name, why = self._checkout.name, "so there is nothing to compare with"
+        if self._file.parent in BUILT_IN_PLACES:
+            what = f"{name} has no brokerdemo of its own, and {self.result.scenario.name} is a built-in scenario"
+            raise ClusterError(Code.USAGE, what, why, "run a scenario that uses your own code")
+        if not any(map(self._checkout.twin_of, Path.cwd().glob("[!.]*"))):
+            what = f"{name} has neither this directory's files nor a brokerdemo of its own"
             raise ClusterError(Code.USAGE, what, why, "name the top directory of another checkout of this project")
-        self.result.environment |= {"file": str(self._file or scenario.file.resolve()), "package": checkout.package}
 
     def close(self) -> None:
         self._checkout.close()
@@ -165,13 +201,16 @@ class CheckoutRunner(Runner):
         result.runs.append(Run(number, result.seed, trouble=INTERRUPTED))
         directory = result.directory.resolve() / "latest"
         (directory / "result.json").unlink(missing_ok=True)
-        self._checkout.execute(["scenario", "run", *self._words(number), "--out", str(directory)])
+        our_module = self._checkout.execute(["scenario", "run", *self._words(number), "--out", str(directory)])
         try:
             theirs = json.loads((directory / "result.json").read_text(encoding="utf-8"))
             run = Run.from_json(theirs["runs"][0])
             result.environment["brokerdemo"] = theirs["environment"]["brokerdemo"]
         except (OSError, ValueError, LookupError):
             message = f"its brokerdemo has not run the scenario\n{self._checkout.last_lines()}"
+            run = Run(number, result.seed, trouble=Trouble("could_not_run", "setup", message))
+        if our_module:
+            message = f"it has imported our {our_module} instead of its own; give it a .venv with its own installation"
             run = Run(number, result.seed, trouble=Trouble("could_not_run", "setup", message))
         # The other checkout may have further metrics, and lack some of ours.
         known = {*BUILT_IN, *result.scenario.metrics}
@@ -182,8 +221,10 @@ class CheckoutRunner(Runner):
 
     def _words(self, number: int) -> Iterator[str]:
         scenario = self.result.scenario
-        yield f"{self._file or scenario.file.resolve()}::{scenario.name}"
+        yield f"{self._file}::{scenario.name}"
         yield from ("--seed", str(self.result.seed), "--only-run", str(number))
         for name, value in scenario.variant.items():
             yield from ("--vary", f"{name}={value}")
+        if any(threshold.metric == "writable_share" for threshold in scenario.thresholds):
+            yield from ("--threshold", "writable_share:rate>=0")  # it is measured only for a threshold
         yield from self._options.passed_on

@@ -38,6 +38,9 @@ _OWN_ARGUMENTS = (
     *("thresholds", "external_thresholds", "metrics", "accept", "vary"),
     *("repeat", "timeout", "settings", "away", "needs"),
 )
+_PACKAGE = Path(__file__).resolve().parent
+BUILT_IN_PLACES = (_PACKAGE.parent.parent / "scenarios", _PACKAGE / "scenarios")
+"""The built-in scenarios are at the repository root in a checkout, and inside this package when installed."""
 _DECLARED = "__scenarios__"
 """The global variable in which `load_file` collects the declarations of a file."""
 
@@ -365,10 +368,8 @@ def load_file(path: Path) -> list[Scenario]:
 
 def files() -> list[Path]:
     """Return the scenario files in ./scenarios and the built-in ones. A local file shadows a built-in of its name."""
-    package = Path(__file__).resolve().parent
     by_name: dict[str, Path] = {}
-    # The built-in scenarios are at the repository root in a checkout, and inside this package when installed.
-    for place in (Path.cwd() / "scenarios", package.parent.parent / "scenarios", package / "scenarios"):
+    for place in (Path.cwd() / "scenarios", *BUILT_IN_PLACES):
         for path in sorted(place.glob("*.py")):
             if is_scenario_file(path):
                 by_name.setdefault(path.stem, path)

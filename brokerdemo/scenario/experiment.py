@@ -103,7 +103,7 @@ class Experiment:
     def _soak(self, for_ms: int, progress: Progress) -> None:
         for runner in (runner for group in self._groups for runner in group):
             runner.soak(for_ms, partial(progress, runner.result))
-            if runner.result.not_restored:
+            if self._ends_all(runner):
                 return
 
     def _take_turns(self, progress: Progress) -> None:
@@ -114,14 +114,19 @@ class Experiment:
                 return
             for runner in turns:
                 run = runner.run(number)
+                runner.result.note_unmeasured(run)
                 progress(runner.result, run)
-                if runner.result.not_restored:
+                if self._ends_all(runner):
                     return
             # Writing all earlier runs after each one would take ever longer.
             if number == 1 or time.monotonic() > saved_s + SAVE_EVERY_S:
                 for result in self.results:
                     result.write()
                 saved_s = time.monotonic()
+
+    def _ends_all(self, runner: Runner) -> bool:
+        """Return True if a run has left a cluster that all variants use in a state which allows no further fault."""
+        return runner.has_stopped and (self._options.external is not None or self._options.cluster is not None)
 
     def _turns(self, number: int) -> list[Runner]:
         """Return who makes a run with this number, in a seeded order in which the runs of a group stay together."""

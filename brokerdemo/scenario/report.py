@@ -184,7 +184,7 @@ def soak_lines(result: Result) -> list[str]:
     if unread := result.missing_of("acked_lost"):
         rows.append(f"  lost: {f'at least {lost} acknowledged records' if lost else 'not judged'}; {unread[0].why}")
     else:
-        rows.append(f"  lost: {plural(lost, 'acknowledged record')}")
+        rows.append(f"  lost on all topics: {plural(lost, 'acknowledged record')}")
     if result.soak.worst and (fault := result.soak.worst.fault):
         roles = roles_of([fault])
         what = f"{result.soak.worst.run.fault_kinds[fault['fault']]} of {process_name(fault['target'])}"

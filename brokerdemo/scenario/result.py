@@ -118,6 +118,8 @@ class Result:
     def judged(self, threshold: Threshold) -> ThresholdVerdict:
         """Evaluate a threshold on the runs so far."""
         metric, kind = threshold.metric, self.scenario.kind_of(threshold.metric)
+        if self.is_interrupted and not self.measured_runs:
+            return ThresholdVerdict(threshold, None, 0, passed=False, note="no run has ended", is_judged=False)
         if threshold.is_ratio:
             return comparison.judge_ratio(threshold, self.pairs, kind)
         fault_kind = threshold.fault_kind
@@ -177,7 +179,7 @@ class Result:
                 why = missing[0].why if missing else self.value_of(same)
                 yield f"clients could write only later: writable_ms {threshold.expr} would fail ({why})"
 
-    def _note_unmeasured(self, run: Run) -> None:
+    def note_unmeasured(self, run: Run) -> None:
         """Give a run that has ended a reason for each value that it lacks, so that it cannot drop out of a verdict."""
         for metric in dict.fromkeys([*(it.metric for it in self.scenario.thresholds), *self.scenario.metrics]):
             if metric not in run.samples and metric not in run.missing:
@@ -187,7 +189,7 @@ class Result:
         """Evaluate the thresholds and set the overall outcome."""
         self.environment["load_after"] = machine_load()
         for run in self.runs:
-            self._note_unmeasured(run)
+            self.note_unmeasured(run)
         thresholds = () if self.checkout else self.scenario.thresholds
         self.verdicts = [self.judged(it.impossible() if self.self_test else it) for it in thresholds]
         self.trouble = min(self._troubles(), key=lambda trouble: _PRECEDENCE.index(trouble.kind), default=None)

@@ -291,7 +291,8 @@ def _record(scenario: Scenario, run: Run, metric: str, value: float | None, faul
 async def _prepare(scenario: Scenario, run: Run, cluster: ScenarioCluster) -> None:
     """Bring the cluster to the steady state, with the scenario's load and settings."""
     await cluster.steady(within=STEADY_WITHIN)
-    if scenario.load_per_s and cluster._last_load != (scenario.load_per_s, None):
+    stops_load = "load" in scenario.variant and "load" not in scenario.arguments and cluster.view.status.get("prober")
+    if (scenario.load_per_s or stops_load) and cluster._last_load != (scenario.load_per_s, None):
         await cluster.load(f"{scenario.load_per_s}/s")
     if warning := await _apply_settings(cluster, scenario.settings):
         run.warnings.append(warning)

@@ -12,6 +12,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import product
+from pathlib import Path
+from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from brokerdemo.cluster.up_options import UpOptions, up_options
@@ -198,6 +200,8 @@ def _argument(scenario: "Scenario", parameter: inspect.Parameter, value: object)
 
 def _converted(text: str, wanted: Any) -> object:
     container, items = typing.get_origin(wanted) or wanted, typing.get_args(wanted)
+    if container in (UnionType, typing.Union) and len(others := [it for it in items if it is not NoneType]) == 1:
+        return None if text.lower() == "none" else _converted(text, others[0])
     if container in (tuple, list, Sequence):
         converted = [_converted(item, items[0] if items else None) for item in text.split(ITEM_SEPARATOR)]
         return converted if container is list else tuple(converted)
@@ -207,7 +211,7 @@ def _converted(text: str, wanted: Any) -> object:
         if text.lower() not in by_label:
             raise ValueError(f"choose from {', '.join(map(_label, choices))}")
         return by_label[text.lower()]
-    if wanted in (int, float, str):
+    if wanted in (int, float, str, Path):
         try:
             return wanted(text)
         except ValueError:

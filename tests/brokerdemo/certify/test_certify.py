@@ -13,13 +13,14 @@ import pytest
 from bench import verdicts
 from brokerdemo.certify.faults import TITLES
 
-PAGE = Path(__file__).parents[3] / "docs" / "certify.md"
+# This test also runs beside the manual of the latest release, which has the example in certify-requests.md.
+PAGES = sorted((Path(__file__).parents[3] / "docs").glob("certify*.md"))
 
 
 @pytest.fixture
 def careful(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
-    found = re.search(r"```python\n(# billing\.py\n.*?)```", PAGE.read_text(), re.DOTALL)
+    found = re.search(r"```python\n(# billing\.py\n.*?)```", "".join(page.read_text() for page in PAGES), re.DOTALL)
     assert found is not None
     program = tmp_path / "billing.py"
     program.write_text(found[1])
@@ -196,7 +197,7 @@ def test_a_full_buffer_is_not_blamed_on_a_timeout(careful: Path) -> None:
 
 
 def test_the_page_describes_every_fault() -> None:
-    assert [name for name, title in TITLES.items() if f"| `{name}` | {title} |" not in PAGE.read_text()] == []
+    assert [name for name, title in TITLES.items() if f"| `{name}` | {title} |" not in PAGES[-1].read_text()] == []
 
 
 @pytest.mark.long

@@ -116,6 +116,15 @@ def test_a_ratio_refers_to_the_first_variant(vary, code, says, run, turns):
     assert len(turns) <= 20
 
 
+def test_a_ratio_of_a_metric_that_nothing_records_gets_no_further_runs(run, turns):
+    assert (run("--vary", "slow_ms=0,1", "--threshold", "rejoin_ms:ratio<1.3").code, len(turns)) == (10, 12)
+
+
+def test_a_run_that_cannot_run_ends_all_variants_on_an_external_cluster(run, turns):
+    assert run("--vary", "outcome=good,broken", "--bootstrap", "127.0.0.1:1").code == 11
+    assert turns[-1] == (1, "broken")
+
+
 def test_only_an_undecided_variant_gets_further_runs(run, turns):
     assert run("--vary", "slow_ms=0,1,12", "--threshold", "writable_ms:ratio<1.3").code == 0
     baseline, clear, close = (sum(variant == label for _, variant in turns) for label in ("0", "1", "12"))

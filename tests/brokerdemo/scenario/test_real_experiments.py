@@ -13,12 +13,13 @@ from tests.brokerdemo.cli.conftest import cli, environ_of, home  # noqa: F401 (f
 pytestmark = pytest.mark.processes
 
 OWN_METRIC = """
+from pathlib import Path
 import shop
 from brokerdemo.scenario import scenario
 
 @scenario(brokers=1, topics={}, metrics={"cost": "count"})
 async def mine(cluster):
-    cluster.metric("cost", shop.COST)
+    cluster.metric("cost", shop.COST + int(Path(__file__).with_name("cost.txt").read_text()))
 """
 
 
@@ -32,13 +33,43 @@ def command(home, directory, *words, **options):  # noqa: F811
 def test_the_other_checkout_runs_its_own_code(repeat, code, tmp_path, home):  # noqa: F811
     for name, cost in {"main": 10, "branch": 30}.items():
         (tmp_path / name / "src").mkdir(parents=True)
-        (tmp_path / name / "src" / "shop.py").write_text(f"COST = {cost}\n")
+        (tmp_path / name / "src" / "shop.py").write_text(f"COST = {cost // 2}\n")
+        (tmp_path / name / "cost.txt").write_text(str(cost // 2))
     (tmp_path / "branch" / "mine.py").write_text(OWN_METRIC)  # main has not got the scenario yet
     options = ["--threshold", "cost:ratio<1.3", "--repeat", str(repeat), "--budget", "1ms", "--json"]
     with command(home, tmp_path / "branch", "mine.py", "--against", "../main", *options) as process:
         result = json.load(process.stdout)
     assert [(row["checkout"], row["median"]["value"]) for row in result["results"]] == [("../main", 10), (None, 30)]
     assert (process.returncode, result["results"][1]["thresholds"][0]["value"]) == (code, 3)
+
+
+FINDER = """
+import importlib.util, sys
+
+class Finder:  # as setuptools installs an editable project
+    def find_spec(name, *_):
+        return importlib.util.spec_from_file_location(name, {path!r}) if name == "shop" else None
+
+sys.meta_path.append(Finder)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("folder", "costs"), [(".", [10, 30]), ("elsewhere", None)])
+def test_an_editable_install_never_gives_the_baseline_our_code(folder, costs, tmp_path, home):  # noqa: F811
+    for name, cost in {"main": 10, "branch": 30}.items():
+        (tmp_path / name / folder).mkdir(parents=True)
+        (tmp_path / name / folder / "shop.py").write_text(f"COST = {cost}\n")
+        (tmp_path / name / "cost.txt").write_text("0")
+        (tmp_path / name / "mine.py").write_text(
+            FINDER.format(path=str(tmp_path / "branch" / folder / "shop.py")) + OWN_METRIC
+        )
+    with command(home, tmp_path / "branch", "mine.py", "--against", "../main", "--repeat", "1", "--json") as process:
+        rows = json.load(process.stdout)["results"]
+    if costs:
+        assert [row["median"]["value"] for row in rows] == costs
+    else:
+        assert (process.returncode, "instead of its own" in rows[0]["trouble"]["message"]) == (11, True)
 
 
 def test_a_directory_without_the_project_is_no_baseline(cli, tmp_path, monkeypatch):  # noqa: F811
@@ -56,7 +87,13 @@ def test_a_soak_stays_on_one_cluster_and_ctrl_c_gives_its_summary(tmp_path, home
         process.send_signal(signal.SIGINT)
         summary = process.stdout.read()
     assert process.returncode == 130
-    for part in ("pass  writable_ms{kill}", "pass  writable_share", "lost: 0 ", "the worst fault: f", "STOPPED"):
+    for part in (
+        "pass  writable_ms{kill}",
+        "pass  writable_share",
+        "lost on all topics: 0 ",
+        "the worst fault: f",
+        "STOPPED",
+    ):
         assert part in summary
     result = json.loads((tmp_path / "out" / "result.json").read_text())
     assert sum(bool(run["faults"]) for run in result["runs"]) == 1, "only the worst run is kept whole"

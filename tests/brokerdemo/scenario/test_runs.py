@@ -273,6 +273,18 @@ assert False, 'as planned'"""
 
 
 @pytest.mark.processes
+def test_a_variant_without_load_stops_that_of_a_running_cluster(home: Path, call: Call, shared: Shared) -> None:
+    client = ControlClient.find(SHARED)
+    client.call("load", rate_per_s=7)
+    try:
+        file = write(home, "quiet", "assert not cluster.view.status['prober']")
+        assert call(*shared, str(file), "--vary", "load=0")[0] == 0
+        assert client.call("status")["prober"]["rate_per_s"] == 7
+    finally:
+        client.call("load", rate_per_s=0)
+
+
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("body", "settings"),
     [

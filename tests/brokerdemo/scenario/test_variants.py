@@ -10,7 +10,14 @@ from brokerdemo.scenario.external_run import split_thresholds
 from brokerdemo.scenario.variants import parse_flags, variants_of
 
 
-async def story(cluster, size: int = 1, kinds: tuple[Literal["a", "b"], ...] = ("a",), eager=False, label=None):
+async def story(
+    cluster,
+    size: int = 1,
+    kinds: tuple[Literal["a", "b"], ...] = ("a",),
+    eager=False,
+    label=None,
+    version: str | None = None,
+):
     return size, kinds, eager, label
 
 
@@ -33,6 +40,7 @@ def variants(*flags, running="", **declared):
         ("size=3", lambda it: it.arguments, [{"size": 3}]),
         ("kinds=b,a+b", lambda it: it.arguments["kinds"], [("b",), ("a", "b")]),
         ("eager=false,true", lambda it: it.arguments["eager"], [False, True]),
+        ("version=3.10,none", lambda it: it.arguments["version"], ["3.10", None]),
         ("label=1.5,x", lambda it: it.arguments["label"], [1.5, "x"]),
     ],
 )
