@@ -247,7 +247,8 @@ class Results(Generic[R]):
         if len(self.outcomes) < len(self.points):
             return "not all points were tried"
         if not self._reached or self._has_missed_named_point:
-            return "the program never sent a request to which the fault applies"
+            missed = ", ".join(map(str, self.with_status(Status.NOT_REACHED))) if self._reached else ""
+            return f"the program never sent a request to which {missed or 'the fault'} applies"
         if unjudged := self.with_status(Status.NOT_JUDGED):
             return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
         if once := self.with_status(Status.NOT_REPEATED):

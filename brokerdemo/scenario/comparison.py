@@ -35,13 +35,16 @@ def paired(runs: Sequence[Run], baseline: Sequence[Run]) -> Pairs:
     return [(run, by_number[run.number]) for run in runs if run.is_complete and run.number in by_number]
 
 
-def ratio(pairs: Pairs, metric: str, fault_kind: str = "", limit: float = math.inf) -> tuple[Estimate | None, int]:
-    """Return the ratio and its number of pairs. A run that has several values counts with their mean."""
+def ratio(
+    pairs: Pairs, metric: str, kind: Kind, fault_kind: str = "", limit: float = math.inf
+) -> tuple[Estimate | None, int]:
+    """Return the ratio and its number of pairs. A run that has several values counts with their total or mean."""
+    of_run = math.fsum if kind == "count" else statistics.fmean
     values = [[[sample.value for sample in run.samples_of(metric, fault_kind)] for run in pair] for pair in pairs]
-    means = [(statistics.fmean(ours), statistics.fmean(theirs)) for ours, theirs in values if ours and theirs]
-    if not means or min(map(min, means)) < 0:
-        return None, len(means)
-    return ratio_of(means, limit), len(means)
+    of_pairs = [(of_run(ours), of_run(theirs)) for ours, theirs in values if ours and theirs]
+    if not of_pairs or min(map(min, of_pairs)) < 0:
+        return None, len(of_pairs)
+    return ratio_of(of_pairs, limit), len(of_pairs)
 
 
 def judge_ratio(threshold: Threshold, pairs: Pairs, kind: Kind) -> ThresholdVerdict:
@@ -50,7 +53,7 @@ def judge_ratio(threshold: Threshold, pairs: Pairs, kind: Kind) -> ThresholdVerd
     A missing value fails, as for any threshold, unless it is the baseline that lacks it.
     """
     metric, fault_kind = threshold.metric, threshold.fault_kind
-    estimate, n = ratio(pairs, metric, fault_kind, threshold.limit)
+    estimate, n = ratio(pairs, metric, kind, fault_kind, threshold.limit)
 
     def verdict(note: str, *, passed: bool = False, is_judged: bool = True) -> ThresholdVerdict:
         value = estimate.value if estimate else None

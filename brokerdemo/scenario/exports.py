@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from brokerdemo.judge.verdict import Verdict
 from brokerdemo.observe.junit import Case, CaseResult, Suite, document
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.scenario import report
@@ -151,7 +152,8 @@ def _code(text: str) -> str:
 
 def experiment_json(directory: Path, results: Sequence[Result]) -> dict[str, Any]:
     """Return the rows of the table. Each names the directory that has its own result.json."""
-    worst = worst_of(results)
+    failed = [result for result in results if result.is_interrupted and result.verdict is Verdict.FAILED]
+    worst = worst_of(failed or results)
     outcome = worst.as_json(has_runs=False)
     rows = []
     for table in tables_of(results):

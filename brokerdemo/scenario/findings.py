@@ -11,6 +11,7 @@ from brokerdemo.observe.statements.wording import say
 from brokerdemo.plurals import plural
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
+from brokerdemo.scenario.thresholds import Threshold
 
 
 class Seen(NamedTuple):
@@ -36,7 +37,7 @@ def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
         lost["partition"].startswith(f"{seen.final_check['topic']}/") for lost in ranges
     )
     run.lost = max(of_users.records, of_load) if is_counted_twice else of_users.records + of_load
-    if any(threshold.name == "acked_lost" and not threshold.is_ratio for threshold in scenario.thresholds):
+    if any(map(_decides_about_losses, scenario.thresholds)):
         of_load = 0  # that limit is judged as written
     losses = [say(of_users)] if ranges else []
     losses += [f"the load has lost {plural(of_load, 'acknowledged record')}"] if of_load else []
@@ -55,3 +56,10 @@ def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
         run.trouble = Trouble("finding", "story", f"{sentences[finding]}\n{advice}")
     elif run.trouble is None and evidence.verdict is Verdict.NOT_JUDGED:
         run.trouble = Trouble("not_judged", "story", seen.not_triggered or seen.not_compared)
+
+
+def _decides_about_losses(threshold: Threshold) -> bool:
+    """Return True if a threshold limits every loss of the load, or expects one. `med==0` would hide a rare loss."""
+    if threshold.name != "acked_lost" or threshold.is_ratio:
+        return False
+    return threshold.aggregation in ("count", "max") or not threshold.is_met_by(0)

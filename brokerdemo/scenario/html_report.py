@@ -17,7 +17,7 @@ from brokerdemo.scenario import picture, report
 from brokerdemo.scenario.fault_names import STAGES
 from brokerdemo.scenario.result import Result, worst_of
 from brokerdemo.scenario.run import Run
-from brokerdemo.scenario.table import Row, Table, tables_of
+from brokerdemo.scenario.table import Row, Table, tables_of, verdict_word
 
 REPLAYS_MAX: Final = 10
 """A report of more runs replays only the worst. events.ndjson has them all."""
@@ -78,7 +78,7 @@ def of_experiment(results: Sequence[Result], *, has_picture: bool) -> str:
         ", ".join(dict.fromkeys(result.scenario.name for result in results)),
         list(recordings.values()),
         runs=list(recordings),
-        status=_status(worst_of(results[::-1])),
+        status=_status(worst_of([*ours, *results])),
         message="\n".join(f"{result.name}: {message}" for result in results for message in _messages(result)),
         external="bootstrap" in results[0].environment,
         thresholds=thresholds,
@@ -87,9 +87,7 @@ def of_experiment(results: Sequence[Result], *, has_picture: bool) -> str:
 
 
 def _status(result: Result) -> str:
-    if result.trouble is None:
-        return "passed" if result.verdicts else "measured"
-    return "stopped" if result.is_interrupted else str(result.verdict)
+    return str(result.verdict) if result.could_not_run and not result.is_interrupted else verdict_word(result)
 
 
 def _thresholds(result: Result) -> list[dict[str, object]]:

@@ -11,7 +11,7 @@ from brokerdemo.scenario import comparison
 from brokerdemo.scenario.fault_names import FAULT_KINDS, STAGES
 from brokerdemo.scenario.intervals import CONFIDENCE_MIN
 from brokerdemo.scenario.result import Result
-from brokerdemo.scenario.table import MISSING, Row, Table, tables_of
+from brokerdemo.scenario.table import MISSING, Column, Row, Table, tables_of
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -21,7 +21,7 @@ FORMATS: Final = ("svg", "png", "pdf")
 _COLOURS: Final = ("#e69f00", "#cc79a7", "#009e73", "#0072b2", "#56b4e9", "#d55e00", "#f0e442", "#999999", "#7b2fb5")
 """Okabe and Ito's, which people with a colour vision deficiency can tell apart, and one more."""
 _INK, _PLAIN = "#15191d", "#b8bec5"
-_WIDTH_IN, _ROW_IN, _PANEL_IN = 9.0, 0.42, 1.05
+_WIDTH_IN, _ROW_IN, _PANEL_IN = 9.0, 0.5, 1.05
 _STYLE: Final[dict[Any, Any]] = {
     "text.parse_math": False,  # a user's `$` stays a dollar
     "svg.fonttype": "none",
@@ -107,16 +107,19 @@ def _draw_row(axes: "Axes", at: int, row: Row, table: Table) -> None:
 
 
 def _caption(row: Row, table: Table) -> str:
-    """Return the cells that the bar does not show, on two lines."""
-    main, others = [], []
+    """Return the cells that the bar does not show, as far as they fit beside it."""
+    main: list[str] = []
+    others: list[str] = []
     for column, cell in zip(table.columns, row.cells, strict=True):
-        if column.name == table.metric or column.is_text:
-            main.append(cell)
-        elif cell and column.aggregation == "ratio" and not column.name:
-            main.append(f"ratio {cell}")
+        text = f"ratio {cell}" if column.aggregation == "ratio" else cell
+        if column.is_text:
+            main.insert(0, f"{cell}:")
+        elif cell and (column.name == table.metric or column == Column("", "ratio")):
+            main.append(text)
         elif cell and column.name.strip() and column.aggregation:
-            others.append(f"{visible_line(column.name)} {cell}")
-    return "\n".join(filter(None, [", ".join(main), ", ".join(others)]))
+            others.append(f"{visible_line(column.name)} {text}")
+    lines = [" ".join([*main[:1], ", ".join(main[1:])]), *others[:2]]
+    return "\n".join(lines)
 
 
 def _draw_soaks(figure: "Figure", results: Sequence[Result]) -> None:

@@ -102,12 +102,14 @@ def verdict_line(result: Result, paint: Paint) -> str:
         checked += paint(accepted + worst_warning(result.warnings(), "but"), "warn") + _read_back(result)
         return f"{paint('PASSED', 'good') if result.verdicts else 'MEASURED'}  {result.name}: {checked}"
     if trouble == INTERRUPTED:
-        return f"{paint('STOPPED', 'warn')}  {result.name}: after {runs}{_read_back(result)}"
+        return f"{paint('STOPPED', 'warn')}  {result.name}: after {runs}{accepted}{_read_back(result)}"
     if trouble.phase == "thresholds":
         why = f"threshold {trouble.message}"
     else:
         numbers = [f"run {run.number}: " for run in result.runs if run.trouble is trouble]
         why = "".join(numbers) + trouble.summary
+    if result.is_interrupted:
+        why += f"; stopped after {runs}"
     if result.skipped and trouble.kind != "could_not_run":
         why += f"; {skipped}"
     if result.not_restored not in trouble.message:
@@ -124,7 +126,8 @@ def verdict_lines(results: Sequence[Result], paint: Paint) -> list[str]:
     if len(ours) < len(results):
         runs = f"{plural(sum(len(result.pairs) for result in ours), 'pair')} of runs"
     if results[0].is_interrupted:
-        return [f"{paint('STOPPED', 'warn')}  {names}: after {runs}"]
+        failures = [verdict_line(result, paint) for result in results if result.trouble != INTERRUPTED]
+        return [f"{paint('STOPPED', 'warn')}  {names}: after {runs}", *failures]
     if failed := sorted((result for result in results if result.trouble), key=lambda result: result.severity):
         return [verdict_line(result, paint) for result in failed]
     met = sum(len(result.verdicts) for result in ours)

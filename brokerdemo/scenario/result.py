@@ -150,8 +150,13 @@ class Result:
         return [self.threshold_json(it) | {"passed": None, "skipped": True} for it in self.skipped_verdicts()]
 
     def accepted(self) -> dict[str, str]:
-        """Return the first sentence for each finding that has occurred, and that the user has accepted."""
-        return {finding: text for run in reversed(self.runs) for finding, text in run.accepted.items()}
+        """Return a sentence for each finding that has occurred, and that the user has accepted or allowed for."""
+        sentences = {finding: text for run in reversed(self.runs) for finding, text in run.accepted.items()}
+        losses = [run.lost for run in self.runs if run.lost]
+        is_allowed = losses and self.finished and self.trouble in (None, INTERRUPTED) and not self.checkout
+        if (is_allowed and "lost" not in sentences) or ("lost" in sentences and len(losses) > 1):
+            sentences["lost"] = f"{plural(sum(losses), 'acknowledged record')} lost in {plural(len(losses), 'run')}"
+        return sentences
 
     def warnings(self) -> list[str]:
         """Return a sentence for each harm to others, and for each reason why the scenario tests less than it seems to.
@@ -197,7 +202,8 @@ class Result:
 
     def _troubles(self) -> Iterator[Trouble]:
         if self.is_interrupted:
-            yield INTERRUPTED
+            yield from self._failures_so_far() or [INTERRUPTED]
+            return
         if not self.runs:
             yield Trouble("could_not_run", "setup", "nothing was run")
         # That the other checkout fails its own assertions says nothing about this one.
@@ -211,6 +217,19 @@ class Result:
             elif pairs and any(self.needs_more_pairs(it) for it in undecided):
                 reasons += f"; {plural(len(pairs), 'pair')} of runs cannot decide a ratio"
             yield Trouble("not_judged", "thresholds", reasons)
+
+    def _failures_so_far(self) -> list[Trouble]:
+        """Return the failures that further runs could not have undone. A threshold such as `min<500` is none."""
+        if self.checkout:
+            return []
+        failures = [run.trouble for run in self.runs if run.trouble and run.trouble.kind in ("assertion", "finding")]
+        if losses := [it for it in self.verdicts if it.has_failed and it.threshold.metric == "acked_lost" and it.value]:
+            failures.append(Trouble("threshold", "thresholds", self._reasons(losses)))
+        # No threshold sees the run that was cut short.
+        lost = sum(run.lost for run in self.runs if run.trouble == INTERRUPTED)
+        if lost and "lost" not in self.scenario.accepted:
+            failures.append(Trouble("finding", "story", f"the last run has lost {plural(lost, 'acknowledged record')}"))
+        return failures
 
     def needs_more_pairs(self, verdict: ThresholdVerdict) -> bool:
         return verdict.threshold.is_ratio and comparison.needs_more_pairs(verdict, self.pairs)

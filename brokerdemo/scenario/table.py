@@ -14,6 +14,7 @@ from brokerdemo.scenario import comparison
 from brokerdemo.scenario.fault_names import FAULT_KINDS, STAGES, Stages
 from brokerdemo.scenario.intervals import CONFIDENCE, CONFIDENCE_MIN, Estimate, median_of
 from brokerdemo.scenario.result import Result
+from brokerdemo.scenario.run import INTERRUPTED
 from brokerdemo.scenario.thresholds import RATIO, Threshold, aggregate, missing_note, shown, unit_of
 
 MISSING: Final = "missing"
@@ -89,7 +90,8 @@ class _Source(NamedTuple):
 
     def ratio(self, metric: str) -> Estimate | None:
         limits = [threshold.limit for threshold in self.thresholds(metric, of_ratio=True) if threshold.limit > 0]
-        return comparison.ratio(self.result.pairs, metric, self.fault_kind, *limits[:1])[0]
+        kind = self.result.scenario.kind_of(metric)
+        return comparison.ratio(self.result.pairs, metric, kind, self.fault_kind, *limits[:1])[0]
 
     def _no_ratio(self, metric: str) -> str:
         return MISSING if self.result.baseline and self.has(metric) else ""
@@ -162,6 +164,10 @@ def _table(metric: str, sources: Sequence[_Source]) -> Table:
     cells |= _intervals(metric, kind, sources, medians)
     if kind != "rate" and max(map(len, values)) > 1:
         cells[Column("", "max")] = [source.cell(metric, "max", counts_missing=False) for source in sources]
+    if kind == "count" and any(
+        len(row) > len(it.result.measured_runs) for it, row in zip(sources, values, strict=True)
+    ):
+        cells[Column("", "count")] = [source.cell(metric, "count", counts_missing=False) for source in sources]
     cells |= _ratios(metric, sources)
     for column in _other_columns(metric, sources):
         cells[column] = [source.cell(column.name, column.aggregation) for source in sources]
@@ -175,7 +181,7 @@ def _table(metric: str, sources: Sequence[_Source]) -> Table:
             cells=[column[at] for column in cells.values()],
             median=medians[at],
             worst=max(values[at], default=None),
-            stages=source.stages(metric),
+            stages=source.stages(metric if metric in comparison.STAGE_METRICS else "writable_ms"),
         )
         for at, source in enumerate(sources)
     ]
@@ -228,7 +234,9 @@ def _ratios(metric: str, sources: Sequence[_Source]) -> dict[Column, list[str]]:
 
 def _other_columns(main: str, sources: Sequence[_Source]) -> list[Column]:
     """Return columns for the scenarios' own metrics, their ratios, the losses, and failovers if their number varies."""
-    columns = []
+    # The bars of the stages belong to this column, unless the main metric spans them too.
+    has_failover = main not in comparison.STAGE_METRICS and any(source.values("writable_ms") for source in sources)
+    columns = [Column("writable_ms", "med")] if has_failover else []
     for source in sources:
         scenario = source.result.scenario
         columns += [Column(metric, _USUAL_AGGREGATION[kind]) for metric, kind in scenario.metrics.items()]
@@ -254,7 +262,7 @@ def _notes(metric: str, sources: Sequence[_Source]) -> list[str]:
 
 def verdict_word(result: Result) -> str:
     """Return the verdict of a result in a word or two."""
-    if result.is_interrupted:
+    if result.trouble == INTERRUPTED:
         return "stopped"
     if result.could_not_run:
         return "could not run"

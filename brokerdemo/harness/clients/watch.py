@@ -386,7 +386,8 @@ async def judge(
     seen._findings = await logs.findings(may_retry=lambda batch: batch.first_sent_ns > end_ns)
     seen._unprocessed = _unprocessed(seen._findings, history, inputs_until_ns)
     seen._is_observed = bool(history.writes.batches or history.reads.topics)
-    seen._unused_topics = [] if options.expected else _unused_topics(options.service, history)
+    unread = [rule.inputs for rule in options.expected if rule.inputs not in history.reads.topics]
+    seen._unused_topics = unread if options.expected else _unused_topics(options.service, history)
     seen.advice = advise(seen._findings, history, await cluster.events(since=start.seq))
     seen.warnings = portability_warnings(history)
     return seen

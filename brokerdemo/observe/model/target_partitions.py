@@ -42,6 +42,7 @@ class TargetPartitions:
         self._injected = injected
         self._unwritten = set(injected.get("led") or injected.get("follows") or ())
         """The partitions whose new state the controller has yet to write. If the target led none: those it followed."""
+        self._returned_ns: int | None = None
         self._written_ns = self._back_online_ns = self._served_ns = self._acked_ns = 0
 
     @property
@@ -122,6 +123,8 @@ class TargetPartitions:
                 self._written_ns = max(self._written_ns, t_ns)
         elif is_a(event, ev.FirstAck | ev.WritesRefused):
             self._on_answer_to_prober(event)
+        elif is_a(event, ev.BrokerRegistered) and event["broker"] == self._injected["target"]:
+            self._returned_ns = t_ns
         # No acknowledgement will be reported any more, so the failover must not wait for one.
         elif is_prober_exit(event):
             self.probed.clear()
@@ -129,7 +132,9 @@ class TargetPartitions:
 
     def _on_answer_to_prober(self, event: ev.FirstAck | ev.WritesRefused) -> None:
         key = TopicPartition(event["topic"], event["partition"])
-        if key not in self.unacked or event["leader_epoch"] <= self.probed[key]:
+        # If the target leads again after its return, it can answer before the prober has learned the new epoch.
+        has_returned = self._returned_ns is not None and event["t_ns"] > self._returned_ns
+        if key not in self.unacked or (event["leader_epoch"] <= self.probed[key] and not has_returned):
             return  # only a new leader counts
         if is_a(event, ev.WritesRefused):
             self.rejecting.add(key)

@@ -18,6 +18,7 @@ from brokerdemo.dashboard.traffic import Traffic
 from brokerdemo.internal_topics import partition_of
 from brokerdemo.observe.incident import all_changes, incident_of, summarised_changes
 from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import Method, Missing, ProcessStep, RecoveryVerdict, ReplicaStep, WritesStep
 from brokerdemo.observe.statements.wording import say
@@ -116,7 +117,7 @@ def false_statements(sequence: Sequence) -> Iterator[str]:
         times = [(frame.caption.statement, _shown_ns(frame) / 1e9) for frame in frames if frame.caption]
         said += [(statement, Seen(sequence, at, at, t0)) for statement, at in times]
     for outage in hidden_outages.measure(
-        sequence.events, round(began * 1e9), round(sequence.snapshots[-1].began * 1e9)
+        State(), sequence.events, round(began * 1e9), round(sequence.snapshots[-1].began * 1e9)
     ):
         lasted = t.OutageLasted((outage.partition,), outage.began_ms, outage.length_ms, outage.is_slow)
         said.append((lasted, Seen(sequence, began, began, began)))

@@ -649,21 +649,21 @@ SHOP = f"{sys.executable} {Path(__file__).parents[1] / 'certify' / 'shop.py'} {{
 
 
 @pytest.mark.processes
-def test_certify_counts_outputs_in_topics_of_its_own_and_lists_what_it_skips(elsewhere, run_command):
+def test_certify_counts_outputs_in_topics_of_its_own_and_refuses_a_fault_that_it_cannot_try(elsewhere, run_command):
     client, options = elsewhere
     command = ["certify", SHOP, "--writes=invoices", *as_words(options)]
     refused = run_command(*command, "--reads=demo")
     assert refused.returncode == 4
     assert "already has the topic demo" in refused.stderr
 
-    faults = ["--fault=output_outage", "--fault=pause_leader", "--fault=cut_leader"]
-    done = run_command(*command, "--reads=orders", *faults, "--json")
+    impossible = run_command(*command, "--reads=orders", "--fault=output_outage", "--fault=pause_leader")
+    assert (impossible.returncode, "it needs --pause and --resume" in impossible.stderr) == (2, True)
+
+    done = run_command(*command, "--reads=orders", "--fault=output_outage", "--json")
     assert done.returncode == 0, done.stderr
     result = json.loads(done.stdout)
     assert result["faults"][0]["outputs"] == result["faults"][0]["inputs"] > 0
     assert result["faults"][0]["at_risk"] is None
-    assert result["skipped_faults"][0] == {"fault": "pause_leader", "why": "it needs --pause and --resume"}
-    assert "passed; pause_leader and cut_leader could not be tried" in done.stderr
     assert result["drill"]["after"]["serving"] == [1, 2, 3]
     assert not {"orders", "invoices"} & {topic["name"] for topic in client.call("status")["topics"]}
 

@@ -110,6 +110,7 @@ USERS_LOSS = {"event": "records_lost", "records": [LOST]}
         pytest.param({}, [USERS_LOSS], {"accept": "stuck"}, "finding", 6, id="something else is accepted"),
         pytest.param({"lost": 3}, [], {}, "finding", 3, id="the load, without a threshold"),
         pytest.param({"lost": 3}, [], {"thresholds": {"acked_lost": "count<5"}}, None, 3, id="the threshold decides"),
+        pytest.param({"lost": 3}, [], {"thresholds": {"acked_lost": "med==0"}}, "finding", 3, id="a weak threshold"),
         pytest.param({"lost": 6, "topic": "orders"}, [USERS_LOSS], {}, "finding", 6, id="the load on a user's topic"),
         pytest.param({"waiting_ms": 20_000}, [], {}, "finding", 0, id="a stall"),
         pytest.param({"unreadable": 2}, [], {"accept": "lost"}, "not_judged", 0, id="unreadable"),

@@ -207,6 +207,13 @@ assert recovery.serving_ms <= recovery.writable_ms <= recovery.replicated_ms"""
 
 
 @pytest.mark.processes
+def test_the_return_of_the_only_broker_ends_its_fault(home: Path, call: Call) -> None:
+    body = "fault = await cluster.kill(1)\nawait cluster.restart(1)\nawait cluster.writable(fault)"
+    code, out, _ = call(str(write(home, "back", body, "brokers=1, load='50/s'")))
+    assert code == 0, out
+
+
+@pytest.mark.processes
 def test_each_restart_of_a_running_broker_has_a_writable_ms(home: Path, call: Call, shared: Shared) -> None:
     body = """\
 await cluster.create_topic("single", partitions=1, rf=1)

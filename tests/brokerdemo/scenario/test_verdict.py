@@ -7,7 +7,7 @@ import pytest
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions
-from brokerdemo.scenario import html_report
+from brokerdemo.scenario import comparison, html_report
 from brokerdemo.scenario.declare import scenario
 from brokerdemo.scenario.exports import junit
 from brokerdemo.scenario.external_run import last_result
@@ -144,3 +144,30 @@ def test_a_run_is_compared_only_with_one_that_has_passed(outcome, is_compared, t
     earlier.directory, earlier.environment["bootstrap"] = tmp_path, "kafka:1"
     earlier.write()
     assert bool(last_result(ExternalOptions(bootstrap="kafka:1"), earlier.scenario, tmp_path)) == is_compared
+
+
+def with_losses(losses, expr="count<100", **options):
+    declared = scenario(thresholds={"acked_lost": expr})(story)
+    result = Result(declared, 42, len(losses), Path(), environment_of(declared), **options)
+    for number, lost in enumerate(losses, 1):
+        result.runs.append(Run(number, 42, lost=lost))
+        result.runs[-1].note("acked_lost", lost, "")
+    result.finish()
+    return result
+
+
+def test_a_pass_names_all_losses_that_its_threshold_allows():
+    assert verdict_line(with_losses([3, 0, 4]), plain).endswith("accepted: 7 acknowledged records lost in 2 runs")
+
+
+@pytest.mark.parametrize(("losses", "verdict", "word"), [([0, 3], "failed", "FAILED"), ([0], "not judged", "STOPPED")])
+def test_an_interruption_does_not_hide_a_loss(losses, verdict, word):
+    result = with_losses(losses, "count==0", is_interrupted=True)
+    assert (result.as_json()["verdict"], verdict_line(result, plain).split()[0]) == (verdict, word)
+
+
+def test_a_ratio_of_a_count_compares_the_totals_of_the_runs():
+    ours, theirs = Run(1, 42), Run(1, 42)
+    for run in (theirs, *[ours] * 5):
+        run.note("errors", 1, "")
+    assert comparison.ratio([(ours, theirs)], "errors", "count")[0].value == 5
