@@ -1,6 +1,6 @@
 """Measures how often and how quickly `--against` decides `writable_ms:ratio<1.3`, on an idle and on a busy machine.
 
-    python -m bench.comparisons              # five tries of each: about half an hour
+    python -m bench.comparisons              # five tries of each: about eight minutes
     python -m bench.comparisons --tries 20 --machine busy
 
 The scenario is `kill_master`. The baseline is a copy of this checkout. The other side is the same code, or has a

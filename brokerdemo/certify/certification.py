@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from brokerdemo.certify.check import has_seen_outputs, save
+from brokerdemo.certify.check import has_seen_outputs
 from brokerdemo.certify.control import Controls, opened
 from brokerdemo.certify.counting_judge import CountingJudge
 from brokerdemo.certify.decision import decide
@@ -27,6 +27,7 @@ from brokerdemo.external import drill_report, notices
 from brokerdemo.external.requirements import START_OPTIONS
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.waiting import run_in_real_time
+from brokerdemo.harness.programs.record_files import save_records
 from brokerdemo.harness.programs.run_variables import RunVariables
 from brokerdemo.judge.matching import UnknownFieldError
 from brokerdemo.plurals import plural
@@ -134,7 +135,7 @@ class _Certification:
         run = judge.observed()
         decide(run, partial(controls.run, deployment), is_checked=is_checked)
         if lost := [record for outcome in self.outcomes for record in outcome.lost_records]:
-            save(lost, self._directory / LOST_FILE, deployment.identifiers)
+            save_records(map(deployment.identifiers.decoded, lost), self._directory / LOST_FILE)
 
     def report_rest(self) -> None:
         """Report the outcomes that have been held back. One that still awaits its control is not judged."""

@@ -1,19 +1,15 @@
 """Runs the user's check, and gives it the inputs and the outputs."""
 
-import base64
 import inspect
-import json
 import os
 import time
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from pathlib import Path
+from collections.abc import Callable
 
 from brokerdemo.certify.deployment import Deployment
 from brokerdemo.harness.programs.program import run_check
+from brokerdemo.harness.programs.record_files import save_records
 from brokerdemo.harness.programs.user_commands import failure_of
-from brokerdemo.judge.identifiers import Identifiers, Message, is_binary
-from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.identifiers import Message
 
 _OUTPUTS_FILE = "outputs.ndjson"
 
@@ -48,30 +44,11 @@ async def failure_of_check(deployment: Deployment) -> str:
     if callable(check):
         return await failure_of(check, list(map(Message._of, inputs)), list(map(Message._of, outputs)))
     (directory / "fed.txt").write_bytes(b"".join(line + b"\n" for line in lines))
+    decoded = deployment.identifiers.decoded
     files = {
         "BROKERDEMO_FED": str(directory / "fed.txt"),
-        "BROKERDEMO_INPUTS": str(save(inputs, directory / "inputs.ndjson", deployment.identifiers)),
-        "BROKERDEMO_OUTPUTS": str(save(outputs, directory / _OUTPUTS_FILE, deployment.identifiers)),
+        "BROKERDEMO_INPUTS": str(save_records(map(decoded, inputs), directory / "inputs.ndjson")),
+        "BROKERDEMO_OUTPUTS": str(save_records(map(decoded, outputs), directory / _OUTPUTS_FILE)),
     }
     os.utime(directory / _OUTPUTS_FILE, (0, time.time()))
     return await run_check(deployment.command(check, "check.txt", environment=files))
-
-
-def save(records: Iterable[TopicRecord], path: Path, identifiers: Identifiers) -> Path:
-    """Write one line of JSON for each record, with its decoded value, and return the path."""
-    with path.open("w", encoding="utf-8") as file:
-        for topic, partition, offset, key, value, headers in map(identifiers.decoded, records):
-            position = {"partition": partition, "offset": offset} if partition >= 0 else {}
-            contents = {"key": _as_json(key), "value": _as_json(value)}
-            named = {name: _as_json(data) for name, data in headers}
-            print(json.dumps({"topic": topic, **position, **contents, "headers": named}), file=file)
-    return path
-
-
-def _as_json(data: bytes | None) -> str | dict[str, str] | None:
-    if data is None:
-        return None
-    if not is_binary(data):
-        with suppress(UnicodeDecodeError):
-            return data.decode()
-    return {"base64": base64.b64encode(data).decode()}

@@ -289,7 +289,9 @@ class Outcome:
         notes = [*self.notes(), *map(str, self.advice)]
         results: dict[Verdict, Literal["", "failure", "skipped"]]
         results = {Verdict.PASSED: "", Verdict.FAILED: "failure", Verdict.NOT_JUDGED: "skipped"}
-        return Case(self.fault, results[self.verdict], notes[0] if notes else "", "\n".join(notes))
+        text = "\n".join(notes)
+        output = text if self.verdict is Verdict.PASSED else ""  # such as a loss that the user has accepted
+        return Case(self.fault, results[self.verdict], notes[0] if notes else "", text, output=output)
 
     def as_json(self, *, has_request_logs: bool = True) -> dict[str, Any]:
         """Return one element of `faults` in the output of `certify --json`."""

@@ -124,6 +124,7 @@ SERVICE = {"reads": "orders", "writes": "invoices"}
         ("order join read commit | 1 invoice", SERVICE | {"accept": "lost"}, ("failed", 0, 1, [])),
         ("order join read commit | 1 invoice", SERVICE | {"accept": "at-risk"}, ("passed", 0, 1, ["at-risk"])),
         ("order join read", SERVICE | {"accept": "stuck"}, ("not judged", 0, 0, [])),
+        ("own_order", SERVICE | {"accept": "stuck", "drain": "1s"}, ("not judged", 0, 0, ["stuck"])),
         ("order join read invoice invoice commit", SERVICE | {"once": True}, ("failed", 0, 0, [])),
         ("order join read invoice commit", SERVICE | {"id_of": "value"}, ("failed", 1, 0, [])),
         (
