@@ -28,6 +28,9 @@ BREAKS = {
     "Scenario.with_behaviour": "`with_behaviour`",
 }
 """Each name or test of an example that is broken on purpose, and the words with which the changelog gives its step."""
+REPAIRED = "tests/brokerdemo/certify/test_examples.py"
+"""The released version of this test has services that commit too early, which `certify` now fails. Today's services
+run with the released examples instead."""
 
 with tarfile.open(STORED / "manual.tar.xz") as archive:
     RELEASED = {file.name: archive.extractfile(file).read().decode() for file in archive if file.name.endswith(".md")}
@@ -108,6 +111,7 @@ def test_its_examples_pass(examples: str, tmp_path: Path):
     for file in ("pyproject.toml", "Makefile"):
         shutil.copy(ROOT / file, tmp_path)
     unpack("manual", tmp_path)
+    shutil.copy(ROOT / REPAIRED, tmp_path / REPAIRED)
     command = [sys.executable, "-m", "pytest", "-q", "-rf", "-m", "not peers", examples]
     done = subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     failed = set(re.findall(r"^FAILED (\S+)", done.stdout, re.MULTILINE))
