@@ -23,7 +23,7 @@ async def soak(
     Watch for: a kill or a shutdown costs milliseconds, while a pause or a cut costs the session timeout. No kind loses
     a record, and a late fault takes no longer than an early one.
     """
-    await trio.sleep(quiet_s)
+    await trio.sleep(quiet_s)  # healthy time between two faults, and not a wait for an event
     kind = cluster.random.choice(kinds)
     leader = f"leader:demo/{cluster.random.randrange(len(cluster.view.topic('demo')))}"
     if kind in ("pause", "cut"):

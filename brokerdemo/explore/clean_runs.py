@@ -451,7 +451,7 @@ def _doubt_about_tree(tree: TreeReference) -> str:
 
 
 def _doubt_about_locks(ownership: UsualOwnership) -> str:
-    """Return why the final tree is too little evidence for a program with a lock, or an empty string without one."""
+    """Return why the final znodes cannot show that the program's lock works, or an empty string if it has none."""
     if not ownership.locks:
         return ""
     locks = some(sorted(ownership.locks), 3)

@@ -365,7 +365,7 @@ def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
 
 
 def _is_certain_loss(outcome: Outcome[R]) -> bool:
-    """Return whether a run has lost records that no longer wait could have brought."""
+    """Return whether a run has lost records for certain, so that waiting longer would not have produced them."""
     return "lost" in outcome.evidence.failures and not outcome.needs_control and not outcome.rests_on_timeout
 
 

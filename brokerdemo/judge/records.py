@@ -208,7 +208,7 @@ class Log:
         return is_aborted or not batch.is_stored_as(header)
 
     def awaits_marker(self, batch: SentBatch) -> bool:
-        """Return whether a batch's producer has committed it, and the log has yet to commit or to abort it."""
+        """Return whether a batch's transaction is committed, but its partition has no commit or abort marker yet."""
         return bool(batch.committed_ns) and self._is_open_by_offset.get(batch.offset, False)
 
     @cached_property
