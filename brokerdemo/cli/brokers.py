@@ -234,8 +234,8 @@ def remove_brokers(
     The records of a dead or paused broker cannot be copied, so start or resume it first. Like `restart`, the command
     warns if a partition will have too few in-sync replicas to take writes, and then continues.
 
-    A removal gets no report, so the waits that it causes are not shown. Its outages may appear in the report of the
-    incident before it.
+    The removal of a running broker is a stop, and gets the same report as a restart. The moves before it get an id such
+    as `m1`, and `timeline` shows them too.
     """
 
     def on_step(answer: JSON) -> None:
@@ -253,6 +253,7 @@ def remove_brokers(
         return
     for broker in reply["removed"]:
         screen.out(f"{screen.look().paint(f'broker {broker}', 'strong')} removed")
+    _print_report(reply.get("report"))
     with suppress(ClusterError):  # the brokers are removed all the same
         for line in orphan_lines(opt.client().call(verbs.status())):
             screen.say(screen.typeable(line))

@@ -219,7 +219,7 @@ def _find_stop(
         incident = incident_of(model, model.stop(name), verbose=verbose)
         return {**model.stop_report(model.stop(name)), "changes": own_changes(model.stop(name), incident)}, incident
     except ClusterError as error:
-        if error.code != Code.NOT_FOUND or re.fullmatch(r"s\d+", name):
+        if error.code != Code.NOT_FOUND or re.fullmatch(r"[sm]\d+", name):
             raise
         return None
 

@@ -166,13 +166,15 @@ def show_summary(faults: Sequence["FaultReport"], incident: "IncidentReport | No
 
 
 def show_stop(report: "StopReport") -> None:
-    """Print the summary of a restart, and point to its incident if that includes a fault."""
-    from brokerdemo.observe.timeline import timeline_of_stop  # slow to import
+    """Print the summary of a restart, or of a removal and its drain. Point to the incident if that has more."""
+    from brokerdemo.observe.timeline import summary_of  # slow to import
 
     incident = live_incident(opt.client(), report["stop"])
-    has_fault = incident is not None and bool(incident["reports"])
-    suggested = [f"brokerdemo timeline {report['stop']}"] if has_fault else []
-    show(timeline_of_stop(report), *suggested)
+    stops = [stop for stop in incident["stops"] if not stop["is_sequel"]] if incident else []
+    drains = [stop for stop in stops if stop["action"] == "drain" and set(stop["brokers"]) >= set(report["brokers"])]
+    command = [*drains[-1:], report] if report["action"] == "remove" else [report]
+    has_more = incident is not None and len(incident["reports"]) + len(stops) > len(command)
+    show(summary_of(command), *([f"brokerdemo timeline {report['stop']}"] if has_more else []))
 
 
 def show(timeline: "Timeline", *more: str) -> None:

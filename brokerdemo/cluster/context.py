@@ -25,6 +25,7 @@ from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBro
 from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector, InjectorEvent
+from brokerdemo.cluster.moves import Moves
 from brokerdemo.cluster.partition_checks import PartitionChecks
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.cluster.processes.broker_processes import Addresses, LocalBroker, LocalBrokers
@@ -94,6 +95,7 @@ class ClusterContext:
         self.sampler = Sampler(self.brokers, self.demo_clients.backlogs)
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [self.partition_checks.listen, self.sampler.listen, self.faults.listen]
+        log.listeners.append(Moves(self.brokers, nursery).listen)
         log.on(InjectorEvent, self.faults.on_event)
         log.on(RequestFaultStruck, self.request_faults.on_triggered)
         log.on(SettingsEvent, self.rejected_settings.listen)

@@ -332,6 +332,8 @@ class RemoveReply(TypedDict):
     removed: list[int]
     given_up: NotRequired[list[GivenUp]]
     """The deleted records that no other replica has."""
+    report: NotRequired[StopReport]
+    """What the removal has meant for users. Absent if no broker was running."""
 
 
 # --- faults

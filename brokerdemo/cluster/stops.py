@@ -1,15 +1,19 @@
-"""Emits the events of stops (`observe/model/stop.py`): of restarts, and of pauses by other programs."""
+"""Emits the events of stops (`observe/model/stop.py`): of restarts, removals, and pauses by other programs."""
 
 from itertools import count
 from math import inf
-from typing import Literal
 
 from brokerdemo.cluster.armed_rules import RequestFaults
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
-from brokerdemo.observe.event_types import StopBegan
+from brokerdemo.observe.event_types import Action, StopBegan
 from brokerdemo.observe.model.stop import Absence, Stop
+
+
+def began_event(local: LocalBrokers, name: str, action: Action, brokers: list[int], t_ns: int) -> StopBegan:
+    counts_acks = local.forks.ack_tables.are_complete
+    return StopBegan(event="stop_began", t_ns=t_ns, stop=name, action=action, brokers=brokers, counts_acks=counts_acks)
 
 
 class Stops:
@@ -24,15 +28,10 @@ class Stops:
         self._ids = (f"s{number}" for number in count(1))
         brokers.note_outside_signal = self._note_outside_signal
 
-    def begin(
-        self, action: Literal["restart", "pause"], brokers: list[int], t_ns: int, part_of: Stop | None = None
-    ) -> Stop | None:
+    def begin(self, action: Action, brokers: list[int], t_ns: int, part_of: Stop | None = None) -> Stop | None:
         """Record that brokers are stopped, and return their stop; None if the whole cluster is stopping."""
         name = next(self._ids) if part_of is None else part_of.id
-        counts_acks = self._brokers.forks.ack_tables.are_complete
-        self._log.emit(
-            StopBegan(event="stop_began", t_ns=t_ns, stop=name, action=action, brokers=brokers, counts_acks=counts_acks)
-        )
+        self._log.emit(began_event(self._brokers, name, action, brokers, t_ns))
         return self._log.model.stops.get(name)
 
     def follow(self, stop: Stop) -> None:

@@ -7,7 +7,7 @@ from brokerdemo.durations import readable_ms
 from brokerdemo.observe.event_types import OutageEffect
 from brokerdemo.plurals import some
 
-StopAction: TypeAlias = Literal["kill", "stop", "pause", "restart"]
+StopAction: TypeAlias = Literal["kill", "stop", "pause", "restart", "remove"]
 _EFFECTS: dict[OutageEffect, str] = {"offline": "offline", "rejecting": "rejecting writes", "waiting": "stalled"}
 
 
@@ -48,6 +48,8 @@ def cells(stops: Sequence[BrokerStop], most_topics: int = 3) -> Sequence[tuple[s
     rows = [("broker", "action", "down at", "back at", "in sync at", "outages")]
     for stop in stops:
         down, back, in_sync = map(_time, (stop["down_ms"], stop["back_ms"], stop["in_sync_ms"]))
+        if stop["action"] == "remove" and stop["back_ms"] is None:
+            back = in_sync = "-"
         outages = some(map(_outage, stop["outages"]), most_topics) or "none seen"
         rows.append((str(stop["broker"]), stop["action"], down, back, in_sync, outages))
     return rows

@@ -271,7 +271,9 @@ def _about_partitions(e: BaseEvent) -> str | None:
         # `records` is empty if the leader of an unclean election has turned out to lack nothing.
         return "; ".join(describe_given_up(e["records"])) or f"the new leader of {e['elected']} has all its records"
     if is_a(e, ev.StopBegan):
-        return f"{e['stop']}: {e['action']} of {processes_name(e['brokers'])}"
+        return f"{e['stop']}: {e['action']}" + (f" of {processes_name(e['brokers'])}" if e["brokers"] else "")
+    if is_a(e, ev.MoveEnded):
+        return f"{e['stop']} is over"
     if is_a(e, ev.BrokerContinued):
         return f"broker {e['broker']} runs again"
     if is_a(e, ev.BrokerInSync):

@@ -186,6 +186,8 @@ class PartitionStatus(TypedDict):
 
 
 LostBy: TypeAlias = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]
+Action: TypeAlias = Literal["restart", "remove", "pause", "drain", "reassign", "elect"]
+"""`pause` is by another program. The last three are moves, and `elect` is the return of preferred leaders."""
 OutageEffect: TypeAlias = Literal["offline", "rejecting", "waiting"]
 
 
@@ -386,18 +388,28 @@ class FaultInjected(Stamped, TargetRoles, FaultCause):
 
 
 class StopBegan(Attributable):
-    """`restart` begins to stop running brokers, or another program has paused a broker with a signal.
+    """Running brokers begin to stop, or replicas or leaders begin to move, and that is no fault.
 
-    Neither is a fault. A rolling restart has one such event for each broker, all with the same id.
+    A rolling restart has one such event for each broker, all with the same id.
     """
 
     event: Literal["stop_began"]
     stop: str
-    """The id of the stop, such as `s1`."""
-    action: Literal["restart", "pause"]
+    """The id, such as `s1`, or `m1` for a move."""
+    action: Action
     brokers: list[int]
+    """The brokers that stop, or that are drained."""
     counts_acks: bool
     """The same as in `fault_injected`."""
+    is_sequel: NotRequired[bool]
+    """True for a move that continues the latest incident, such as that of a dead broker's replicas."""
+
+
+class MoveEnded(Attributable):
+    """After the `stop_began` of a move, no replica moves any more, and the new leaders have taken over."""
+
+    event: Literal["move_ended"]
+    stop: str
 
 
 class BrokerContinued(Attributable):
@@ -1176,7 +1188,7 @@ SupervisorEvent: TypeAlias = (
     | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
     | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
     | PartitionsChecked | ZnodesRead | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
-    | BrokersSampled | RecordsLost | StopBegan | BrokerContinued | BrokerInSync
+    | BrokersSampled | RecordsLost | StopBegan | BrokerContinued | BrokerInSync | MoveEnded
 )  # fmt: skip
 ElectionEvent: TypeAlias = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving
@@ -1224,7 +1236,7 @@ EventName: TypeAlias = Literal[
     "request_fault_struck", "scenario_ended", "scenario_started", "session_closed", "session_expired",
     "session_given_up", "session_timeout_changed", "share_group_rejected", "stop_began", "threshold_judged",
     "topic_created", "topic_deleted", "unclean_election", "write_failed", "writes_refused", "writes_resumed",
-    "writes_stalled", "znodes_read",
+    "writes_stalled", "znodes_read", "move_ended",
 ]  # fmt: skip
 
 

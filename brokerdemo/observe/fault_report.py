@@ -3,10 +3,11 @@
 Unless a field says otherwise, a time in milliseconds counts from just before the fault's signal was sent.
 """
 
-from typing import Final, Literal, NotRequired, TypeAlias, TypedDict, final
+from typing import Final, NotRequired, TypeAlias, TypedDict, final
 
 from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.event_types import (
+    Action,
     Conditions,
     Controller,
     CoordinationLeader,
@@ -24,6 +25,8 @@ LABELS: Final = {"reassigned": "elected"}
 
 `reassigned` is displayed as `elected`, because the stage elects leaders, while a reassignment in Kafka moves replicas.
 """
+RETURNING: Final = ("restart", "pause")
+"""The actions of the stops that end when their brokers are in sync again."""
 
 MovedLeader = TypedDict(
     "MovedLeader", {"topic": str, "partition": int, "from": int | str, "to": int, "leader_epoch": int, "ms": float}
@@ -59,6 +62,8 @@ class ReplicaMovesReport(TypedDict):
     """Whether the moves have not begun, and the present controller has announced them and can make them."""
     in_ms: NotRequired[int | None]
     """If they are scheduled: the time from this report until they begin."""
+    is_removed: NotRequired[bool]
+    """Whether the broker was removed, and so cannot return."""
 
 
 class NextFault(TypedDict):
@@ -187,19 +192,25 @@ class IncidentReport(TypedDict):
 
 @final
 class StopReport(TypedDict):
-    """The result of a `restart` of running brokers, or of a pause by another program: `brokerdemo.stop/1`."""
+    """The result of a restart, a removal, a pause by another program, or a move: `brokerdemo.stop/1`."""
 
     schema: str
     stop: str
-    """The id of the stop, such as `s1`."""
-    action: Literal["restart", "pause"]
+    """The id, such as `s1`, or `m1` for a move."""
+    action: Action
     t_ns: int
+    brokers: list[int]
+    """The brokers that were stopped or drained."""
+    is_sequel: bool
+    """True for a move that continues an incident, such as the return of a leader. It has no heading of its own."""
     stops: list[BrokerStop]
-    """A row for each broker."""
+    """A row for each stopped broker."""
     is_over: bool
-    """Whether all these brokers are in sync again, or the cluster has recovered from a fault of one of them."""
+    """Whether all these brokers are in sync again, or the cluster has recovered from a fault of one of them. For a
+    removal or a move: whether it is done, and clients can write."""
     moments: NotRequired[MomentsReport]
-    """When the last outage so far ended, and when the last broker was in sync."""
+    """When the last outage so far ended, and when these brokers, or else all replicas, were in sync. Absent for a
+    sequel in which no outage began."""
     users: NotRequired[UsersReport]
     """Absent if the cluster has no topic of a user."""
     changes: NotRequired[list[Row]]
@@ -292,7 +303,7 @@ class FaultReport(ClientReport, FaultDetails):
     next_fault: NotRequired[NextFault]
     """Present once another fault has begun. A stage after that has a value only if it is certain to be this fault's."""
     last_stop: NotRequired[str]
-    """The id of the cluster's latest stop, if that began after this fault. `timeline` takes it, like a fault's id."""
+    """The id of the cluster's latest stop other than a sequel, if that began after this fault. `timeline` takes it."""
     given_up: NotRequired[list[GivenUp]]
     """The records of any topic that the fault, or an unclean election after it, has given up."""
     awaited_broker: NotRequired[list[str]]

@@ -48,13 +48,15 @@ def incident_of(
 def _with_folded_restarts(changes: list[Observed], members: Sequence[Member]) -> Iterator[Observed]:
     """Leave out the routine steps of restarts, because the table has a row for each restarted broker.
 
-    The list keeps the beginning of a restart, unless the heading has it, and each turn during which a fault began.
+    The list keeps the beginning of a restart, unless the heading has it, and each turn during which a fault began. The
+    beginning of a sequel is left out, because its changes follow.
     """
+    sequels = {member.id for member in members if member.is_sequel}
     restarts = {stop.id: stop for stop in members if isinstance(stop, Stop) and stop.began["action"] == "restart"}
     faults = [fault for fault in members if isinstance(fault, Fault)]
     turns = [turn for stop in restarts.values() for turn in stop.absences]
     failed = {NO_LEADER, *(fault.target for fault in faults)}
-    for observed in changes:
+    for observed in (observed for observed in changes if getattr(observed.statement, "stop", "") not in sequels):
         if not isinstance(began := observed.statement, t.StopBegan) or began.stop not in restarts:
             if not _is_step_of_restart(observed, [turn for turn in turns if turn.asked_ns <= observed.t_ns], failed):
                 yield observed

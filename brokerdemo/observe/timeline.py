@@ -7,7 +7,7 @@ from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe import broker_stops
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
 from brokerdemo.observe.fault_kinds import processes_name
-from brokerdemo.observe.fault_report import FaultReport, IncidentReport, MemberReport, Row, StopReport
+from brokerdemo.observe.fault_report import RETURNING, FaultReport, IncidentReport, MemberReport, Row, StopReport
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.measurements import Reports, faults_among
@@ -18,6 +18,11 @@ ROWS_MAX: Final = 150
 ROWS_BESIDE_CHART_MAX: Final = 10
 """A longer list omits the steps that the chart shows."""
 _METHODS_IN_CHART: Final = (t.Method.CERTIFICATE, t.Method.TIMEOUT)
+_HEADINGS: Final = {
+    "pause": "SIGSTOP -> {brokers} (by another program)",
+    "reassign": "reassignment",
+    "elect": "preferred leader election",
+}
 
 
 class Line(NamedTuple):
@@ -61,11 +66,6 @@ def summary_of(command: Reports, incident: IncidentReport | None = None) -> Time
         timeline = _with_list(timeline, incident, lambda row: (row["t_ns"] or 0) >= timeline.t0_ns)
     results = _results(timeline, reports, incident)
     return timeline._replace(results=[result for result in results if not _is_implied(result, results)])
-
-
-def timeline_of_stop(report: StopReport) -> Timeline:
-    """Return what `restart` prints."""
-    return summary_of([report])
 
 
 def _is_implied(result: t.Statement, results: Sequence[t.Statement]) -> bool:
@@ -134,6 +134,7 @@ def _whole_faults(ids: Sequence[str], incident: IncidentReport | None) -> t.Name
 
 def _without_list(command: Reports, reports: Reports, incident: IncidentReport | None) -> Timeline:
     """Return the heading, the table and the chart. The heading names the first command, from which the times count."""
+    reports = measurements.without_quiet_sequels(reports) or reports
     first, together = reports[0], measurements.size_of_command(reports[0])
     # While the coordination service is disturbed, the stages say more about that than about the broker.
     is_of_brokers = incident is None or all(isinstance(report["target"], int) for report in incident["reports"])
@@ -141,16 +142,18 @@ def _without_list(command: Reports, reports: Reports, incident: IncidentReport |
     if "stop" not in first and len(reports) == 1 and is_of_brokers and has_chart(first):
         stages = stages_of(first, _recovery(reports, incident))
     later = _whole_faults([*map(_id_of, reports[together:])], incident)
-    tag = f"{'stop' if 'stop' in first else 'fault'} {_id_of(first)}" + (f", then {some(later, 3)}" if later else "")
-    heading = _headline_of_stop(first) if "stop" in first else headline(faults_among(reports)[:together])
+    noun = "fault" if "stop" not in first else "stop" if first["stops"] else "move"
+    tag = f"{noun} {_id_of(first)}" + (f", then {some(later, 3)}" if later else "")
+    heading = headline_of_stop(first) if "stop" in first else headline(faults_among(reports)[:together])
     rows = [row for report in reports if "stop" in report for row in report["stops"]]
     fault, table = next(iter(faults_among(command)), None), broker_stops.table(rows) if rows else []
     return Timeline(fault, first.get("t_ns", 0), heading, tag, stages, [], [], command[0].get("repair", ()), table)
 
 
-def _headline_of_stop(report: StopReport) -> str:
-    brokers = processes_name([row["broker"] for row in report["stops"]])
-    return f"restart -> {brokers}" if report["action"] == "restart" else f"SIGSTOP -> {brokers} (by another program)"
+def headline_of_stop(report: StopReport) -> str:
+    """Name a stop, as in `restart -> brokers 1-3`."""
+    heading = _HEADINGS.get(report["action"], "{action} -> {brokers}")
+    return heading.format(action=report["action"], brokers=processes_name(report["brokers"]))
 
 
 def _with_list(timeline: Timeline, incident: IncidentReport | None, is_listed: Callable[[Row], bool]) -> Timeline:
@@ -165,7 +168,10 @@ def _results(timeline: Timeline, reports: Reports, incident: IncidentReport | No
     """Return the verdict, the user's losses and outages, what is still pending, and the prober's line."""
     answered: list[t.Statement] = [*answers.answers(reports)]
     if not faults_among(reports):
-        return answered  # the table has the times of the recovery
+        is_in_table = all(
+            "stop" in report and (report["action"] in RETURNING or report["is_sequel"]) for report in reports
+        )
+        return answered if is_in_table else [*answered, *measurements.pending(reports)]
     if any("last_stop" in report for report in reports):  # the outages of a later stop are among its own answers
         answered = [
             statement

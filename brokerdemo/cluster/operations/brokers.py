@@ -483,6 +483,7 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
     as_dead, keeps_records = _selected_as_dead(context, request, ids), not request.flag("lose_data")
     if keeps_records and not drain:
         await last_copies.move_away(context, frozenset(ids), within_ms, request)
+    await context.sampler.before_fault()
     async with (
         drained(context, frozenset(ids), within_ms, request) if drain else nullcontext(),
         context.brokers.changing(ids, "remove", within_ms / 1000) as brokers,
@@ -493,6 +494,10 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
             raise ClusterError(Code.CONFLICT, "a broker that was dead is running again", why, "brokerdemo status")
         if warning := would_block(context.model.state, ids, is_removal=True):
             request.step("warning", say(warning))
+        running = [broker.broker_id for broker in brokers if broker.alive and not broker.killed]
+        stop = context.stops.begin("remove", running, time.monotonic_ns()) if running else None
+        if stop is not None:
+            context.stops.follow(stop)  # a broker returns if it is stopped, but then cannot be removed
         with trio.CancelScope(shield=True):
             await context.faults.heal([fault["fault"] for fault in context.faults.present if fault["target"] in ids])
             await _stop(context, brokers, request)
@@ -508,7 +513,12 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
             _store_brokers(context)
             if not drain:
                 await clean_up(context, ids)
-    return {"removed": ids, "given_up": given_up} if given_up else {"removed": ids}
+    reply: RemoveReply = {"removed": ids, "given_up": given_up} if given_up else {"removed": ids}
+    if stop is not None:
+        await _wait_for_leaders(context)
+        await context.sampler.before_report()
+        reply["report"] = context.model.stop_report(stop, time.monotonic_ns())
+    return reply
 
 
 def _check_not_last(context: ClusterContext, ids: list[int]) -> None:

@@ -83,6 +83,8 @@ class ClusterModel:
         self.fault_count = 0
         self.stops: dict[str, Stop] = {}
         """The latest stops by id, oldest first."""
+        self.open_stops: list[Stop] = []
+        """The stops that no later member has followed since they were over."""
         self.incident = Incident()
         """The latest incident."""
         self.now_ns = 0
@@ -96,6 +98,7 @@ class ClusterModel:
         """The ids of the faults that no `Update.recovered` has listed yet."""
         self._awaiting_writable: list[Fault] = []
         self._awaiting_replicated: list[Fault] = []
+        self._unsettled: list[Stop] = []
         self._at_shutdown: list[Outage] | None = None
         """The outages that were ongoing when the cluster began to stop; None until then."""
         for event in events:
@@ -120,6 +123,7 @@ class ClusterModel:
         self.history.extend(entries_of(event, update.changes, self.outages.apply(event, update.changes)))
         self._feed_faults(event, update)
         update.stops = [stop for stop in self.open_stops if stop.feed(event, self.state)]
+        self._settle_stops(update)
         if is_a(event, ev.FaultInjected):
             self._add_fault(event, update)
         elif is_a(event, ev.StopBegan):
@@ -146,7 +150,13 @@ class ClusterModel:
             if any(failover.partitions.is_affected_by(change) for failover in unfinished):
                 for fault in self._open_faults():
                     self._feed(fault, event, update)
+        self._settle_stops(update)
         return update
+
+    def _settle_stops(self, update: Update) -> None:
+        if self._unsettled:
+            update.stops = [*update.stops, *(stop for stop in self._unsettled if stop.settle(self.outages))]
+            self._unsettled = [stop for stop in self._unsettled if stop.recovered_ns == inf]
 
     def _open_faults(self) -> Collection[Fault]:
         """Return the faults that an event can still change."""
@@ -213,7 +223,11 @@ class ClusterModel:
             self.incident.next_ns, self.incident = member.t0_ns, Incident()
         self.incident.add(member)
         for stop in self.open_stops:
-            stop.next_ns = inf if stop.over_ns == inf else member.t0_ns
+            if stop.is_sequel:
+                stop.cut_short(member.t0_ns)
+            if stop.over_ns < inf and (stop.is_sequel or not member.is_sequel):
+                stop.next_ns = member.t0_ns
+        self.open_stops = [stop for stop in self.open_stops if stop.next_ns == inf]
 
     def _add_stop(self, began: ev.StopBegan) -> Stop:
         """Begin to follow a stop, or the next turn of a rolling restart."""
@@ -221,11 +235,14 @@ class ClusterModel:
         stop = self.stops.setdefault(began["stop"], Stop(began, self.state))
         stop.add(began, self.state)
         if is_new:
-            self._join(stop, overlaps=self.incident.recovered_ns >= stop.t0_ns)
+            self._unsettled.append(stop)
+            self._join(stop, overlaps=stop.is_sequel or self.incident.recovered_ns >= stop.t0_ns)
         elif stop.incident is not self.incident:  # these members have begun between two turns
             for member in self.incident:
                 stop.incident.add(member)
             self.incident, stop.incident.next_ns = stop.incident, inf
+        if stop not in self.open_stops:
+            self.open_stops.append(stop)
         if len(self.stops) > STOPS_MAX:
             del self.stops[next(iter(self.stops))]
         return stop
@@ -322,15 +339,13 @@ class ClusterModel:
 
     def check(self, now_ns: int, after_seq: int) -> ev.PartitionsChecked:
         """Return the event that reports the present outages."""
-        spans = self.outages.spans
         return {
             "event": "partitions_checked",
             "t_ns": now_ns,
             "after_seq": after_seq,
             "outages": self.ongoing_outages(now_ns),
             "replicated": self.outages.is_replicated,
-            # 0 if the cluster has not had an outage yet.
-            "writable_ns": spans[-1].ended_ns if spans else 0,
+            "writable_ns": self.outages.writable_ns,
             "replicated_ns": self.outages.caught_up_ns,
         }
 
@@ -351,15 +366,16 @@ class ClusterModel:
         return fault
 
     @property
-    def open_stops(self) -> list[Stop]:
-        """The stops that no later fault or stop has followed since they were over."""
-        return [stop for stop in self.stops.values() if stop.next_ns == inf]
+    def last_stop(self) -> Stop | None:
+        """The latest stop that is no sequel."""
+        return next((stop for stop in reversed(self.stops.values()) if not stop.is_sequel), None)
 
     def stop(self, name: str) -> Stop:
         """Return the stop with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
-        stop = next(reversed(self.stops.values()), None) if name == "last" else self.stops.get(name)
+        stop = self.last_stop if name == "last" else self.stops.get(name)
         if stop is None:
-            known = f"stops of this cluster: {', '.join(list(self.stops)[-8:]) or 'none so far'}"
+            names = [stop.id for stop in self.stops.values() if not stop.is_sequel]
+            known = f"stops of this cluster: {', '.join(names[-8:]) or 'none so far'}"
             raise ClusterError(Code.NOT_FOUND, f"no stop {name!r}", known, "brokerdemo restart all --rolling")
         return stop
 
@@ -380,7 +396,7 @@ class ClusterModel:
         """Return a fault's report. Ongoing waits are measured up to `now_ns`, by default the latest event's time."""
         now_ns = self.now_ns if now_ns is None else now_ns
         report = report_of(fault, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns)
-        if self.stops and (stop := self.stop("last")).t0_ns > fault.t0_ns:
+        if (stop := self.last_stop) and stop.t0_ns > fault.t0_ns:
             report["last_stop"] = stop.id
         return report
 

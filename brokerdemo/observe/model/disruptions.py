@@ -11,6 +11,7 @@ from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.injections import may_stall_writes
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.moments import STALL_NS
 
 IN_USE_NS: Final = 10 * NS_PER_S
@@ -22,7 +23,9 @@ class Disruptions:
 
     def __init__(self, member: Member, state: State, outages: Outages, now_ns: int) -> None:
         self.member = member
-        self.over_ns = member.shared_over_ns
+        # A move has no outage. A producer learns of it only when the former leader rejects its next write.
+        is_move = isinstance(member, Stop) and not member.absences
+        self.over_ns = member.shared_over_ns + (STALL_NS if is_move else 0)
         self.now_ns = now_ns
         self._faults = [other for other in member.incident if isinstance(other, Fault)]
         self._state = state

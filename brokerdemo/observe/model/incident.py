@@ -3,6 +3,9 @@
 A fault joins the latest incident until that is over: no member is in effect, and clients can write. A stop joins it
 until all replicas are in sync too. Example: broker 3 is dead, and so a restart of broker 1 leaves too few in-sync
 replicas. That outage is due to both.
+
+A sequel is a move that follows from an incident, such as the return of a leader to a restarted broker. It joins the
+latest incident however late it comes, but does not prolong it.
 """
 
 from abc import ABC, abstractmethod
@@ -16,6 +19,8 @@ from brokerdemo.observe.samples import Gap, Silence, delays_of
 
 class Member(ABC):
     """A fault or a stop. A time that has not come yet is infinite."""
+
+    is_sequel = False
 
     def __init__(self, name: str, t0_ns: int, state: State) -> None:
         self.id, self.t0_ns = name, t0_ns
@@ -87,8 +92,8 @@ class Incident(list[Member]):
 
     @property
     def over_ns(self) -> float:
-        return max((member.over_ns for member in self), default=-inf)
+        return max((member.over_ns for member in self if not member.is_sequel), default=-inf)
 
     @property
     def recovered_ns(self) -> float:
-        return max((member.recovered_ns for member in self), default=-inf)
+        return max((member.recovered_ns for member in self if not member.is_sequel), default=-inf)

@@ -236,6 +236,11 @@ class Outages:
         return not self._shown and not self._stalled
 
     @property
+    def writable_ns(self) -> int:
+        """When the last outage ended; 0 if the cluster has not had one."""
+        return self.spans[-1].ended_ns if self.spans else 0
+
+    @property
     def is_replicated(self) -> bool:
         return self.is_writable and not self._behind
 

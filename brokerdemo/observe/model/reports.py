@@ -153,14 +153,17 @@ def stop_report_of(
         "action": stop.began["action"],
         "t_ns": stop.t0_ns,
         "stops": [absence.row(shown, stop.t0_ns) for absence in stop.absences],
-        # A broker that is killed during its stop has no `in_sync_ns`. Its return is a part of that fault.
-        "is_over": all(absence.in_sync_ns for absence in stop.absences) or stop.incident.recovered_ns < inf,
-        "moments": {
-            "writable_ms": None if is_out else stop.ms(spans[-1].ended_ns if spans else stop.t0_ns),
-            "replicated_ms": None if stop.over_ns == inf else stop.ms(stop.over_ns),
-            "outages": ongoing() if is_out else [],
-        },
+        "brokers": list(dict.fromkeys([*stop.began["brokers"], *(absence.broker for absence in stop.absences)])),
+        "is_sequel": stop.is_sequel,
+        "is_over": stop.is_over,
     }
+    # A sequel changes the moments of its incident only if an outage begins during it.
+    if not stop.is_sequel or any(span.began_ns >= stop.t0_ns for span in spans):
+        report["moments"] = {
+            "writable_ms": None if is_out else stop.ms(spans[-1].ended_ns if spans else stop.t0_ns),
+            "replicated_ms": None if stop.recovered_ns == inf else stop.ms(stop.recovered_ns),
+            "outages": ongoing() if is_out else [],
+        }
     if state.has_user_topics:
         report["users"] = users_report(stop, state, shown)
     return report
@@ -305,4 +308,5 @@ def _replica_moves(fault: Fault, state: State, now_ns: int) -> ReplicaMovesRepor
         "finished_ms": ms_since(fault.t0_ns, moves.finished_ns),
         "is_scheduled": timer is not None,
         "in_ms": None if timer is None else (timer.due_ns - now_ns) // NS_PER_MS,
+        "is_removed": fault.target in state.removed,
     }

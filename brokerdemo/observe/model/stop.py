@@ -1,7 +1,9 @@
-"""A stop: a `restart` of running brokers, or the pause of a broker by another program.
+"""A stop: a `restart` or a `remove` of running brokers, the pause of a broker by another program, or a move.
 
-It is a member of an incident, like a fault. But it takes no fault id and changes no fault's stages or moments, because
-scripts and thresholds rely on those. Its ids are `s1`, `s2` and so on.
+A move is a drain, a reassignment or the return of preferred leaders. It stops no broker, but it changes leaders.
+
+A stop is a member of an incident, like a fault. But it takes no fault id and changes no fault's stages or moments,
+because scripts and thresholds rely on those. Its ids are `s1`, `s2` and so on, and those of moves `m1`, `m2`.
 """
 
 from collections.abc import Sequence
@@ -13,8 +15,9 @@ from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.broker_stops import BrokerStop, StopAction, TopicOutage
 from brokerdemo.observe.event_types import BaseEvent, is_a
+from brokerdemo.observe.fault_report import RETURNING
 from brokerdemo.observe.model.incident import Member
-from brokerdemo.observe.model.outages import Interval
+from brokerdemo.observe.model.outages import Interval, Outages
 from brokerdemo.observe.model.state import State
 from brokerdemo.topic_partition import TopicPartition
 
@@ -33,15 +36,15 @@ class Absence:
     back_ns: int | None = None
     in_sync_ns: int | None = None
     ended_ns: float = inf
-    """When it was in sync, or was stopped once more before that."""
+    """When it was in sync or removed, or was stopped once more before that."""
 
     def feed(self, event: BaseEvent, state: State) -> None:
         """Note the step that an event about this broker shows."""
         t_ns = event["t_ns"]
-        if is_a(event, ev.ProcessExited) and self.action == "restart" and event["pid"] == self.pid:
+        if is_a(event, ev.ProcessExited) and self.action != "pause" and event["pid"] == self.pid:
             self.down_ns = t_ns
         elif is_a(event, ev.ProcessExited | ev.BrokerRemoved):
-            self.ended_ns = t_ns
+            self.down_ns, self.ended_ns = self.down_ns or t_ns, t_ns
         elif is_a(event, ev.BrokerContinued) and self.action == "pause" and state.broker(self.broker).is_registered:
             self.back_ns = t_ns
         # A paused broker is resumed for its restart, and its old process may then register once more.
@@ -81,34 +84,69 @@ class Absence:
 
 
 class Stop(Member):
-    """The brokers that one command or one signal has stopped."""
+    """The brokers that one command or one signal has stopped, or one move."""
 
     def __init__(self, began: ev.StopBegan, state: State) -> None:
         super().__init__(began["stop"], began["t_ns"], state)
         self.began = began
+        self.is_sequel = began.get("is_sequel", False)
         self.absences: list[Absence] = []
+        self.moved_ns: float = inf
+        """For a move: when it ended."""
+        self._writable_ns = self._replicated_ns = inf
 
     def add(self, began: ev.StopBegan, state: State) -> None:
         """Add the brokers of one turn."""
         users = [(key, partition) for key, partition in state.partitions.items() if key.topic not in OWN_TOPICS]
         action, t_ns = began["action"], began["t_ns"]
-        for broker in began["brokers"]:
-            held = frozenset(key for key, partition in users if broker in partition.replicas)
-            down_ns = t_ns if action == "pause" else None
-            self.absences.append(Absence(broker, action, t_ns, state.broker(broker).pid, held, down_ns))
+        if action in ("restart", "remove", "pause"):
+            for broker in began["brokers"]:
+                held = frozenset(key for key, partition in users if broker in partition.replicas)
+                down_ns = t_ns if action == "pause" else None
+                self.absences.append(Absence(broker, action, t_ns, state.broker(broker).pid, held, down_ns))
         self.next_ns, self.hides_waits = inf, action == "pause"
 
     def feed(self, event: BaseEvent, state: State) -> bool:
         """Process an event, and return True if it may have changed the report."""
-        ongoing = [absence for absence in self.absences if absence.ended_ns == inf]
-        for absence in ongoing:
-            if is_a(event, ev.StopBegan) and absence.broker in event["brokers"]:
+        was_recovering = self.recovered_ns == inf
+        for absence in (absence for absence in self.absences if absence.ended_ns == inf):
+            if is_a(event, ev.StopBegan) and event["action"] != "drain" and absence.broker in event["brokers"]:
                 absence.ended_ns = event["t_ns"]
             elif absence.broker == event.get("broker"):
                 absence.feed(event, state)
+        if is_a(event, ev.MoveEnded) and event["stop"] == self.id:
+            self.moved_ns = event["t_ns"]
         self.hides_waits = any(absence.action == "pause" and absence.back_ns is None for absence in self.absences)
-        return bool(ongoing) or is_a(event, ev.BrokersSampled | ev.RecordsLost | ev.PartitionsChecked)
+        return was_recovering or is_a(event, ev.BrokersSampled | ev.RecordsLost | ev.PartitionsChecked)
+
+    def settle(self, outages: Outages) -> bool:
+        """Date the moments that have come after a removal or a move. Return True if there is a new one."""
+        before = self._writable_ns, self._replicated_ns
+        if self._writable_ns == inf and outages.is_writable:
+            self._writable_ns = max(self._done_ns, outages.writable_ns)
+        if self._replicated_ns == inf and outages.is_replicated:
+            self._replicated_ns = max(self._writable_ns, outages.caught_up_ns)
+        return before != (self._writable_ns, self._replicated_ns)
+
+    def cut_short(self, t_ns: int) -> None:
+        """End a sequel, because the outages and waits from now on belong to a new member."""
+        self._writable_ns, self._replicated_ns = min(self._writable_ns, t_ns), min(self._replicated_ns, t_ns)
+
+    @property
+    def _done_ns(self) -> float:
+        return max((absence.ended_ns for absence in self.absences), default=self.moved_ns)
 
     @property
     def over_ns(self) -> float:
-        return max(absence.ended_ns for absence in self.absences)
+        return self._done_ns if self.began["action"] in RETURNING else self._writable_ns
+
+    @property
+    def recovered_ns(self) -> float:
+        return self._done_ns if self.began["action"] in RETURNING else self._replicated_ns
+
+    @property
+    def is_over(self) -> bool:
+        if self.began["action"] not in RETURNING:
+            return self.over_ns < inf
+        # A broker that is killed during its stop has no `in_sync_ns`. Its return is a part of that fault.
+        return all(absence.in_sync_ns for absence in self.absences) or self.incident.recovered_ns < inf

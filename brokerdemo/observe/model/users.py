@@ -25,14 +25,15 @@ def users_report(member: Member, state: State, shown: Sequence[Interval]) -> Use
     incident, over_ns = member.incident, member.shared_over_ns
     until_ns = max(member.next_ns, member.over_ns)  # then the report of a later member takes over
     # What happens within `LATE_NS` of the end still belongs to this member, unless another has begun by then.
-    next_ns = min([incident.next_ns, *(member.t0_ns for member in incident if member.t0_ns > over_ns)])
+    later_ns = (other.t0_ns for other in incident if other.t0_ns > over_ns and not other.is_sequel)
+    next_ns, recovered_ns = min([incident.next_ns, *later_ns]), max(incident.recovered_ns, member.recovered_ns)
     outages = [outage for outage in shown if outage.began_ns < until_ns and not _is_later_handover(outage, member)]
     outages.sort(key=lambda outage: (outage.is_ongoing, outage.ms))  # the last one of each partition is reported
     end_ns = min(over_ns + LATE_NS, next_ns)
     during = [outage for outage in outages if outage.began_ns <= end_ns]
     losses = [(t_ns, loss) for t_ns, loss in state.losses.latest if member.t0_ns <= t_ns < until_ns]
     # A loss can come to light for as long as a replica has yet to return, and to truncate its log.
-    harmless_ns = min(incident.recovered_ns + LATE_NS, next_ns)
+    harmless_ns = min(recovered_ns + LATE_NS, next_ns)
     lost, gaps, silences = [loss for t_ns, loss in losses if t_ns < harmless_ns], member.gaps, member.silences
     if isinstance(member, Fault):
         if not member.counts_acks:
@@ -43,7 +44,7 @@ def users_report(member: Member, state: State, shown: Sequence[Interval]) -> Use
     return {
         "partitions": sum(key.topic not in OWN_TOPICS for key in state.partitions),
         "counts_acks": member.counts_acks,
-        "is_over": incident.recovered_ns < inf,
+        "is_over": recovered_ns < inf,
         "lost": lost,
         "lost_after": [loss for t_ns, loss in losses if t_ns >= harmless_ns],
         "outages": _of_users(during, member),

@@ -384,7 +384,7 @@ def _subject(statement: Listed) -> object:
     if isinstance(statement, t.ReplicaChanged):
         # Leaving and joining an ISR have the same subject, so `_merged` keeps their order. So do removing and adding.
         return _OPPOSITES.get(statement.step, statement.step), statement.subjects[0], statement.broker
-    return type(statement), str(statement.subjects[0]), getattr(statement, "broker", None)
+    return type(statement), str(statement.subjects[:1]), getattr(statement, "broker", None)
 
 
 def _precondition(statement: Listed) -> object:

@@ -26,6 +26,11 @@ def faults_among(reports: Reports) -> list[FaultReport]:
     return [report for report in reports if "stop" not in report]
 
 
+def without_quiet_sequels(reports: Reports) -> Reports:
+    """Leave out the sequels that have had no outage. They add only to the answers about losses and waits."""
+    return [report for report in reports if "stop" not in report or "moments" in report]
+
+
 def recovery(reports: Reports, incident: Sequence[str] = ()) -> t.Recovery:
     """Judge whether and when clients could write again. `incident` has the ids of all faults that overlap."""
     has_others = len(incident) > size_of_command(faults_among(reports)[0])
@@ -63,7 +68,7 @@ def verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
     ms, last = max(ends, key=lambda end: end[0])
     if last.get("was_only_slow"):
         return RecoveryVerdict.WAS_SLOW, ms
-    if len(reports) > size_of_command(reports[0]) or last.get("later_outages"):
+    if len(without_quiet_sequels(reports)) > size_of_command(reports[0]) or last.get("later_outages"):
         return RecoveryVerdict.RECOVERED_AT_LAST, ms
     return RecoveryVerdict.RECOVERED, ms
 
@@ -193,7 +198,7 @@ def pending(reports: Reports) -> Iterator[t.Statement]:
         # If the fault is already healed and the timer still runs, the broker has not registered again, so it is shown.
         ends_in_time = report["healed_ms"] is None and report.get("for_ms", inf) < (moves["due_ms"] or 0)
         if not ends_in_time:
-            yield t.MovesDue(int(report["target"]), in_ms, is_lost=True)
+            yield t.MovesDue(int(report["target"]), in_ms, is_lost=True, is_removed=moves.get("is_removed", False))
 
 
 def detection(report: FaultReport) -> Method | None:

@@ -10,7 +10,7 @@ from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.entities import LastLeader, ServerRole
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import GivenUp, OutageEffect
+    from brokerdemo.observe.event_types import Action, GivenUp, OutageEffect
     from brokerdemo.observe.samples import SilenceState
 
 Names: TypeAlias = tuple[str, ...]
@@ -33,11 +33,11 @@ class FaultBegan(NamedTuple):
 
 
 class StopBegan(NamedTuple):
-    """`restart` begins to stop brokers, or another program has paused one. `stop` is the id, such as `s1`."""
+    """Brokers begin to stop, or a move begins. `stop` is the id, such as `s1`."""
 
     subjects: Processes
     stop: str
-    action: Literal["restart", "pause"]
+    action: "Action"
 
 
 class FaultHealed(NamedTuple):

@@ -99,6 +99,14 @@ _WORDS: Final[Mapping[object, str]] = {
     Cause.FOLLOWER_SILENT: "the leader waits for an in-sync replica that is silent",
     Cause.STALLED: "a write of the prober has waited for more than 1 s",
 }
+_ACTIONS: Final = {
+    "restart": "{who} shut[s|] down for a restart",
+    "remove": "{who} shut[s|] down to be removed",
+    "pause": "{who} [is|are] paused by another program",
+    "drain": "a drain of {who} begins",
+    "reassign": "a reassignment begins",
+    "elect": "leaders return to their preferred replicas",
+}
 _ROLES: Final = {
     "looking": "{who} look[s|] for a leader",
     "leader": "{who} leads the ensemble, epoch {epoch}",
@@ -245,8 +253,7 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
         case t.FaultBegan():
             return _fault(change)
         case t.StopBegan(brokers, _, action):
-            happens = "[is|are] restarted" if action == "restart" else "[is|are] paused by another program"
-            return f"{processes_name(brokers)} {_inflect(happens, brokers)}"
+            return _inflect(_ACTIONS[action], brokers).format(who=processes_name(brokers))
         case t.FaultHealed(_, (first, *_) as reports):
             # The name of this kind is only "slow", which is no noun.
             broken = "slow link" if first["kind"] == "slow" else kind_of(first).name

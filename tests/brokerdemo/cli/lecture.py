@@ -24,7 +24,7 @@ from brokerdemo.dashboard.recording import Recording
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import KINDS
 from brokerdemo.observe.statements import conditions
-from brokerdemo.observe.timeline import summary_of, timeline_of, timeline_of_stop
+from brokerdemo.observe.timeline import summary_of, timeline_of
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cli.witness import Witness
 from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_fields
@@ -55,7 +55,7 @@ FAULTS = {
     "request": ["on Produce#2:after:drop --topic demo", "on Produce#2:after:kill_broker --topic demo"],
 }  # fmt: skip
 """The commands for each kind of fault. One that begins with `!` is done to the process from outside."""
-OPERATIONS = ["add", "remove {a}", "remove {a} --drain", "!reassign {a}"]
+OPERATIONS = ["add", "remove {a}", "remove {a}", "remove {a} --drain", "remove {a} --drain &", "!reassign {a}", "elect"]
 STOPS = [
     "restart {a}", "restart all --rolling", "restart {a} --down-for 2s --new-port", "!signal {a} STOP",
     "restart all --rolling --down-for 1s &", "restart {a},{b} --rolling --down-for 3s &", "restart {a} --down-for 4s &",
@@ -138,7 +138,7 @@ class Lecture:
         self._snapshot()
 
     def _start(self, words: list[str]) -> None:
-        """Start a restart in the background, and wait until it has begun to stop a broker."""
+        """Start a command in the background, and wait until it has begun to stop or drain a broker."""
         command, since = [sys.executable, "-m", "brokerdemo", *words, "--within", "6s"], self.status["last_seq"]
         self._background[len(self.steps)] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         self._log.append(f"$ brokerdemo {' '.join(words)} &")
@@ -185,7 +185,7 @@ class Lecture:
             for select in (timeline_of, summary_of)
         ]
         stops = [self._client.call("stop_report", stop=name) for name in self._recording.model.stops]
-        timelines += map(timeline_of_stop, stops)
+        timelines += [summary_of([stop]) for stop in stops]
         incidents |= {stop["stop"]: self._client.call("incident", fault=stop["stop"]) for stop in stops}
         timelines += [timeline_of([stop], incidents[stop["stop"]]) for stop in stops]
         displays = status, shown, timelines, reports, headline(page, status), page, stops, [*incidents.values()]
@@ -199,12 +199,12 @@ class Lecture:
             ids = [broker["id"] for broker in self.status["brokers"]]
             live = [broker["id"] for broker in self.status["brokers"] if broker["state"] == "live"]
             servers = list(self.status["coordination"]["members"]) or ["coordination"]
-            choice = rng.uniform(0 if number else 0.3, 1)
+            choice = rng.uniform(0 if number else 0.2, 1)
             if len(live) < 2 or self.status["coordination"]["state"] != "connected" or choice < 0.2:
                 yield rng.choice(REPAIRS)
                 continue
             faults = FAULTS[rng.choice([*KINDS, "kill", "kill", "pause", "cut", "cut"])]
-            commands = OPERATIONS if choice < 0.3 else STOPS if choice < 0.55 else faults
+            commands = OPERATIONS if choice < 0.42 else STOPS if choice < 0.6 else faults
             (a, b), others = rng.sample(live, 2), ",".join(map(str, ids[2:])) or "clients"
             command = rng.choice(commands).format(
                 a=a, b=b, others=others, server=rng.choice(servers), servers=",".join(servers)

@@ -51,6 +51,8 @@ def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
         ["restart 1,2 --rolling --down-for 2s &", "kill 3"],
         pytest.param(["kill 3", "restart 1,2 --rolling --new-port", "!signal 1 STOP"], marks=pytest.mark.long),
         pytest.param(["pause controller --for 3s --no-wait", "restart all --rolling"], marks=pytest.mark.long),
+        pytest.param(["kill 3", "remove 2", "restart dead", "add"], marks=pytest.mark.long),
+        pytest.param(["add", "remove 1 --drain", "restart 2", "elect"], marks=pytest.mark.long),
         pytest.param(["zk delete /master", "pause all"], marks=pytest.mark.long),
         pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
         pytest.param(["kill 2 -s TERM", "kill 3 -s TERM"], marks=pytest.mark.long),

@@ -179,7 +179,7 @@ def _has_internal_outage(sequence: Sequence, before: float) -> bool:
 
 
 def _unreported_outages(sequence: Sequence) -> Iterator[str]:
-    """Check that `writable_ms` of a fault, or a stop, covers each outage, unless another command overlaps it."""
+    """Check that `writable_ms` of a fault, or a stop, covers each outage, unless a restart overlaps it."""
     covered = []
     for report in sequence.reports:
         value = metrics.of_moments(report)["writable_ms"]
@@ -188,7 +188,7 @@ def _unreported_outages(sequence: Sequence) -> Iterator[str]:
         covered += [
             (_at(stop, 0), _at(stop, outage["began_ms"] + outage["ms"])) for outage in stop["users"]["outages"].values()
         ]
-    operations = [step for step in sequence.steps if step.command.startswith(("restart", "remove", "reassign", "add"))]
+    operations = [step for step in sequence.steps if step.command.startswith("restart")]
     for name in sequence.witness.partitions:
         for began, ended in sequence.witness.gaps(name, OUTAGE_S):
             is_operation = any(step.began <= ended and began <= step.ended + LATE_S for step in operations)

@@ -1,6 +1,5 @@
-"""The invariants that hold for any mix of faults and restarts. Each function yields a sentence for each violation."""
+"""The invariants for any mix of faults, stops and moves. Each function yields a sentence for each violation."""
 
-import math
 from collections.abc import Iterator
 
 from brokerdemo.internal_topics import partition_of
@@ -16,6 +15,7 @@ NO_OUTAGE = t.RecoveryVerdict.NO_OUTAGE, t.RecoveryVerdict.NO_OUTAGE_SO_FAR
 
 def violated_invariants(sequence: Sequence) -> list[str]:
     checks = _no_ack_in_an_outage, _times_count_from_their_cause, _waits_include_retries, _ends, _one_summary
+    checks += _all_are_members, _losses_are_reported
     return [violation for check in checks for violation in check(sequence)]
 
 
@@ -57,8 +57,6 @@ def _times_count_from_their_cause(sequence: Sequence) -> Iterator[str]:
 
 def _waits_include_retries(sequence: Sequence) -> Iterator[str]:
     """Check that an incident's longest wait covers each record that was answered during one of its outages."""
-    # `remove` is neither a fault nor a stop, so no report measures the waits that it causes.
-    removed = min((step.began for step in sequence.steps if step.command.startswith("remove")), default=math.inf)
     for number, shot in enumerate(sequence.snapshots):
         for members in map(_members, shot.incidents):
             gaps = [member["users"]["gaps"]["witness"] for member in members if "witness" in member["users"]["gaps"]]
@@ -68,7 +66,6 @@ def _waits_include_retries(sequence: Sequence) -> Iterator[str]:
                 for name, began, ended in _outages(report)
                 for attempt in sequence.witness.attempts[name]
                 if attempt.is_answered
-                and began < removed
                 and max(began, report["t_ns"] / 1e9) < attempt.created < attempt.ended < min(ended, shot.began)
             ]
             reported_s, waited_s = max((gap["ms"] / 1000 for gap in gaps), default=0), max(waits_s, default=0)
@@ -96,3 +93,27 @@ def _one_summary(sequence: Sequence) -> Iterator[str]:
         is_denied = any(isinstance(result, t.Recovery) and result.verdict in NO_OUTAGE for result in timeline.results)
         if is_denied and any(isinstance(result, t.PartitionsOut) and result.subjects for result in timeline.results):
             yield f"{timeline.tag} says both that there was an outage, and that there was none"
+
+
+def _all_are_members(sequence: Sequence) -> Iterator[str]:
+    """Check that each loss of a registration, and each change of replicas, happened during a member of an incident."""
+    last, witness = sequence.snapshots[-1], sequence.witness
+    stopped = {row["broker"] for stop in last.stops for row in stop["stops"]}
+    stopped |= {broker for report in sequence.reports for broker in (report["target"], *report["lost_brokers"])}
+    for broker in (broker["id"] for broker in sequence.snapshots[0].status["brokers"]):
+        if broker not in stopped and sequence.was_deleted(broker, sequence.steps[0].began, last.began):
+            yield f"broker {broker} has lost its registration, which no member of an incident reports"
+    assignments = witness.znodes.values(f"/topics/{witness.topic}", sequence.steps[0].began, last.began - LATE_S)
+    replicas = {str([partition["replicas"] for partition in value["partitions"].values()]) for value in assignments}
+    if len(replicas) > 1 and not any(stop["action"] in ("reassign", "drain") for stop in last.stops):
+        yield "replicas have moved, and no incident has a move"
+
+
+def _losses_are_reported(sequence: Sequence) -> Iterator[str]:
+    """Check that each lost record is in the report of some member."""
+    last = sequence.snapshots[-1]
+    users = [report["users"] for report in (*last.reports.values(), *last.stops)]
+    losses = [loss for report in users for loss in (*report["lost"], *report["lost_after"])]
+    for name, offset in sorted(sequence.lost):
+        if not any(loss["partition"] == name and loss["first"] <= offset <= loss["last"] for loss in losses):
+            yield f"no report has the lost records of {name}"

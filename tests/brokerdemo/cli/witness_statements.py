@@ -112,7 +112,7 @@ def false_statements(sequence: Sequence) -> Iterator[str]:
         for observed in select(ClusterModel(sequence.events), round(began * 1e9))
     ]
     recording = Recording(sequence.events)
-    for frames in map(recording.frames, recording.replays()):
+    for frames in map(recording.frames, recording.replays().keys() & recording.model.faults.keys()):
         t0 = frames[0].t_ns / 1e9
         times = [(frame.caption.statement, _shown_ns(frame) / 1e9) for frame in frames if frame.caption]
         said += [(statement, Seen(sequence, at, at, t0)) for statement, at in times]
@@ -163,7 +163,7 @@ def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str
         absent = t.ProcessesAre(first.absent, "unregistered")
         statements = [absent, *timeline.results, *(observed.statement for observed in changes)]
         for stop in model.stops.values():  # a rolling restart is one row
-            brokers = tuple(absence.broker for absence in stop.absences)
+            brokers = tuple(model.stop_report(stop)["brokers"])
             statements.append(t.StopBegan(brokers, stop.id, stop.began["action"]))
         sentences = tuple(say(statement, most) for statement in statements for most in (3, 5))
         _heading, *parts, results = text.split("\n\n")
@@ -194,7 +194,11 @@ def _(began, seen):
 
 @checks(t.StopBegan)
 def _(began, seen):
-    return seen.was_typed("restart" if began.action == "restart" else "signal.*STOP", LATE_S)
+    if began.action == "elect":
+        return any(len({state["leader"] for state in seen.states(name)}) > 1 for name in seen.partitions())
+    if began.action == "reassign":
+        return any(len(set(map(tuple, seen.replicas(name)))) > 1 for name in seen.partitions())
+    return seen.was_typed("signal.*STOP" if began.action == "pause" else began.action, LATE_S)
 
 
 @checks(t.FaultHealed)

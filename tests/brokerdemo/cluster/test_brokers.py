@@ -130,7 +130,7 @@ def _events(cluster: object) -> list[dict[str, object]]:
 def test_the_topic_of_the_prober_does_not_prevent_a_drain(up: Up) -> None:
     cluster = up(topics=(TopicSpec(name="t", partitions=2, rf=2),), session_timeout_ms=20_000)
     cluster.call("load", rate_per_s=50)
-    assert cluster.call("remove", targets=1, drain=True) == {"removed": [1]}
+    assert cluster.call("remove", targets=1, drain=True)["removed"] == [1]
     (probed,) = cluster.call("status")["internal_topics"]
     assert [sorted(partition["replicas"]) for partition in probed["partitions"]] == [[2, 3]] * 3
     assert cluster.call("check")["lost"] == 0
@@ -143,4 +143,4 @@ def test_a_dead_replica_of_the_prober_does_not_prevent_a_drain(up: Up) -> None:
     cluster = up(brokers=4, topics=(), session_timeout_ms=20_000)
     cluster.call("load", rate_per_s=50)
     cluster.call("kill", targets=4)
-    assert cluster.call("remove", targets=1, drain=True, within_ms=40_000) == {"removed": [1]}
+    assert cluster.call("remove", targets=1, drain=True, within_ms=40_000)["removed"] == [1]

@@ -96,7 +96,7 @@ def run_every_waiting_command(cluster):
     assert cluster.call("add")["added"][0]["broker"] == 4
     cluster.call("topics_rebalance")
     assert move("wide", [3, 4]).returncode == 0
-    assert cluster.call("remove", targets=4, drain=True) == {"removed": [4]}
+    assert cluster.call("remove", targets=4, drain=True)["removed"] == [4]
     for command in ("topics alter wide -p 7 --within 60s", "elect --within 60s", "reassign cancel --within 60s"):
         done = brokerdemo(command)
         assert done.returncode == 0, (command, done.stderr)

@@ -159,7 +159,8 @@ class Log:
         return text_of(self.model, fault, **options)
 
     def summary(self, fault: str = "f1") -> Any:
-        return Recording(self.events).values[f"fault {fault}"]
+        values = Recording(self.events).values
+        return values.get(f"incident {fault}", {}) | values[f"fault {fault}"]
 
     def captions(self, fault: str = "f1") -> str:
         steps = Recording(self.events).replay(fault)["steps"]

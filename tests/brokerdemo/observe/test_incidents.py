@@ -1,10 +1,10 @@
-"""Incidents in which faults and restarts meet, for invented clusters."""
+"""Incidents in which faults, restarts, removals and moves meet, for invented clusters."""
 
 import pytest
 
 from brokerdemo.observe.model.outages import cause_of
 from brokerdemo.topic_partition import TopicPartition
-from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample
+from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample, t_ns
 
 OFFSETS = {"topic": "__consumer_offsets", "partition": 0}
 
@@ -93,7 +93,7 @@ def test_a_kill_during_a_rolling_restart_lists_only_its_own_steps(is_between_tur
     assert heading.endswith("stop s1, then f1")
     assert len(table.splitlines()) == 3
     assert [row[16:] for row in rows.splitlines() if "takes" not in row and "take " not in row] == [
-        *([] if is_between_turns else ["broker 4 is restarted"]),
+        *([] if is_between_turns else ["broker 4 shuts down for a restart"]),
         "broker 1 is killed",
         "/workers/1 is deleted",
         "t/0: leader 1 -> 2, epoch " + ("2" if is_between_turns else "1"),
@@ -190,3 +190,79 @@ def test_so_far_disappears_although_a_restart_has_ended_the_pause():
     log.inject(0, "pause", 3, **COUNTED)
     restart(log, 500, 3, 1, [1, 2])
     assert "so far" not in log.text("f1") + log.text("f1", brief=True)
+
+
+def remove(log, ms, broker, leader, others):
+    log.add(ms, "stop_began", stop="s1", action="remove", brokers=[broker], counts_acks=True)
+    log.add(ms, "broker_stopping", broker)
+    log.elect(ms + 20, leader, others)
+    exit_(log, ms + 300, broker)
+    log.add(ms + 310, "broker_removed", broker=broker)
+
+
+def begin_move(log, ms, action, *, is_sequel):
+    log.add(ms, "stop_began", stop="m1", action=action, brokers=[], counts_acks=True, is_sequel=is_sequel)
+
+
+def recovered_kill():
+    log = killed_leader()
+    log.start(1_000, 1)
+    log.set_isr(1_200, [1, 2, 3])
+    log.check(1_300)
+    return log
+
+
+def test_a_removal_lasts_until_clients_can_write_and_has_the_waits_until_then():
+    log = killed_leader()
+    remove(log, 2_000, 3, 2, [2])
+    assert "not recovered yet" in results(log)
+    log.start(7_000, 1)
+    log.set_isr(7_020, [1, 2])
+    assert log.model.stop("s1").over_ns == t_ns(7_020)
+    sample(log, 8_000, shop={"fault": "s1", "partition": "t/0", "ms": 5_100.0})
+    assert "3       remove     300 ms         -           -  t rejecting writes for 5.00 s" in log.text()
+    assert results(log) == (
+        "recovered: the last outage ended at +7.02 s your topics lost no acknowledged record "
+        "t/0 took no writes with acks=all for 5.00 s longest wait of shop: 5.10 s, on t/0 "
+        "all replicas are in sync again: not yet"
+    )
+
+
+def test_after_a_removal_the_replicas_are_in_sync_once_they_have_moved():
+    log = recovered_kill()
+    remove(log, 5_000, 3, 2, [1, 2])
+    assert "remove" not in log.text("f1")
+    assert results(log, "s1").endswith("all replicas are in sync again: not yet")
+    for ms, replicas in (15_000, [1, 2, 3, 4]), (15_500, [1, 2, 4]):
+        log.add(ms, "assignment_written", 4, controller_epoch=1, partitions=["t/0"], replicas=[["t", 0, replicas]])
+        log.set_isr(ms, [1, 2, 4])
+    assert results(log, "s1").endswith("all replicas are in sync again: after 10.5 s")
+
+
+def test_the_late_return_of_a_leader_adds_to_the_answers_of_a_kill_and_keeps_its_chart():
+    log = recovered_kill()
+    before = log.text("f1")
+    begin_move(log, 60_000, "elect", is_sequel=True)
+    log.elect(60_000, 1, [1, 2, 3])
+    log.add(
+        60_011, "records_lost", records=[{"partition": "t/0", "first": 7, "last": 7, "is_exact": True, "acks": ["1"]}]
+    )
+    log.add(60_010, "move_ended", stop="m1")
+    sample(log, 60_500, shop={"fault": "m1", "partition": "t/0", "ms": 120.0})
+    assert log.text("f1").split("\n\n")[:2] == before.split("\n\n")[:2]
+    assert results(log).startswith(
+        "recovered in 30.0 ms 1 acknowledged record of t/0 is lost (acks=1) "
+        "t/0 took no writes with acks=all for 30.0 ms "
+        "longest wait of shop: 120 ms, on t/0 all replicas are in sync again: after 1.20 s"
+    )
+    assert "last_stop" not in log.report()
+    assert log.report()["users"]["lost"] == []
+
+
+@pytest.mark.parametrize(("is_sequel", "tag"), [(True, "fault f2"), (False, "move m1, then f2")])
+def test_a_kill_joins_a_reassignment_only_if_a_user_has_asked_for_that(is_sequel, tag):
+    log = recovered_kill()
+    begin_move(log, 10_000, "reassign", is_sequel=is_sequel)
+    log.fail_over(11_000, 2, 1, [1, 3])
+    assert log.text("f2").splitlines()[0].endswith(f"  {tag}")
+    assert "so far" not in log.text("f1")

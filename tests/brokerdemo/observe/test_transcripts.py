@@ -53,6 +53,8 @@ def transcript_of(recording):
     model, page = ClusterModel(events), Recording(events)
     model.now_ns = round(ended * 1e9)
     for name, replay in page.replays().items():
+        if name not in model.faults:
+            continue
         fault, verdict = model.fault(name), page.values[f"fault {name}"]["verdict"]
         if fault is fault.incident[0]:
             yield f"\n$ brokerdemo timeline {name}    # it began at {fault.t0_ns / 1e9 - t0:.1f} s"

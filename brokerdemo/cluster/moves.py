@@ -1,0 +1,105 @@
+"""Emits the events of moves (`observe/model/stop.py`): of drains, reassignments and the return of preferred leaders.
+
+Any Kafka client can begin a move, and so can the controller. It is therefore recognised by the changes of partitions.
+"""
+
+from itertools import count
+from math import inf
+from typing import Final
+
+import trio
+
+from brokerdemo.cluster.background import Background
+from brokerdemo.cluster.processes.broker_processes import LocalBrokers
+from brokerdemo.cluster.stops import began_event
+from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.observe.event_types import Action, AssignmentPlanned, BaseEvent, is_a
+from brokerdemo.observe.model.cluster_model import Update
+from brokerdemo.observe.model.entities import BrokerChange, Partition, PartitionChange, Process
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.stop import Stop
+
+QUIET_S: Final = 0.2
+"""Changes of replicas and leaders that follow each other within this time belong to one move."""
+
+
+class Moves:
+    """Records the moves of one cluster. `listen` must see every event."""
+
+    def __init__(self, brokers: LocalBrokers, nursery: Background) -> None:
+        self._brokers = brokers
+        self._log = brokers.log
+        self._model = brokers.log.model
+        self._nursery = nursery
+        self._ids = (f"m{number}" for number in count(1))
+        self._latest: Stop | None = None
+        self._changed_ns = 0
+        """The time of the latest change that belongs to a move."""
+        self._new_brokers: set[int] = set()
+        """The brokers that were added to the running cluster, and have not received their share yet."""
+        self._is_requested = False
+        """True if the controller has planned moves that a user has asked for, and has yet to write them."""
+
+    def listen(self, event: BaseEvent, update: Update) -> None:
+        state = self._model.state
+        if state.phase != "up":
+            return
+        if is_a(event, AssignmentPlanned) and "reason" in event:
+            is_share_of_new = event["reason"] == "broker_joined" and not self._new_brokers.isdisjoint(event["brokers"])
+            self._is_requested = event["reason"] == "requested" or is_share_of_new
+            self._new_brokers.difference_update(event["brokers"])
+        for change in update.changes:
+            if isinstance(change, BrokerChange) and change.before is None:
+                self._new_brokers.add(change.broker)
+            elif isinstance(change, PartitionChange) and (action := _action_of(change, state)):
+                self._note(action, event["t_ns"])
+            elif isinstance(change, PartitionChange) and change.is_takeover:
+                self._changed_ns = max(self._changed_ns, event["t_ns"])
+
+    def _note(self, action: Action, t_ns: int) -> None:
+        """Add a change to the move in progress, or begin a move with it."""
+        self._changed_ns = max(self._changed_ns, t_ns)
+        drained = sorted(+self._brokers.drains) if action == "reassign" else []
+        is_requested = action == "reassign" and (self._is_requested or bool(drained) or not self._model.incident)
+        self._is_requested &= not is_requested
+        if (latest := self._latest) is not None and _is_in_progress(latest):
+            is_larger = is_requested or (action == "reassign" and latest.began["action"] == "elect")
+            if not (latest.is_sequel and is_larger):
+                return
+        # Without an incident, leaders return only because the brokers of the cluster have started one after the other.
+        if is_requested or self._model.incident:
+            began = began_event(self._brokers, next(self._ids), "drain" if drained else action, drained, t_ns)
+            self._log.emit(began | {"is_sequel": not is_requested})
+            self._latest = self._model.stop(began["stop"])
+            self._nursery.start_soon(self._report_end, self._latest)
+
+    async def _report_end(self, move: Stop) -> None:
+        state = self._model.state
+        while _is_in_progress(move) and not self._brokers.stopping:
+            changed_ns, seq = self._changed_ns, self._log.last_seq
+            await trio.sleep(QUIET_S)
+            if any(_is_changing(partition, state) for partition in state.partitions.values()):
+                await self._log.wait_change(seq)
+            elif changed_ns == self._changed_ns:
+                self._log.emit({"event": "move_ended", "stop": move.id, "t_ns": changed_ns})
+
+
+def _is_in_progress(move: Stop) -> bool:
+    return move.moved_ns == move.over_ns == inf
+
+
+def _action_of(change: PartitionChange, state: State) -> Action | None:
+    """Return the kind of move to which a change belongs, or None, as for a failover or a new topic."""
+    key, before, after, _ = change
+    if before is None or after is None or not before.is_assigned or key.topic == PROBER_TOPIC:
+        return None
+    if before.replicas != after.replicas:
+        return "reassign"
+    is_handover = change.elected is not None and state.broker(before.leader).state == "live"
+    return "elect" if is_handover and after.leader == after.target[0] else None
+
+
+def _is_changing(partition: Partition, state: State) -> bool:
+    """Return True if a partition's replicas move, or its leader is about to take over."""
+    is_leader_running = state.broker(partition.leader).process is Process.RUNNING
+    return partition.moving or (is_leader_running and not partition.is_served)
