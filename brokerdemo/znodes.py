@@ -73,6 +73,7 @@ PERSISTENT_PARENTS = (
 )  # fmt: skip
 
 NO_LEADER = -1
+UNTHROTTLED = -1
 THIS_REGISTRATION = -1
 PARTITIONS_MAX = 10_000
 """The maximum number of partitions in one topic."""
@@ -359,13 +360,15 @@ class ReplicaAssignment:
     """The replicas of one partition, in order of preference.
 
     During a reassignment, `replicas` includes both `adding` and `removing` (KIP-455), and `before` holds the replicas
-    to restore if it is cancelled.
+    to restore if it is cancelled. `throttle` is the rate of an operator's move in bytes per second, or `UNTHROTTLED`.
+    It is None for the controller's own moves, to which `reassign.throttle.rate` applies.
     """
 
     replicas: tuple[int, ...]
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
     before: tuple[int, ...] = ()
+    throttle: int | None = None
 
     @property
     def target(self) -> tuple[int, ...]:
@@ -428,6 +431,7 @@ class Topic:
                 "adding": list(a.adding),
                 "removing": list(a.removing),
                 **({"before": list(a.before)} if a.before else {}),
+                **({"throttle": a.throttle} if a.throttle else {}),
             }
             for p, a in sorted(self.partitions.items())
         }
@@ -475,7 +479,11 @@ class Topic:
 def _assignment(znode: str, value: object, prefix: str) -> ReplicaAssignment:
     read = Reader(znode, value, prefix)
     assignment = ReplicaAssignment(
-        read.ids("replicas"), read.ids("adding", ()), read.ids("removing", ()), read.ids("before", ())
+        read.ids("replicas"),
+        read.ids("adding", ()),
+        read.ids("removing", ()),
+        read.ids("before", ()),
+        read.whole("throttle", UNTHROTTLED, 0) or None,
     )
     for key, listed in (("adding", assignment.adding), ("removing", assignment.removing)):
         if not set(listed) <= set(assignment.replicas):

@@ -4,6 +4,7 @@ Plans use the JSON format of `kafka-reassign-partitions`.
 """
 
 import json
+import math
 import shlex
 import sys
 from collections.abc import Collection, Mapping
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from brokerdemo.cli import kafka_admin, screen
+from brokerdemo.cli import kafka_admin, reassign_throttle, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
 from brokerdemo.client.admin import AdminClient
@@ -185,14 +186,16 @@ def _int32(value: object) -> int:
 
 def apply(
     file: Annotated[str, typer.Argument(metavar="FILE|-", help="Plan file, or - for stdin.", show_default=False)],
-    within: Annotated[str, opt.timeout("10m")] = "",
+    throttle: reassign_throttle.Option = "",
+    within: Annotated[str, opt.timeout("10m, and none with --throttle")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
     """Execute a reassignment plan.
 
-    Waits until the new replicas are in sync. Ctrl-C stops waiting but does not cancel the reassignment.
+    Waits until the new replicas are in sync. Ctrl-C stops waiting but does not cancel the reassignment, except
+    a throttled one on Apache Kafka.
     """
     bytes_max = FILE_BYTES_MAX if bootstrap or client_config else PLAN_BYTES_MAX
     try:
@@ -205,10 +208,12 @@ def apply(
     within_ms = opt.duration_ms(within, "--within")
 
     async def work(admin: AdminClient) -> None:
-        await _move(admin, wanted, "cannot move", within_ms, is_local=not bootstrap)
+        await limit.prepare(admin, wanted)
+        await _move(admin, wanted, "cannot move", within_ms, is_local=not bootstrap, throttle=limit.rate)
         await _confirm(admin, {where: replicas or [] for where, replicas in wanted.items()})
 
-    kafka_admin.ask(bootstrap, client_config, "the replicas cannot be moved", STATUS, work, _limit_ms(within_ms))
+    with reassign_throttle.throttling(throttle, bootstrap, client_config) as limit:
+        kafka_admin.ask(bootstrap, client_config, "the replicas cannot be moved", STATUS, work, _limit_ms(within_ms))
     _done("brokerdemo.reassigned/1", wanted.keys(), "in place", as_json=as_json)
 
 
@@ -227,12 +232,14 @@ async def _move(
     within_ms: int | None,
     *,
     is_local: bool,
+    throttle: int = 0,
 ) -> None:
     """Reassign partitions and wait until that is complete. A replica list of None cancels a reassignment."""
-    if wanted and (rejected := await admin.move(wanted)):
+    if wanted and (rejected := await admin.move(wanted, throttle)):
         raise _rejection(rejected, cannot, STATUS)
     progress = _Progress(admin, wanted.keys(), is_local=is_local)
-    if unmet := await wait_until(None, progress.check, Timeout(within_ms, WITHIN_MS), progress.obstacle):
+    timeout = Timeout(within_ms, math.inf if throttle > 0 else WITHIN_MS)
+    if unmet := await wait_until(None, progress.check, timeout, progress.obstacle):
         raise unmet.error("the replicas have not all moved", STATUS, "the move continues")
 
 

@@ -441,7 +441,7 @@ class AdminClient:
         """
         owner, delays_ms = _owner_of(scope), dict[int, float]()
         before, began_s = await self.own_settings(scope), trio.current_time()
-        await self._alter_configs(scope, settings, validate_only=False)
+        await self._alter_configs({scope: settings}, owner)
 
         async def await_change(broker: int) -> None:
             with trio.move_on_after(ANSWER_WITHIN_S), suppress(KafkaError):
@@ -458,29 +458,34 @@ class AdminClient:
 
     async def validate_settings(self, scope: str, settings: Mapping[str, str | None]) -> None:
         """Raise `KafkaError` if `change_settings` would fail. Change nothing."""
-        await self._alter_configs(scope, settings, validate_only=True)
+        await self._alter_configs({scope: settings}, _owner_of(scope), validate_only=True)
 
-    async def _alter_configs(self, scope: str, settings: Mapping[str, str | None], *, validate_only: bool) -> None:
-        kind, _, name = scope.partition(":")
-        changes = [
-            ConfigChange(
-                name=key, config_operation=ConfigOperation.DELETE if value is None else ConfigOperation.SET, value=value
-            )
-            for key, value in settings.items()
-        ]
-        resource = ConfigChanges(resource_type=_SCOPES[kind][0], resource_name=name, configs=changes)
-        request = IncrementalAlterConfigsRequest(resources=[resource], validate_only=validate_only)
-        await self.ask(INCREMENTAL_ALTER_CONFIGS, request, lambda response: response.responses, broker=_owner_of(scope))
+    async def change_topics(self, settings: Mapping[str, Mapping[str, str | None]]) -> None:
+        """Change the settings of several topics with one request. Do not wait for the brokers to show the change."""
+        await self._alter_configs({f"topic:{topic}": changes for topic, changes in settings.items()}, None)
+
+    async def _alter_configs(
+        self, by_scope: Mapping[str, Mapping[str, str | None]], broker: int | None, *, validate_only: bool = False
+    ) -> None:
+        resources = [_config_changes(scope, settings) for scope, settings in by_scope.items()]
+        request = IncrementalAlterConfigsRequest(resources=resources, validate_only=validate_only)
+        await self.ask(INCREMENTAL_ALTER_CONFIGS, request, lambda response: response.responses, broker=broker)
 
     # --- replicas and leaders
 
-    async def move(self, replicas: Mapping[PartitionKey, list[int] | None]) -> dict[PartitionKey, KafkaError]:
-        """Start reassigning partitions to the given replicas; None cancels. Return the errors of those that failed."""
+    async def move(
+        self, replicas: Mapping[PartitionKey, list[int] | None], throttle: int = 0
+    ) -> dict[PartitionKey, KafkaError]:
+        """Start reassigning partitions to the given replicas; None cancels. Return the errors of those that failed.
+
+        `throttle` is in bytes per second, and has an effect only if the cluster `throttles_moves`.
+        """
         topics: dict[str, list[ReassignablePartition]] = defaultdict(list)
         for (topic, number), wanted in replicas.items():
             topics[topic].append(ReassignablePartition(partition_index=number, replicas=wanted))
         request = AlterPartitionReassignmentsRequest(
-            topics=[ReassignableTopic(name=name, partitions=partitions) for name, partitions in topics.items()]
+            topics=[ReassignableTopic(name=name, partitions=partitions) for name, partitions in topics.items()],
+            throttle=throttle,
         )
 
         within_s = ANSWER_WITHIN_S + MOVE_PER_TOPIC_S * len(topics)
@@ -491,6 +496,11 @@ class AdminClient:
             for partition in topic.partitions
             if partition.error_code
         }
+
+    async def throttles_moves(self) -> bool:
+        """Return True if the brokers store a throttle with each move, as ours do and Kafka's do not."""
+        response = await self.ask(LIST_PARTITION_REASSIGNMENTS, ListPartitionReassignmentsRequest(topics=[]))
+        return bool(response.throttles_moves)
 
     async def moving(self) -> dict[PartitionKey, OngoingPartitionReassignment]:
         """Return the reassignments in progress, by partition."""
@@ -718,6 +728,17 @@ def _owner_of(scope: str) -> int | None:
     """Return the broker that must get the requests about a scope, or None if any will do."""
     kind, _, name = scope.partition(":")
     return int(name) if kind == "broker" and name.isdecimal() else None
+
+
+def _config_changes(scope: str, settings: Mapping[str, str | None]) -> ConfigChanges:
+    kind, _, name = scope.partition(":")
+    changes = [
+        ConfigChange(
+            name=key, config_operation=ConfigOperation.DELETE if value is None else ConfigOperation.SET, value=value
+        )
+        for key, value in settings.items()
+    ]
+    return ConfigChanges(resource_type=_SCOPES[kind][0], resource_name=name, configs=changes)
 
 
 def _shows(changes: Mapping[str, str | None], before: Mapping[str, object], now: Mapping[str, object]) -> bool:

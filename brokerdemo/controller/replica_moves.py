@@ -26,7 +26,7 @@ from collections.abc import Mapping
 from brokerdemo.controller import placement
 from brokerdemo.controller.model import NEVER, ControllerView, Topics, TopicView, holders_of, targets_of
 from brokerdemo.controller.moves.decision import Decision, Moves, earliest, scheduled_event
-from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment
+from brokerdemo.znodes import NO_LEADER, UNTHROTTLED, PartitionState, ReplicaAssignment
 
 
 class BrokerReplacement:
@@ -75,7 +75,7 @@ def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssi
     """Return the assignment that starts a move: the `target` replicas, followed by those to be removed.
 
     A move in progress is superseded. The replicas that it has added and `target` lacks are removed like old ones, so
-    that they leave the ISR before they leave the assignment.
+    that they leave the ISR before they leave the assignment. The new move inherits its throttle, if it has one.
     """
     assert target, "a partition needs a replica"
     assert len(set(target)) == len(target), "a broker holds one replica of a partition"
@@ -85,7 +85,8 @@ def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssi
     removing = tuple(broker for broker in old + added_earlier if broker not in target)
     if not adding and not removing:
         return ReplicaAssignment(target)
-    return ReplicaAssignment(target + removing, adding, removing, before=assignment.original)
+    throttle = assignment.throttle if adding and assignment.throttle != UNTHROTTLED else None
+    return ReplicaAssignment(target + removing, adding, removing, assignment.original, throttle)
 
 
 def finish(

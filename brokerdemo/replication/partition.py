@@ -318,6 +318,14 @@ class Partition:
         remote = self._remotes.get(replica)
         return replica in self.assignment.adding and remote is not None and remote.log_end_offset == UNKNOWN
 
+    def is_catching_up(self, replica: int, offset: int) -> bool:
+        """Return True if a follower that fetches at `offset` is not in the ISR, and needs another fetch to join it."""
+        if replica in self.maximal_isr:
+            return False
+        if (remote := self._remotes.get(replica)) is not None:  # a new follower may read its assignment first
+            offset = max(offset, remote.log_end_offset)
+        return offset < max(self.high_watermark, self.epoch_start_offset)
+
     def is_first_fetch(self, replica: int, broker_epoch: int) -> bool:
         """Return True if no fetch with this broker epoch has been recorded in the current leader epoch."""
         remote = self._remotes.get(replica)

@@ -6,7 +6,6 @@ by every broker. Code reads it as in `settings.get(REASSIGN_DELAY_MS, topic)`.
 Kafka counterpart: KafkaConfig and LogConfig.
 """
 
-from dataclasses import replace
 from typing import Any
 
 from brokerdemo.controller.model import NEVER, ControllerSettings
@@ -39,13 +38,15 @@ from brokerdemo.settings.model import (
     list_of,
     one_of,
     only,
+    replica_list,
     short_text,
     version,
 )
+from brokerdemo.settings.rates import parse_rate
 from brokerdemo.settings.rejected import Rejected
 from brokerdemo.settings.startup import SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, StartSettings
 from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.znodes import PARTITIONS_MAX
+from brokerdemo.znodes import PARTITIONS_MAX, UNTHROTTLED
 
 DAY_MS = 86_400_000
 RACK_LENGTH_MAX = 249
@@ -76,6 +77,33 @@ REASSIGN_DELAY_MS = SETTINGS.define(
     "reassign.delay.ms", 10_000, integer(NEVER, 30 * DAY_MS), (CLUSTER, TOPIC),
     "How long a broker may be down before its replicas are moved to other brokers; 0 is immediately, and -1 never.",
 )  # fmt: skip
+REASSIGN_THROTTLE_RATE = SETTINGS.define(
+    "reassign.throttle.rate",
+    UNTHROTTLED,
+    Validator(parse_rate, ConfigType.LONG),
+    (CLUSTER,),
+    "The bytes per second, or a rate like 10MB/s, of each broker in the controller's own moves; -1 means no limit.",
+)
+THROTTLED_RATE = {
+    side: SETTINGS.define(
+        f"{side}.replication.throttled.rate",
+        INT64_MAX,
+        integer(0, INT64_MAX),
+        (CLUSTER, BROKER),
+        f"The bytes per second that a broker {verb} for its {side}.replication.throttled.replicas.",
+    )
+    for side, verb in (("leader", "sends"), ("follower", "fetches"))
+}
+THROTTLED_REPLICAS = {
+    side: SETTINGS.define(
+        f"{side}.replication.throttled.replicas",
+        "",
+        replica_list,
+        (TOPIC,),
+        f"The replicas, as PARTITION:BROKER,... or *, that are throttled as {side}s while a follower is out of sync.",
+    )
+    for side in THROTTLED_RATE
+}
 AUTO_LEADER_REBALANCE = SETTINGS.define(
     "auto.leader.rebalance.enable", True, boolean, (CLUSTER,),
     "Return leadership to a partition's preferred replica once it is back in sync.",
@@ -372,8 +400,6 @@ _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
         "segment.jitter.ms", 0, integer(0, INT64_MAX), "log.roll.jitter.ms",
         "No effect: segments roll after exactly segment.ms.",
     ),
-    ("leader.replication.throttled.replicas", "", replace(only("", "throttles"), type=ConfigType.LIST), "", ""),
-    ("follower.replication.throttled.replicas", "", replace(only("", "throttles"), type=ConfigType.LIST), "", ""),
     ("local.retention.bytes", -2, integer(-2, INT64_MAX), "log.local.retention.bytes", ""),
     ("local.retention.ms", -2, integer(-2, INT64_MAX), "log.local.retention.ms", ""),
     ("message.format.version", "3.0-IV1", version, "log.message.format.version", ""),

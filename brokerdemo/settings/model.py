@@ -363,6 +363,19 @@ def short_text(length_max: int) -> Validator[str]:
     return Validator(parse, ConfigType.STRING)
 
 
+def _replica_list(text: str) -> str:
+    entries = [entry.strip() for entry in text.split(",") if entry.strip()]
+    if entries == ["*"]:
+        return "*"
+    if not all(re.fullmatch(r"[0-9]{1,10}:[0-9]{1,10}", entry) for entry in entries):
+        raise ValueError(f"{shortened(text)!r} is not a list of replicas; use PARTITION:BROKER,... or * for all")
+    return ",".join(":".join(str(int(number)) for number in entry.split(":")) for entry in entries)
+
+
+replica_list = Validator(_replica_list, ConfigType.LIST)
+"""A validator for some replicas of a topic, such as `0:1,0:2`, or `*`."""
+
+
 def _version(text: str) -> str:
     if not re.fullmatch(r"\d+(\.\d+)+(-IV\d+)?", text):
         raise ValueError(f"{shortened(text)!r} is not a version of Kafka; use one like 3.9")

@@ -94,7 +94,7 @@ _MISSING_FEATURES = (
     Unsupported("confluent.cluster.link.enable", "cluster linking is not supported"),
     Unsupported("unstable.*", "unreleased APIs and features are not supported"),
     Unsupported("quota.*.default client.quota.*", "quotas are not supported", "the request fault `throttle`"),
-    Unsupported("*.throttled.rate replica.alter.log.dirs.io.*", "replication throttles are not supported"),
+    Unsupported("replica.alter.log.dirs.io.*", "moves between log directories are not supported"),
     Unsupported("*.policy.class.name config.providers*", "Java plugins are not supported"),
     Unsupported(
         "group.consumer.assignors", "Java plugins are not supported", when=r"[=,]\s*(?!org\.apache\.kafka\.)\w+\."

@@ -9,6 +9,7 @@ from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.replication.fetch_session import Key, WaitingFetch
 from brokerdemo.replication.partition import Acknowledge, IsrChange, Partition
+from brokerdemo.replication.throttle import Limits, RateLimiter
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
@@ -66,6 +67,9 @@ class Replicas(Protocol):
     channel: Channel
     metadata: MetadataCache
     replicas: dict[tuple[str, int], Replica]
+    inbound: RateLimiter
+
+    def limits_of(self, replica: Replica, follower: int) -> Limits: ...
 
     def copied(self, replica: Replica, leader_high_watermark: int) -> None: ...
 

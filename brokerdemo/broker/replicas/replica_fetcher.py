@@ -3,6 +3,7 @@
 The fetcher has one connection, one fetch session, and normally one request in flight. A request lists only the
 partitions whose fetch position has changed, and the leader responds when any partition in the session has new data.
 A newly added partition is fetched immediately with a second request, whose arrival ends the first one's wait.
+A throttled partition is in the session only during its turns (`brokerdemo/replication/throttle.py`).
 
 Kafka counterpart: ReplicaFetcherThread.
 """
@@ -31,6 +32,7 @@ from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandle
 from brokerdemo.replication.leader_epochs import EpochEnd, truncation_offset
 from brokerdemo.replication.log_discard import Discard, must_discard, restart_offset
 from brokerdemo.replication.partition import Role
+from brokerdemo.replication.throttle import Limits, ThrottledPartitions
 from brokerdemo.znodes import Worker
 from coordination.exception_groups import first_leaf
 from coordination.faults.sockets import TcpSocket, TcpStream, network
@@ -111,6 +113,7 @@ class ReplicaFetcher:
         # For each partition that the leader rejected: the time of the retry, and the next backoff. The time is
         # infinity while the retry is in flight.
         self._rejected: dict[Key, tuple[float, float]] = {}
+        self._throttled = ThrottledPartitions(manager.inbound, self._limits_of)
         self._changed = trio.Event()
         self._socket: TcpSocket | None = None
         self._connection = ClientConnection("")
@@ -121,6 +124,7 @@ class ReplicaFetcher:
         """Start fetching a partition, or resume it in a new leader epoch."""
         self._replicas[replica.key] = replica
         self._rejected.pop(replica.key, None)
+        self._throttled.discard(replica.key)
         self._due.add(replica.key)
         self._changed.set()
 
@@ -129,11 +133,12 @@ class ReplicaFetcher:
             self._rejected.pop(replica.key, None)
             self._due.discard(replica.key)
             self._flushing.discard(replica.key)
+            self._throttled.discard(replica.key)
             self._session.forget(replica.key)
 
     def list_again(self, replica: Replica) -> None:
         """List a partition in the next request, if it is being fetched."""
-        if replica.key in self._replicas and replica.key not in self._flushing:
+        if replica.key in self._replicas and replica.key not in self._flushing and replica.key not in self._throttled:
             self._due.add(replica.key)
             self._changed.set()
 
@@ -231,6 +236,7 @@ class ReplicaFetcher:
         self._socket, self._session = connected, session
         self._connection = ClientConnection(f"broker-{self._manager.broker_id}-fetcher", RESPONSE_BYTES_MAX * 11)
         self._rejected.clear()
+        self._throttled = ThrottledPartitions(self._manager.inbound, self._limits_of)
         self._due = set(self._replicas)
         self._changed.set()
         try:
@@ -278,10 +284,10 @@ class ReplicaFetcher:
         return self._connection.received(count)
 
     async def _ask_for_changes(self) -> None:
-        """Send an extra request whenever a partition is added or a rejected partition's backoff expires."""
+        """Send an extra request whenever a partition is added, or its backoff or its throttle's pause ends."""
         while True:
             next_s = min((at_s for at_s, _ in self._rejected.values()), default=float("inf"))
-            with trio.move_on_at(next_s):
+            with trio.move_on_at(min(next_s, self._throttled.next_check_s(trio.current_time()))):
                 await self._changed.wait()
             self._changed = trio.Event()
             now_s = trio.current_time()
@@ -289,6 +295,7 @@ class ReplicaFetcher:
                 if at_s <= now_s:
                     self._rejected[key] = (float("inf"), pause_s)
                     self._due.add(key)
+            self._due.update(self._throttled.take_turns(now_s))
             if self._due:
                 self._ask()
             if len(self._rejected) > MANY_REJECTED:
@@ -296,20 +303,23 @@ class ReplicaFetcher:
 
     def _ask(self, *, is_idle: bool = False) -> None:
         """Send an incremental fetch request for the due partitions. The session remembers the others."""
+        self._due.update(self._throttled.take_turns(trio.current_time()))
         broker_epoch = self._manager.metadata.epochs.get(self.leader, -1)
         for key in [key for key in self._due if self._replicas[key].partition.has_outdated_leader(broker_epoch)]:
             self._due.remove(key)  # the leader would reject it until the next election, which adds it again
+            self._throttled.discard(key)
             self._session.forget(key)
         for key in [key for key in self._due if self._replicas[key].log.is_flush_due]:
             self._due.remove(key)
             self._flushing.add(key)
+            self._throttled.discard(key)
             self._session.forget(key)
         if self._socket is None or (self._session.is_empty and not self._due):
             return
         request = self._request()
-        named = {key: question(self._replicas[key]) for key in islice(self._due, NAMED_MAX)}
+        named = {key: self._question(key) for key in islice(self._due, NAMED_MAX)}
         self._due -= named.keys()
-        if self._due:
+        if self._due or any(key in self._throttled for key in named):
             request.max_wait_ms = 0  # the next request follows the response
         elif is_idle and not named:
             lag_ms = next(iter(self._replicas.values())).partition.settings.replica_lag_time_max_ms
@@ -322,10 +332,24 @@ class ReplicaFetcher:
         if self._socket.send(frame) < len(frame):
             raise ConnectionResetError(f"broker {self.leader} is not reading requests")
 
+    def _limits_of(self, key: Key) -> Limits:
+        return self._manager.limits_of(self._replicas[key], self._manager.broker_id)
+
+    def _question(self, key: Key) -> FetchPartition:
+        """Return a partition's entry for the next request, with what this broker's throttles allow."""
+        replica = self._replicas[key]
+        asked = question(replica)
+        if self._manager.broker_id not in replica.partition.isr and (limits := self._limits_of(key)):
+            asked.throttled_max_bytes = self._manager.inbound.allowance(limits, trio.current_time())
+        return asked
+
     def _apply(self, response: FetchResponse) -> None:
         truncations = 0
         for key, asked, data in self._session.answered(response):
             replica = self._replicas[key]
+            is_throttled = data.throttled_ms >= 0
+            if not is_throttled:
+                self._throttled.discard(key)
             truncates = data.diverging_epoch is not None or _must_start_over(data)
             if not fits(replica, asked) or (truncates and truncations >= TRUNCATIONS_MAX):
                 self._due.add(key)
@@ -342,12 +366,25 @@ class ReplicaFetcher:
             if error is not ErrorCode.NONE:
                 _, pause_s = self._rejected.get(key, (0.0, RETRY_FIRST_S + RETRY_EACH_S * len(self._rejected)))
                 self._rejected[key] = (trio.current_time() + pause_s, max(pause_s, min(2 * pause_s, RETRY_MAX_S)))
+                self._throttled.discard(key)
                 self._session.forget(key)
                 self._changed.set()
                 continue
             self._rejected.pop(key, None)
-            if question(replica) != asked:
+            if is_throttled:
+                self._pause(replica, data)
+            elif question(replica) != asked:
                 self._due.add(key)
+
+    def _pause(self, replica: Replica, data: PartitionData) -> None:
+        """Leave a throttled partition out of the session until its next turn."""
+        size_bytes, is_behind = len(data.records or b""), replica.log.log_end_offset < data.high_watermark
+        self._throttled.throttled(
+            replica.key, size_bytes, data.throttled_ms / 1000, trio.current_time(), is_behind=is_behind
+        )
+        self._due.discard(replica.key)
+        self._session.forget(replica.key)
+        self._changed.set()
 
     def _apply_partition(self, replica: Replica, data: PartitionData) -> ErrorCode:
         """Apply one partition of a fetch response: discard, truncate or append. Return the leader's error code."""
@@ -357,6 +394,8 @@ class ReplicaFetcher:
             return ErrorCode.NONE
         if data.error_code:
             return ErrorCode(data.error_code)  # type: ignore[call-arg]
+        if data.throttled_ms >= 0 and not data.records:
+            return ErrorCode.NONE  # unlike other empty responses, it does not mean that the leader has no more
         if data.diverging_epoch is not None:
             self._truncate(replica, data, data.diverging_epoch)
             return ErrorCode.NONE

@@ -27,6 +27,8 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import LeaderStarted
 from brokerdemo.replication.fetch_session import FetchSession
 from brokerdemo.replication.partition import UNKNOWN, Acknowledge, IsrChange, Partition, ReplicationSettings, Role
+from brokerdemo.replication.throttle import Limits, RateLimiter
+from brokerdemo.settings import throttles
 from brokerdemo.settings.definitions import (
     LOG_RETENTION_CHECK_INTERVAL_MS,
     REPLICA_LAG_TIME_MAX_MS,
@@ -78,6 +80,8 @@ class ReplicaManager:
         """The fetch session of each follower, by broker id."""
         self.heard_ms: dict[int, int] = {}
         """The time of each follower's last fetch request."""
+        self.inbound, self.outbound = RateLimiter(), RateLimiter()
+        """The throttled bytes that this broker fetches, and those that it sends to its followers."""
         self.metadata = metadata
         self.channel = channel
         self.isr_writer = IsrWriter(self)
@@ -362,6 +366,11 @@ class ReplicaManager:
         """Record that a follower in the current leader epoch has all records before `offset`."""
         replica.partition.follower_fetched(follower, broker_epoch, offset, monotonic_ms(), topic_version)
         self._acknowledge_and_notify(replica)
+
+    def limits_of(self, replica: Replica, follower: int) -> Limits:
+        """Return this broker's throttles for a copy to an out-of-sync `follower`, which may be this broker."""
+        assignment = replica.partition.assignment
+        return throttles.limits_of(self._live.present, self.broker_id, replica.where, assignment, follower)
 
     def copied(self, replica: Replica, leader_high_watermark: int) -> None:
         """Record that a follower has appended or truncated, so that its log is a prefix of the leader's."""

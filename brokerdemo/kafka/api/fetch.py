@@ -39,6 +39,8 @@ class FetchPartition:
     log_start_offset: Int64 = since(5, -1)
     partition_max_bytes: Int32
     topic_version: Int32 = tagged(10_000, 12, -1)  # not in Kafka: the version of the topic's znode at a follower
+    # Not in Kafka: a follower's limit on the bytes of all throttled partitions in the response, or -1.
+    throttled_max_bytes: Int32 = tagged(10_001, 12, -1)
 
 
 @message
@@ -108,6 +110,7 @@ class PartitionData:
     preferred_read_replica: Int32 = since(11, -1)
     records: RecordsOrSlice | None = None
     discard_reason: str | None = tagged(10_000, 12, None)  # not in Kafka: why a follower must discard its log
+    throttled_ms: Int32 = tagged(10_001, 12, -1)  # not in Kafka: the leader's pause, or -1 if it is not throttled
 
 
 @message

@@ -2,7 +2,7 @@
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.schema import Int8, Int16, Int32, message, since
+from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message, since, tagged
 
 
 @message
@@ -26,6 +26,7 @@ class AlterPartitionReassignmentsRequest:
 
     timeout_ms: Int32 = 60000
     topics: list[ReassignableTopic]
+    throttle: Int64 = tagged(10_000, 0, 0)  # not in Kafka: bytes per second, -1 for no limit, or 0 for no change
 
 
 @message
@@ -101,6 +102,7 @@ class ListPartitionReassignmentsResponse:
     error_code: Int16 = 0
     error_message: str | None = None
     topics: list[OngoingTopicReassignment]
+    throttles_moves: bool = tagged(10_000, 0, False)  # not in Kafka: AlterPartitionReassignments takes a `throttle`
 
 
 LIST_PARTITION_REASSIGNMENTS = Api(

@@ -7,12 +7,15 @@ A fetch that finds fewer than `min_bytes` waits until there is enough data, its 
 arrives on its connection. Followers use incremental fetch sessions (`brokerdemo/replication/fetch_session.py`).
 Consumers are declined a session, which every client accepts, so each of their requests lists all partitions.
 
+A follower that is out of sync may be throttled (`brokerdemo/replication/throttle.py`).
+
 With `replica.selector.class`, a consumer that names its rack may also read from a follower, up to that follower's own
 high watermark (`brokerdemo/broker/replicas/replica_selector.py`).
 
 Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, DelayedFetch.
 """
 
+import math
 from collections.abc import Callable
 from functools import partial
 
@@ -48,6 +51,7 @@ from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
 from brokerdemo.replication.leader_epochs import EpochEnd, diverging
 from brokerdemo.replication.log_discard import Discard, FollowerFetch, Wait, must_discard
 from brokerdemo.replication.partition import Role
+from brokerdemo.replication.throttle import RECHECK_S, Limits
 from brokerdemo.settings.definitions import FETCH_MAX_BYTES
 from brokerdemo.storage.segment import LogSlice
 
@@ -100,10 +104,12 @@ class _Fetch:
         self._rack = body.rack_id if self._followers_serve and self._follower < 0 else ""
         self._read_committed = body.isolation_level == READ_COMMITTED
         self._found_bytes = 0
+        self._throttled_bytes = 0  # counted apart, so that they take no room from in-sync replicas
+        self._throttled: list[tuple[PartitionData, Limits]] = []
         self._urgent = False  # respond without waiting, for example to report an error
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._session: FetchSession | None = None  # only for a follower
-        self._up_to_date: list[Key] = []  # partitions in which this response fully updates the follower
+        self._up_to_date: list[Key] = []  # partitions in which this response fully updates or pauses the follower
         self._watched: list[Replica] = []  # only for a consumer
         self._timer: Timer | None = None
 
@@ -157,6 +163,8 @@ class _Fetch:
         self._answer(response)
 
     def _answer(self, response: FetchResponse) -> None:
+        if self._throttled:
+            self._pay_for_throttled()
         if self._session is not None:
             response.session_id = self._session.id
             for key in self._up_to_date:
@@ -225,9 +233,10 @@ class _Fetch:
         return must_discard(replica.partition, replica.log, request)
 
     def _read(self) -> FetchResponse:
-        self._found_bytes = 0
+        self._found_bytes = self._throttled_bytes = 0
         self._urgent = False
         self._up_to_date.clear()
+        self._throttled.clear()
         topics = []
         for topic in self._body.topics if self._session is None else self._session.news():
             name = self._topic_name(topic)
@@ -268,6 +277,9 @@ class _Fetch:
                 data.diverging_epoch = EpochEndOffset(epoch=parted.epoch, end_offset=parted.end_offset)
             elif self._rack and (follower := self._read_replica(replica, asked)) is not None:
                 data.preferred_read_replica = follower
+            elif self._is_throttled(replica, asked):
+                self._read_throttled(replica, asked, data)
+                return data
             else:
                 self._read_records(replica, asked, data)
                 return data
@@ -294,6 +306,35 @@ class _Fetch:
         data.discard_reason = decision
         if decision in OUT_OF_RANGE:
             data.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
+
+    def _is_throttled(self, replica: Replica, asked: FetchPartition) -> bool:
+        if self._follower < 0 or not replica.partition.is_catching_up(self._follower, asked.fetch_offset):
+            return False
+        return asked.throttled_max_bytes >= 0 or bool(self._apis.replica_manager.limits_of(replica, self._follower))
+
+    def _read_throttled(self, replica: Replica, asked: FetchPartition, data: PartitionData) -> None:
+        """Add to `data` the records that the throttles of both brokers allow. May raise `KafkaError`."""
+        manager, log, now_s = self._apis.replica_manager, replica.log, trio.current_time()
+        limits = manager.limits_of(replica, self._follower)
+        allowed_bytes = min(manager.outbound.allowance(limits, now_s), self._body.max_bytes)
+        if asked.throttled_max_bytes >= 0:
+            allowed_bytes = min(allowed_bytes, asked.throttled_max_bytes)
+        max_bytes = min(asked.partition_max_bytes, allowed_bytes - self._throttled_bytes)
+        at_least_one = not self._throttled_bytes
+        if max_bytes > 0 and (log_slice := log.read(asked.fetch_offset, max_bytes, log.log_end_offset, at_least_one)):
+            data.records = log_slice
+            self._throttled_bytes += len(log_slice)
+        self._throttled.append((data, limits))
+        self._up_to_date.append(replica.key)
+        self._urgent = True
+
+    def _pay_for_throttled(self) -> None:
+        """Count the response's throttled records against the limits, and tell the follower for how long to pause."""
+        limiter, now_s = self._apis.replica_manager.outbound, trio.current_time()
+        for data, limits in self._throttled:
+            limiter.record(limits, len(data.records or b""), now_s)
+        for data, limits in self._throttled:
+            data.throttled_ms = math.ceil(1000 * min(limiter.wait_s(limits, now_s), RECHECK_S))
 
     def _read_records(self, replica: Replica, asked: FetchPartition, data: PartitionData) -> None:
         """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""

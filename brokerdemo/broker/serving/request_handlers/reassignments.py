@@ -44,7 +44,7 @@ from brokerdemo.kafka.api.reassignments import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.topic_partition import PartitionKey
-from brokerdemo.znodes import NO_LEADER, ElectionRequest, ReplicaAssignment, Topic
+from brokerdemo.znodes import NO_LEADER, UNTHROTTLED, ElectionRequest, ReplicaAssignment, Topic
 
 SEEN_WITHIN_S = 1.0
 
@@ -56,11 +56,11 @@ async def alter_partition_reassignments(apis: KafkaApis, request: Request, pendi
     if sum(len(topic.partitions) or 1 for topic in body.topics) > REASSIGNED_PARTITIONS_MAX:
         pending.answer(oversized_reassignment())
         return
-    responses = [await _alter(apis, topic) for topic in body.topics]
+    responses = [await _alter(apis, topic, body.throttle) for topic in body.topics]
     pending.answer(AlterPartitionReassignmentsResponse(responses=responses))
 
 
-async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopicResponse:
+async def _alter(apis: KafkaApis, asked: ReassignableTopic, throttle: int) -> ReassignableTopicResponse:
     results: dict[int, ReassignablePartitionResponse] = {}
     begun: dict[int, ReplicaAssignment] = {}
 
@@ -72,6 +72,8 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
             result = results[number] = ReassignablePartitionResponse(partition_index=number)
             with errors_in(result):
                 moved = _moved(topic.partitions, requested, known, apis.metadata.draining.brokers)
+                if moved.adding:
+                    moved = replace(moved, throttle=max(throttle or moved.throttle or UNTHROTTLED, UNTHROTTLED))
                 if moved != topic.partitions[number]:
                     begun[number] = moved
         return replace(topic, partitions={**topic.partitions, **begun}, placed_without=(), grows_to=0)
@@ -134,7 +136,7 @@ def list_partition_reassignments(apis: KafkaApis, request: Request, pending: Pen
         ]
         if moving:
             topics.append(OngoingTopicReassignment(name=name, partitions=moving))
-    pending.answer(ListPartitionReassignmentsResponse(topics=topics))
+    pending.answer(ListPartitionReassignmentsResponse(topics=topics, throttles_moves=True))
 
 
 @handles(ELECT_LEADERS)

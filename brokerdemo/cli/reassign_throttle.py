@@ -1,0 +1,175 @@
+"""The option `--throttle` of `reassign apply`.
+
+Our brokers store the rate with each move, so it ends with that move whatever happens to the command. Apache Kafka has
+only settings, which stay until somebody removes them. There the command sets them, and restores the earlier values when
+it exits. It first cancels the moves that it has started and that are unfinished, or they would go on at full speed.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Annotated
+
+import trio
+import typer
+
+from brokerdemo.cli import kafka_admin, screen
+from brokerdemo.cli import shared_options as opt
+from brokerdemo.client.admin import AdminClient
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.schema import INT64_MAX
+from brokerdemo.observe.events import partition_name
+from brokerdemo.plurals import plural, some
+from brokerdemo.settings.definitions import THROTTLED_RATE, THROTTLED_REPLICAS
+from brokerdemo.settings.rates import parse_rate
+from brokerdemo.topic_partition import PartitionKey
+from brokerdemo.znodes import UNTHROTTLED
+
+RATES = [setting.name for setting in THROTTLED_RATE.values()]
+LEADERS, FOLLOWERS = THROTTLED_REPLICAS["leader"].name, THROTTLED_REPLICAS["follower"].name
+PLAIN_RATE_MIN = 1000
+"""Someone who writes a lower number without a unit hardly means bytes per second."""
+OWNER_RESTORES_WITHIN_S = 2.0
+
+Option = Annotated[
+    str,
+    typer.Option(
+        "--throttle",
+        metavar="RATE",
+        help="Limit what each broker sends and receives for the moves, such as 10MB/s. "
+        "Apply the plan again to change the rate, or with none to lift it.",
+    ),
+]
+Plan = Mapping[PartitionKey, list[int] | None]
+
+
+@contextmanager
+def throttling(text: str, bootstrap: str, client_config: str) -> Iterator["Throttle"]:
+    """Yield the throttle that the option asks for, and afterwards undo its changes of Kafka's settings."""
+    throttle = Throttle(_rate(text))
+    try:
+        yield throttle
+    except ClusterError as error:
+        if throttle.started and error.code == Code.TIMED_OUT:
+            raise ClusterError(error.code, error.what, "the unfinished moves are cancelled", error.do) from None
+        raise
+    finally:
+        if throttle.earlier_rates:  # Ctrl-C has closed the first client's connections
+            do = "kafka-reassign-partitions --cancel with the same plan, which removes it"
+            kafka_admin.ask(bootstrap, client_config, "the throttle is still set", do, throttle.undo)
+
+
+def _rate(text: str) -> int:
+    if not text:
+        return 0
+    try:
+        rate = parse_rate(text)
+        if text.strip().replace(".", "").isdecimal() and rate < PLAIN_RATE_MIN:
+            raise ValueError(f"{text} needs a unit; use {text}MB/s or {text}B/s")
+    except ValueError as error:
+        raise opt.usage(f"--throttle: {error}", opt.corrected("--throttle", text, "10MB/s")) from None
+    return rate
+
+
+@dataclass
+class Throttle:
+    """A rate in bytes per second, which is 0 without the option, and the changes on Kafka that have to be undone."""
+
+    rate: int
+    started: set[PartitionKey] = field(default_factory=set)
+    earlier_rates: dict[str, dict[str, str | None]] = field(default_factory=dict)
+    """The brokers' own settings, by scope."""
+    listed: dict[tuple[str, str], list[str]] = field(default_factory=dict)
+    """The entries that were added to the lists of throttled replicas, by topic and setting."""
+    is_owner: bool = True
+    """False if the moves were throttled already, by a command that will remove the throttle."""
+
+    @property
+    def _value(self) -> str:
+        return str(INT64_MAX if self.rate == UNTHROTTLED else self.rate)
+
+    async def prepare(self, admin: AdminClient, plan: Plan) -> None:
+        """Set Kafka's throttle for a plan that is about to start. Do nothing if the cluster is one of ours."""
+        if not self.rate or await admin.throttles_moves():
+            return
+        metadata, partitions = await admin.cluster()
+        adding = {where: set(move.adding_replicas) for where, move in (await admin.moving()).items()}
+        sources = {
+            where: set(partitions[where].replica_nodes) - adding.get(where, set())
+            for where in plan.keys() & partitions.keys()
+        }
+        copies = {where: new for where, old in sources.items() if (new := set(plan[where] or ()) - old)}
+        throttled = await _throttled_moves(admin, adding)
+        if throttled and any(where not in throttled or new != adding[where] for where, new in copies.items()):
+            why = f"a throttle applies to {some(partition_name(*where) for where in sorted(throttled))}"
+            why += ", and Kafka has only one rate for each broker"
+            raise ClusterError(Code.CONFLICT, "another move is in progress", why, opt.command("reassign", "status"))
+        if not copies or (self.rate == UNTHROTTLED and not throttled):
+            return
+
+        self.is_owner = not throttled
+        involved = {broker for where, new in copies.items() for broker in sources[where] | new}
+        for scope in (f"broker:{broker.node_id}" for broker in metadata.brokers if broker.node_id in involved):
+            own = await admin.own_settings(scope)
+            await admin.validate_settings(scope, dict.fromkeys(RATES, self._value))
+            self.earlier_rates[scope] = {name: own.get(name) for name in RATES}
+            await admin.change_settings(scope, dict.fromkeys(RATES, self._value))
+        if self.is_owner:
+            await self._list(admin, LEADERS, {where: sources[where] | new for where, new in copies.items()})
+            await self._list(admin, FOLLOWERS, copies)
+            self.started = copies.keys() - adding.keys()
+        ending = "cancels the unfinished moves" if self.started else "restores the earlier rate"
+        screen.say(f"Kafka cannot remove a throttle by itself, so ending this command early {ending}")
+
+    async def _list(self, admin: AdminClient, setting: str, replicas: Mapping[PartitionKey, set[int]]) -> None:
+        """Add replicas to one of their topics' lists of throttled replicas."""
+        lists = await _lists(admin, setting, {topic for topic, _ in replicas})
+        for (topic, number), brokers in sorted(replicas.items()):
+            missing = [f"{number}:{broker}" for broker in sorted(brokers) if not _has(lists[topic], number, broker)]
+            self.listed.setdefault((topic, setting), []).extend(missing)
+        await _store(admin, setting, {topic: old + self.listed[topic, setting] for topic, old in lists.items()})
+
+    async def undo(self, admin: AdminClient) -> None:
+        """Cancel the unfinished moves that this command has started, and restore the settings."""
+        if unfinished := self.started & (await admin.moving()).keys():
+            for error in (await admin.move(dict.fromkeys(unfinished))).values():
+                if error.code is not ErrorCode.NO_REASSIGNMENT_IN_PROGRESS:
+                    raise error
+            screen.warn(f"cancelled {plural(len(unfinished), 'unfinished move')}, to remove the throttle safely")
+        existing = await admin.topic_ids()
+        for setting in (LEADERS, FOLLOWERS):
+            added = {topic: set(new) for (topic, name), new in self.listed.items() if name == setting}
+            lists = await _lists(admin, setting, added.keys() & existing.keys())
+            kept = {topic: [each for each in entries if each not in added[topic]] for topic, entries in lists.items()}
+            await _store(admin, setting, kept)
+        if not self.is_owner:
+            await trio.sleep(OWNER_RESTORES_WITHIN_S)  # only the owner knows the rates from before the throttle
+        live = {f"broker:{broker.node_id}" for broker in (await admin.cluster())[0].brokers}
+        for scope in sorted(self.earlier_rates, key=lambda scope: scope not in live):  # one that is down raises
+            if self.is_owner or (await admin.own_settings(scope)).get(RATES[0]) == self._value:
+                await admin.change_settings(scope, self.earlier_rates[scope])
+
+
+async def _throttled_moves(admin: AdminClient, adding: Mapping[PartitionKey, set[int]]) -> set[PartitionKey]:
+    """Return the partitions that are being copied to a throttled follower."""
+    lists = await _lists(admin, FOLLOWERS, {topic for topic, _ in adding})
+    return {
+        (topic, number)
+        for (topic, number), brokers in adding.items()
+        if any(_has(lists[topic], number, broker) for broker in brokers)
+    }
+
+
+def _has(entries: list[str], number: int, broker: int) -> bool:
+    return entries == ["*"] or f"{number}:{broker}" in entries
+
+
+async def _lists(admin: AdminClient, setting: str, topics: set[str]) -> dict[str, list[str]]:
+    values = await admin.topic_setting(topics, setting) if topics else {}
+    return {topic: values.get(topic, "").replace(",", " ").split() for topic in topics}
+
+
+async def _store(admin: AdminClient, setting: str, lists: Mapping[str, list[str]]) -> None:
+    if lists:
+        await admin.change_topics({topic: {setting: ",".join(entries) or None} for topic, entries in lists.items()})
