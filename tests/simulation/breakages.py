@@ -179,6 +179,17 @@ BREAKAGES = {
     "forgets-aborted-transactions": Breakage(
         "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
     ),
+    "throttles-in-sync-replicas": Breakage(
+        "brokerdemo.broker.serving.request_handlers.fetch",
+        {" or not replica.partition.is_catching_up(self._follower, asked.fetch_offset)": ""},
+    ),
+    "keeps-throttle-after-move": Breakage(
+        "brokerdemo.controller.replica_moves",
+        {"ReplicaAssignment(assignment.target)": "ReplicaAssignment(assignment.target, throttle=assignment.throttle)"},
+    ),
+    "gives-throttled-partitions-one-turn": Breakage(
+        "brokerdemo.replication.throttle", {"now_s + leader_wait_s, False": "now_s + leader_wait_s, True"}
+    ),
 }
 
 _LOG_MODEL = ("tests/brokerdemo/storage/test_log_model.py", "three_replicas")

@@ -21,6 +21,7 @@ from .checks.replication_invariants import ReplicationInvariants
 from .checks.response_invariants import ResponseInvariants
 from .checks.sample_invariants import SampleInvariants
 from .checks.storage_invariants import StorageInvariants
+from .checks.throttle_invariants import ThrottleInvariants
 from .checks.znode_invariants import ZnodeInvariants
 from .clients.client import Client
 from .clients.ledger import Ledger
@@ -68,7 +69,11 @@ class History:
         self._moments = Moments()
         replication = ReplicationInvariants(cluster)
         cluster.observers += [replication, StorageInvariants(replication), ResponseInvariants(cluster, replication)]
-        cluster.observers += [MarkerInvariants(cluster, replication), ZnodeInvariants(cluster)]
+        cluster.observers += [
+            MarkerInvariants(cluster, replication),
+            ZnodeInvariants(cluster),
+            ThrottleInvariants(cluster),
+        ]
         cluster.observers += [FenceInvariants(cluster), SampleInvariants(), Situations(), self._moments]
         self._ledger = Ledger(cluster, replication)
         self._workload = Workload(cluster, self._ledger)

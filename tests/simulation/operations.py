@@ -61,6 +61,8 @@ async def move(cluster: Cluster, name: str, replicas: dict[int, list[int] | None
     request = reassignments.AlterPartitionReassignmentsRequest(
         topics=[reassignments.ReassignableTopic(name=name, partitions=partitions)]
     )
+    if rate := cluster.parameters.throttle:
+        request.throttle = kernel.random.choice((rate, rate, 2 * rate, 0, znodes.UNTHROTTLED))
     accept = (
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode.NO_REASSIGNMENT_IN_PROGRESS,
@@ -153,6 +155,8 @@ class Operations:
             "replica.lag.time.max.ms": self._random.choice(("800", "5000")),
             "transaction.version": self._random.choice(("1", "2")),
         }
+        if rate := self._cluster.parameters.throttle:
+            changed["reassign.throttle.rate"] = str(self._random.choice((rate, 2 * rate, znodes.UNTHROTTLED)))
         await write_znodes(lambda zk: change_config(zk, znodes.CONFIG_CLUSTER, lambda old: {**old, **changed}))
 
     async def change_advertised_address(self, broker_id: int) -> None:

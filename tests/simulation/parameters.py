@@ -1,7 +1,7 @@
 """The sizes, limits and timeouts of one history, all drawn from its seed."""
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import import_module
 
 from .system.kernel import Load
@@ -60,6 +60,7 @@ FIXED_TOPIC_SETTINGS = {
 }
 
 LIKE_KAFKA_SHARE = 0.25
+THROTTLED_SHARE = 0.3
 DEGRADED_SHARE = 0.25
 DEGRADATIONS = (
     *("slow_link_to_coordination", "slow_link_to_coordination", "slow_links_between_brokers"),
@@ -96,6 +97,8 @@ class Parameters:
     like_kafka: bool
     """Whether the brokers take no shortcuts, and serve while they are fenced."""
     has_rare_case: bool
+    throttle: int = 0
+    """The bytes per second of the history's throttles, which is more than its clients write; or 0 if it has none."""
 
     @classmethod
     def draw(cls, rng: random.Random) -> "Parameters":
@@ -148,7 +151,19 @@ class Parameters:
             settings["fetch.max.bytes"] = rng.choice((1024, 8192))
             settings["group.consumer.assignors"] = "range,uniform"
             settings["group.consumer.migration.policy"] = rng.choice(("bidirectional", "upgrade"))
-        return parameters
+        return parameters._with_throttles(rng) if rng.random() < THROTTLED_SHARE else parameters
+
+    def _with_throttles(self, rng: random.Random) -> "Parameters":
+        """Limit the operator's moves. Perhaps also limit the controller's, and any follower that lags."""
+        rate = rng.choice((20_000, 50_000))
+        if rng.random() < 0.7:
+            self.settings["reassign.throttle.rate"] = rate
+        for side in rng.sample(("leader", "follower"), rng.randint(0, 2)):
+            self.settings[f"{side}.replication.throttled.rate"] = rate
+            for settings in self.topic_settings.values():
+                settings[f"{side}.replication.throttled.replicas"] = "*"
+        limits = {"replication.throttle.SLICE_S": rng.choice((0.005, 0.05)), "replication.throttle.TURN_MAX": 2}
+        return replace(self, throttle=rate, limits=self.limits | limits)
 
     def syncs_every_record(self, topic: str) -> bool:
         """Return True if a topic has `flush.messages=1`. No operation changes that."""

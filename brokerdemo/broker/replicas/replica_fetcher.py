@@ -58,7 +58,7 @@ MANY_REJECTED = 100
 TRUNCATIONS_MAX = 20
 
 
-def question(replica: Replica) -> FetchPartition:
+def question(replica: Replica, throttled_max_bytes: int) -> FetchPartition:
     """Return the fetch request entry for the records after the replica's log end."""
     log = replica.log
     return FetchPartition(
@@ -69,6 +69,7 @@ def question(replica: Replica) -> FetchPartition:
         log_start_offset=log.log_start_offset,
         partition_max_bytes=PARTITION_BYTES_MAX,
         topic_version=replica.partition.topic_version,
+        throttled_max_bytes=throttled_max_bytes,
     )
 
 
@@ -338,10 +339,8 @@ class ReplicaFetcher:
     def _question(self, key: Key) -> FetchPartition:
         """Return a partition's entry for the next request, with what this broker's throttles allow."""
         replica = self._replicas[key]
-        asked = question(replica)
-        if self._manager.broker_id not in replica.partition.isr and (limits := self._limits_of(key)):
-            asked.throttled_max_bytes = self._manager.inbound.allowance(limits, trio.current_time())
-        return asked
+        limits = () if self._manager.broker_id in replica.partition.isr else self._limits_of(key)
+        return question(replica, self._manager.inbound.allowance(limits, trio.current_time()) if limits else -1)
 
     def _apply(self, response: FetchResponse) -> None:
         truncations = 0
@@ -373,7 +372,7 @@ class ReplicaFetcher:
             self._rejected.pop(key, None)
             if is_throttled:
                 self._pause(replica, data)
-            elif question(replica) != asked:
+            elif question(replica, asked.throttled_max_bytes) != asked:
                 self._due.add(key)
 
     def _pause(self, replica: Replica, data: PartitionData) -> None:

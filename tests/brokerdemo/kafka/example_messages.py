@@ -6,7 +6,7 @@ from typing import Any, get_args, get_origin
 
 from brokerdemo.kafka.schema import Records, RecordsOrSlice, Uuid
 
-OWN_TAG = 10_000  # of the one field that Kafka lacks, which only a follower sends to its leader
+OWN_TAGS = (10_000, 10_001)  # of the fields that Kafka lacks
 
 
 def without_none(annotation: Any) -> tuple[Any, bool]:
@@ -26,7 +26,7 @@ def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool
                 _, nullable = without_none(field.type)
                 absent = nullable and field.nullable_since <= version and not full
                 values[name] = None if absent else example(field.type, version, numbers, full=full)
-                if field.tag == OWN_TAG or (field.tag is not None and not full):
+                if field.tag in OWN_TAGS or (field.tag is not None and not full):
                     values[name] = field.default
         return annotation(**values)
     number = next(numbers) % 100

@@ -49,7 +49,7 @@ from brokerdemo.kafka.api.topics import DELETE_TOPICS, DeleteTopicsRequest, Dele
 from brokerdemo.kafka.errors import ProtocolError
 from brokerdemo.kafka.schema import Float64, Int8, Int16, Int32, Int64, Records, RecordsOrSlice, Uuid
 from tests.brokerdemo.histories import examples
-from tests.brokerdemo.kafka.example_messages import OWN_TAG, example, without_none
+from tests.brokerdemo.kafka.example_messages import OWN_TAGS, example, without_none
 
 
 def all_apis() -> list[Api[Any, Any]]:
@@ -116,7 +116,7 @@ def kafka_fields(fields: list[Any], common: dict[str, Any], version: int, prefix
 
 def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
     for name, field in message.__fields__.items():
-        if not field.since <= version <= field.until or field.tag == OWN_TAG:
+        if not field.since <= version <= field.until or field.tag in OWN_TAGS:
             continue
         annotation, nullable = without_none(field.type)
         is_list = get_origin(annotation) is list

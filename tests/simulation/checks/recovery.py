@@ -9,6 +9,8 @@ from brokerdemo.replication.partition import Role
 from tests.simulation.cluster import OUTSIDE, BrokerProcess, Cluster
 from tests.simulation.stored_state import StoredPartition
 
+from .throttle_invariants import paused_replicas
+
 REQUEST_PARENTS = (znodes.DELETE_TOPICS, znodes.DRAINING, znodes.STOPPING, znodes.LOST_BROKERS)
 
 
@@ -41,6 +43,8 @@ def problems_of_znodes(cluster: Cluster) -> Iterator[str]:
             yield f"{partition} has the ISR {dict(state.broker_epochs)} and the replicas {assignment.replicas}"
         elif assignment.moving:
             yield f"{partition} is still being reassigned: {assignment}"
+        elif assignment.throttle is not None:
+            yield f"{partition} keeps the throttle of its move: {assignment}"
         elif state.leader != assignment.replicas[0]:
             yield f"{partition} is not led by its preferred replica"
 
@@ -87,6 +91,8 @@ def _problems_of_broker(cluster: Cluster, broker: BrokerProcess) -> Iterator[str
                 yield f"has no replica of {partition}"
             elif (replica.partition.state, replica.partition.role) != (partition.state, role):
                 yield f"is the {replica.partition.role.value} of {partition} in {replica.partition.state}"
+    for replica in paused_replicas(broker):
+        yield f"still throttles {replica.topic}/{replica.number}"
     for replica in replicas.values():
         yield f"keeps a replica of {replica.topic}/{replica.number} that is not assigned to it"
 
