@@ -98,6 +98,15 @@ def cause(error: BaseException) -> ClusterError | None:
     return None
 
 
+def errno_name(error: BaseException | None) -> str | None:
+    """Return the name of the errno of an error or of what has caused it, such as `ENOSPC`; None if it has none."""
+    while error is not None:
+        if isinstance(error, OSError) and error.errno is not None:
+            return errno.errorcode.get(error.errno)
+        error = error.__cause__ or error.__context__
+    return None
+
+
 def is_interruption(error: BaseException | None) -> bool:
     """Return True for Ctrl-C, also inside a group, and for an error that was raised while Ctrl-C was being handled."""
     while error is not None:

@@ -9,6 +9,7 @@ import typer
 
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import as_model, harmful_leaders, lines_of, orphan_lines
 from brokerdemo.cluster.up_options import BROKERS_MAX
@@ -96,7 +97,8 @@ def restart(
         new_port=new_port or None,
     )
     try:
-        reply = opt.client().call(call, _say_step)
+        with reading_back():
+            reply = opt.client().call(call, _say_step)
     except ClusterError as error:
         if error.result and not as_json:
             warn_of_lost_records(error.result.get("given_up", ()))
@@ -209,7 +211,8 @@ def add_brokers(
         total = brokers + len(opt.client().call(verbs.status())["brokers"])
         if total <= BROKERS_MAX:  # above the maximum, the supervisor rejects the request anyway
             opt.confirm_many_brokers(total)
-    reply = opt.client().call(verbs.add(brokers=brokers, within_ms=within_ms))
+    with reading_back():
+        reply = opt.client().call(verbs.add(brokers=brokers, within_ms=within_ms))
     if as_json:
         screen.emit(reply, schema="brokerdemo.add/1")
         return
@@ -246,7 +249,8 @@ def remove_brokers(
 
     within_ms = opt.duration_ms(within, "--within")
     call = verbs.remove(targets=targets, drain=drain, lose_data=lose_data or None, within_ms=within_ms)
-    reply = opt.client().call(call, on_step)
+    with reading_back():
+        reply = opt.client().call(call, on_step)
     warn_of_lost_records(reply.get("given_up", ()))
     if as_json:
         screen.emit(reply, schema="brokerdemo.remove/1")

@@ -6,7 +6,7 @@ After `down` they read events.ndjson in the cluster's state directory. The next 
 import os
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
@@ -67,17 +67,30 @@ def events(
         raise opt.usage(what, "brokerdemo events --since 120")
     screen.stop_when_output_ends()
     recorded = None if follow else _recorded_events()
-    if recorded is None:
-        start = int(since) if since.isdigit() else since
-        with opt.client().request(verbs.events(follow=follow, since=start)) as answers:
-            for answer in answers:
-                show(answer["event"], as_json=as_json)
-        return
-    faults = [event["seq"] - 1 for event in recorded if event["event"] == "fault_injected"]
+    last_seq = int(since) if since.isdigit() else None
+    for event in _live_events(since, follow) if recorded is None else _since(since, recorded):
+        if last_seq is not None and event["seq"] > last_seq + 1:
+            screen.say(f"events {last_seq + 1} to {event['seq'] - 1} are missing, because they could not be recorded")
+        show(event, as_json=as_json)
+        last_seq = event["seq"]
+
+
+def _since(since: str, events: list[Any]) -> list[Any]:
+    """Return the events after a sequence number, or from the last fault on."""
+    faults = [event["seq"] - 1 for event in events if event["event"] == "fault_injected"]
     after = int(since) if since.isdigit() else max(faults, default=0)
-    for event in recorded:
-        if event["seq"] > after:
-            show(event, as_json=as_json)
+    return [event for event in events if event["seq"] > after]
+
+
+def _live_events(since: str, follow: bool) -> Iterator[Any]:
+    """Yield the events of a running cluster. Its supervisor has only the latest, so read earlier ones from the file."""
+    with opt.client().request(verbs.events(follow=follow, since=int(since) if since.isdigit() else since)) as answers:
+        for number, event in enumerate(answer["event"] for answer in answers):
+            is_wanted_first = event["seq"] == int(since) + 1 if since.isdigit() else event["event"] == "fault_injected"
+            if number == 0 and not is_wanted_first:
+                recorded = state_dir.recorded_events(find_place())
+                yield from _since(since, [earlier for earlier in recorded if earlier["seq"] < event["seq"]])
+            yield event
 
 
 _MONOTONIC_BEGAN_NS = time.time_ns() - time.monotonic_ns()
@@ -106,7 +119,7 @@ def timeline(
         str,
         typer.Argument(
             metavar="[FAULT]",
-            help="Fault id such as f7, or a restart's such as s1 (default: last).",
+            help="Id of a fault (f7), a restart or removal (s1) or a move (m1) (default: last).",
             show_default=False,
         ),
     ] = "last",
@@ -139,11 +152,13 @@ def timeline(
     * An outage of less than 100 ms that did not begin with a fault appears only in `events`, which omits nothing.
 
     A restart and a fault are one incident if the fault begins during the restart, or if the restart begins before all
-    replicas are in sync again. The id of either then shows one report, with a heading such as `stop s1, then f1`.
+    replicas are in sync again. The id of either then shows one report, with a heading such as `stop s1, then f1`. The
+    same holds for a removal, a drain and a reassignment. The controller's own moves, and each return of leaders,
+    continue the latest incident: they add to its losses and waits, and leave its heading and its chart unchanged.
 
     Args:
-        FAULT: Without an id, the command shows the incident of the latest fault, and then that of a later restart.
-            `--json` then has only the fault, and names the restart in `last_stop`.
+        FAULT: Without an id, the command shows the incident of the latest fault, and then that of a later restart,
+            removal or move. `--json` then has only the fault, and names the other in `last_stop`.
         --verbose: This also adds the steps of restarts, truncations of unacknowledged records, the registration after a
             start, the supervisor's own connection, and the prober's slow writes even if you have a producer.
     """
@@ -166,6 +181,8 @@ def timeline(
         shown, name, document = select([stop], incident), stop["stop"], dict(stop)
     else:
         shown, name, document = select(reports, incident), own["fault"], dict(own)
+    if (events or as_json) and not all(map(_has_its_first_event, reports)):
+        screen.say("the first events of this fault are no longer in memory; `brokerdemo events` has them")
     if svg:
         from brokerdemo.observe.waterfall import draw
 
@@ -194,6 +211,10 @@ def timeline(
     if fault == "last" and is_followed and (of_stop := _find_stop("last", recorded, verbose)):
         screen.out()
         kill.show(select([of_stop[0]], of_stop[1]))
+
+
+def _has_its_first_event(report: "FaultReport") -> bool:
+    return any(event["event"] == "fault_injected" for event in report["events"][:1])
 
 
 def _show_events(events: list[Any], t0_ns: int) -> None:

@@ -8,9 +8,9 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.app import Interrupted, PrintedError
+from brokerdemo.cli.app import PrintedError
+from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.durations import format_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import damage_of, process_name
 
@@ -113,16 +113,14 @@ def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
 
     The supervisor does the work, in the function named like the request in `cluster/operations/faults.py`.
     """
-    verb, args = call.verb, call.arguments
     late: PrintedError | None = None
     try:
-        reply: Any = opt.client().call(call)
+        with reading_back():
+            reply: Any = opt.client().call(call)
     except ClusterError as error:
         if error.code != Code.TIMED_OUT or not error.result:
             raise
         late, reply = PrintedError(error.code, error.what, error.why, error.do), error.result
-    except Interrupted:
-        raise Interrupted(still_down_text(verb, args["targets"], args.get("signal"), args.get("for_ms"))) from None
     faults: list[FaultReport] = reply["faults"]
     if as_json:
         # The fields of a single fault also appear at the top level.
@@ -133,22 +131,6 @@ def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
         show_summary(faults, live_incident(opt.client(), faults[0]["fault"]))
     if late:
         raise late
-
-
-def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: int | None = None) -> str:
-    """Return the message for Ctrl-C, which stops the wait but leaves the fault in place."""
-    if for_ms is not None:
-        return (
-            f"\nStopped waiting; {', '.join(targets)} resumes automatically {format_ms(for_ms)} after the pause began."
-        )
-    paused = verb == "pause" or signal == "STOP"
-    if all(target.replace(",", "").replace("-", "").isdigit() for target in targets):
-        do = f"{'resume' if paused else 'restart'} {' '.join(targets)}"
-    else:
-        # Another broker may have the role by now, so `restart controller` would restart the wrong one.
-        do = "resume all" if paused else "status"
-    state = "paused" if paused else "down"
-    return f"\nStopped waiting; the fault stays: {', '.join(targets)} is still {state}.   brokerdemo {do}"
 
 
 def live_incident(client: "ControlClient", name: str, *, verbose: bool = False) -> "IncidentReport | None":
@@ -189,7 +171,9 @@ def show(timeline: "Timeline", *more: str) -> None:
 
 def resume(targets: opt.Targets, within: opt.Within = "", as_json: opt.Json = False) -> None:
     """Resume paused brokers with SIGCONT."""
-    reply: ResumeReply = opt.client().call(verbs.resume(targets=targets, within_ms=opt.duration_ms(within, "--within")))
+    call = verbs.resume(targets=targets, within_ms=opt.duration_ms(within, "--within"))
+    with reading_back():
+        reply: ResumeReply = opt.client().call(call)
     if as_json:
         screen.emit(reply, schema="brokerdemo.resume/1")
         return

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from brokerdemo.observe.event_types import PartitionStatus
 
 
-_STATE_ROLE = {"live": "good", "suspect": "warn", "fenced": "warn", "paused": "warn", "dead": "bad"}
+_WARNINGS = ("suspect", "fenced", "paused", *health.CHANGING.values())
+_STATE_ROLE = {"live": "good", **dict.fromkeys(_WARNINGS, "warn"), "dead": "bad"}
 
 
 def add(app: typer.Typer) -> None:
@@ -162,15 +163,8 @@ def _lines(reply: "Status", *, wide: bool) -> list[str]:
 
 def _next_steps(reply: "Status") -> list[str]:
     """Suggest the commands that repair this host's processes, except those that earlier lines have advice for."""
-    faults = reply.get("faults", ())
-    timed = {fault["target"] for fault in faults if "left_ms" in fault}
     covered = {due["broker"] for due in reply.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
-    harmful = health.harmful_leaders(reply)
-    states: dict[int | str, str] = dict.fromkeys(health.paused_servers(reply), "paused")
-    for broker in reply["brokers"]:
-        if broker.get("local", True) and broker["id"] not in covered and "resumes_in_ms" not in broker:
-            states[broker["id"]] = broker["state"]
-    commands = health.repairs({fault["target"] for fault in faults} - covered - timed, states, faults, harmful)
+    commands, harmful = health.next_steps(reply, covered), health.harmful_leaders(reply)
     lines = [f"  next: {'     '.join(commands)}"] if commands else []
     if harmful:
         lines.append(f"  keep {processes_name(harmful)} down until another replica leads, or more records are lost")
@@ -222,7 +216,7 @@ def _moves(reply: "Status") -> list[str]:
 def _repairs(reply: "Status", broker: int) -> list[str]:
     """Return the commands that would bring a lost broker back. There are none for a broker of another host."""
     local = [listed for listed in reply["brokers"] if listed["id"] == broker and listed.get("local", True)]
-    states: dict[int | str, str] = {listed["id"]: listed["state"] for listed in local}
+    states: dict[int | str, str] = {listed["id"]: health.state_of(listed) for listed in local}
     return health.repairs([broker], states, reply.get("faults", ()), health.harmful_leaders(reply))
 
 

@@ -16,6 +16,7 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, Self, cast
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
 CAPACITY = 10_000
+RETRY_WRITE_S = 1.0
 _to_json = json.JSONEncoder(separators=(",", ":"), default=str).encode
 _Listener = Callable[[BaseEvent, Update], None]
 
@@ -98,6 +100,8 @@ class EventLog:
         self._fd = fd
         self._ring: deque[Record] = deque(maxlen=capacity)
         self._unwritten: deque[Record] = deque()
+        self._rejected = memoryview(b"")
+        """The bytes that the file has not taken yet. They may begin in the middle of a line."""
         self._lot = trio.lowlevel.ParkingLot()
         self._writer_lot = trio.lowlevel.ParkingLot()
         self.last_seq = 0
@@ -197,26 +201,29 @@ class EventLog:
     async def write(self) -> None:
         """Write appended events to the file until cancelled."""
         while True:
-            if not self._unwritten:
+            if self._rejected:
+                await trio.sleep(RETRY_WRITE_S)  # nothing announces that a disk has room again
+            elif not self._unwritten:
                 await self._writer_lot.park()
                 # Yield first to other tasks that the same event woke, such as one that closes a session.
                 await trio.lowlevel.checkpoint()
             self.flush()
 
     def flush(self) -> None:
-        """Write all pending events now."""
-        if self._fd is None or not self._unwritten:
-            return
-        data = b"".join(record.line + b"\n" for record in self._unwritten)
-        self._unwritten.clear()
-        view = memoryview(data)
+        """Write all pending events now. A full disk must not stop the cluster, so keep the latest for the next call."""
+        was_rejected = bool(self._rejected)
         try:
-            while view:
-                view = view[os.write(self._fd, view) :]
+            while self._fd is not None and (self._rejected or self._unwritten):
+                if not self._rejected:
+                    self._rejected = memoryview(b"".join(record.line + b"\n" for record in self._unwritten))
+                    self._unwritten.clear()
+                self._rejected = self._rejected[os.write(self._fd, self._rejected) :]
         except OSError as error:
-            # A full disk must not stop the cluster, so keep further events in memory only.
-            print(f"events.ndjson ends at event {self.last_seq}: {error}", file=sys.stderr, flush=True)
-            self._fd = None
+            while len(self._unwritten) > len(self._ring):
+                self._unwritten.popleft()
+            if not was_rejected:
+                with suppress(OSError):  # supervisor.log is on the same disk
+                    print(f"events.ndjson pauses at event {self.last_seq}: {error}", file=sys.stderr, flush=True)
 
 
 # --- the requests `events`, `timeline`, `incident`, `await` and `emit`, which read and extend the log

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from brokerdemo.observe.event_types import FaultInjected, PartitionStatus
 
 REASSIGN = "brokerdemo reassign plan | brokerdemo reassign apply -"
+CHANGING = {"restart": "restarting", "remove": "leaving", "add": "starting"}
+"""The state of a broker that one of these commands is stopping or starting."""
 NAMED_MAX = 6
 """The maximum number of partitions listed in a suggested command. Above it, their topics are listed instead."""
 
@@ -93,12 +95,28 @@ def outages(status: "Status") -> dict[TopicPartition, Cause]:
 def unhealthy(status: "Status", state: State) -> Iterator[t.Condition]:
     """Yield the reasons why a cluster is not healthy, apart from under-replication. `state` is from `as_model`."""
     yield from map(t.FaultActive, without_further_parts(status.get("faults", ())))
-    yield from conditions.of_processes(state)
+    yield from _of_processes(status, state)
     yield from conditions.offline(state)
     yield from conditions.unwritable(state)
     rejected = (((entry["znode"], entry["key"], repr(entry["value"])), entry) for entry in status["config_rejected"])
     for _, same in conditions.grouped(rejected):
         yield t.SettingRejected(tuple(rejected["broker"] for rejected in same), same[0])
+
+
+def _of_processes(status: "Status", state: State) -> Iterator[t.Condition]:
+    """Yield the conditions of the processes, with what only the supervisor knows: why a broker is not running."""
+    listed = {broker["id"]: broker for broker in status["brokers"]}
+
+    def explained(process: int | str, word: str) -> tuple[str, str]:
+        broker: JSON = listed.get(process, {}) if isinstance(process, int) else {}
+        return CHANGING.get(broker.get("changed_by", ""), word), broker["exit"]["why"] if "exit" in broker else ""
+
+    for condition in conditions.of_processes(state):
+        if isinstance(condition, t.ProcessesAre):
+            alike = conditions.grouped((explained(process, condition.state), process) for process in condition.subjects)
+            yield from (t.ProcessesAre(processes, word, why) for (word, why), processes in alike)
+        else:
+            yield condition
 
 
 def planned(status: "Status", state: State) -> Iterator[t.Condition]:
@@ -192,7 +210,7 @@ def paused_servers(status: "Status") -> list[str]:
 
 def state_of(broker: "BrokerStatus") -> str:
     """Return the word for a broker's state. In JSON, the state of a fenced broker is `suspect`."""
-    return "fenced" if broker.get("fenced") else broker["state"]
+    return "fenced" if broker.get("fenced") else CHANGING.get(broker.get("changed_by", ""), broker["state"])
 
 
 def returning_brokers(status: "Status") -> set[int]:
@@ -206,6 +224,17 @@ def returning_brokers(status: "Status") -> set[int]:
         and (broker["state"] != "paused" or "resumes_in_ms" in broker)
         and not all(are_cut(lasting, broker["id"], server) for server in servers)
     }
+
+
+def next_steps(status: "Status", skipped: Collection[int] = ()) -> list[str]:
+    """Return the commands that repair this host's processes, except the `skipped` and those that a timer repairs."""
+    faults = status.get("faults", ())
+    timed = {fault["target"] for fault in faults if "left_ms" in fault}
+    states: dict[int | str, str] = dict.fromkeys(paused_servers(status), "paused")
+    for broker in status["brokers"]:
+        if broker.get("local", True) and broker["id"] not in skipped and "resumes_in_ms" not in broker:
+            states[broker["id"]] = state_of(broker)
+    return repairs({fault["target"] for fault in faults} - {*skipped, *timed}, states, faults, harmful_leaders(status))
 
 
 def repairs(

@@ -115,6 +115,8 @@ def _state(context: ClusterContext, target: Target) -> str:
     process = context.faults.process(target)
     if process is None or (isinstance(process, LocalBroker) and process.changed_by not in (None, "kill")):
         return ""
+    if isinstance(target, int) and context.model.state.broker(target).is_replaced:
+        return ""
     if process.paused:
         pause = context.faults.pause_of(target)
         return "" if pause is not None and "for_ms" in pause else "paused"

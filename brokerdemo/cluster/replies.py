@@ -39,6 +39,14 @@ class BrokerSummary(BrokerProcess):
     session has not expired yet."""
 
 
+class BrokerExit(TypedDict):
+    """Why a broker has ended although no command has stopped it."""
+
+    cause: Literal["full_disk", "open_files", "disk", "signal", "error"]
+    why: str
+    """The cause in words, and what to do about it."""
+
+
 class BrokerStatus(BrokerSummary):
     """A broker in `status`."""
 
@@ -62,6 +70,10 @@ class BrokerStatus(BrokerSummary):
     """During a `pause --for`: the time until the broker is resumed."""
     stopping: NotRequired[bool]
     """True during a controlled shutdown, in which its `state` is `suspect`."""
+    changed_by: NotRequired[str]
+    """`restart`, `remove` or `add`, while that command is stopping or starting the broker."""
+    exit: NotRequired[BrokerExit]
+    """Present if it has ended although no command has stopped it."""
     endangers_records: NotRequired[bool]
     """With `--like-kafka`: true if it is a last leader that has lost records, which other replicas would delete too."""
     port_changes: NotRequired[int]

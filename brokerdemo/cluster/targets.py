@@ -134,8 +134,8 @@ class UnknownTargetError(ClusterError):
     def __init__(self, what: str, valid: Iterable[str]) -> None:
         names = list(valid)
         partitions = [name for name in names if ":" in name]
-        shown = ", ".join([name for name in names if ":" not in name][:20] + partitions[:2])
-        shown += ", ..." if len(partitions) > 2 else ""
+        listed = [name for name in names if ":" not in name][:20] + partitions[:2]
+        shown = ", ".join(listed) + (", ..." if len(listed) < len(names) else "")
         super().__init__(Code.NOT_FOUND, what, f"valid targets: {shown}" if names else "", "brokerdemo status")
         self.valid = names
 

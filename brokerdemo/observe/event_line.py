@@ -290,7 +290,7 @@ def _about_partitions(e: BaseEvent) -> str | None:
         delay = f"{e['in_ms'] / 1000:.1f} s"
         if e.get("reason") == "broker_joined":
             return f"broker {e['broker']} gets its share of the replicas in {delay}"
-        return f"replicas of broker {e['broker']} move in {delay}, unless it returns"
+        return f"replicas of broker {e['broker']} are due to move in {delay}"
     if is_a(e, ev.ReplicaMovesFinished):
         return f"replicas of {_partitions(e['partitions'])} have moved, and are in sync"
     return None

@@ -715,6 +715,8 @@ class DiskFailed(Attributable):
     event: Literal["disk_failed"]
     broker: int
     reason: str
+    errno: NotRequired[str]
+    """The operating system's error, such as `ENOSPC` or `EMFILE`."""
 
 
 class BrokerStopping(Attributable):

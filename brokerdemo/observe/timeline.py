@@ -146,7 +146,10 @@ def _without_list(command: Reports, reports: Reports, incident: IncidentReport |
     tag = f"{noun} {_id_of(first)}" + (f", then {some(later, 3)}" if later else "")
     heading = headline_of_stop(first) if "stop" in first else headline(faults_among(reports)[:together])
     rows = [row for report in reports if "stop" in report for row in report["stops"]]
-    fault, table = next(iter(faults_among(command)), None), broker_stops.table(rows) if rows else []
+    fault, table = (
+        next(iter(faults_among(reports if stages else command)), None),
+        broker_stops.table(rows) if rows else [],
+    )
     return Timeline(fault, first.get("t_ns", 0), heading, tag, stages, [], [], command[0].get("repair", ()), table)
 
 

@@ -52,7 +52,7 @@ from brokerdemo.observe.events import describe_given_up, in_display_order
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.stop import Stop
-from brokerdemo.observe.statements.conditions import would_block
+from brokerdemo.observe.statements.conditions import grouped, would_block
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.plurals import some
 
@@ -242,6 +242,9 @@ class _Restart:
         async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as locked:
             if not (brokers := _still_selected(locked, self.as_dead)):
                 return
+            whys = ((broker.exit and broker.exit["why"], broker.broker_id) for broker in brokers)
+            for why, ended in () if self.context.options.hides_faults else grouped(whys):
+                self.request.step("warning", f"{processes_name(ended)} had stopped: {why}")
             running = {broker.broker_id for broker in brokers if broker.alive and not broker.killed}
             if running:
                 self.stop = self.context.stops.begin("restart", sorted(running), self.asked_ns, self.stop)
@@ -294,7 +297,9 @@ class _Restart:
             if broker.child is not None and broker.child.asked_to_stop and broker.change.locked():
                 return f"another command ({broker.changed_by})"  # after a `restart`, continue with the new process
             await raise_if_exited(broker)
-            if (missing := _behind(state, broker_id)) and trio.current_time() > report_at_s:
+            if (
+                missing := _behind(state, broker_id, context.model.state.removed)
+            ) and trio.current_time() > report_at_s:
                 self.request.step("waiting", missing)
                 report_at_s = inf
             return missing
@@ -332,7 +337,7 @@ class _Started(NamedTuple):
     timeout: Timeout
 
 
-def _behind(state: ClusterState, broker: int) -> str:
+def _behind(state: ClusterState, broker: int, removed: frozenset[int] = frozenset()) -> str:
     """Describe the ISRs that a broker has yet to join. Return an empty string if there are none."""
     names = state.out_of_sync(broker)
     for key, stale in state.stale_isr.items():
@@ -344,7 +349,7 @@ def _behind(state: ClusterState, broker: int) -> str:
         return ""
     missing = f"broker {broker} to join the ISR of {some(in_display_order(names))}"
     held = [partition for partition in state.partitions.values() if broker in partition.replicas]
-    awaited = sorted({other for partition in held for other in partition.waiting_for} - {broker})
+    awaited = sorted({other for partition in held for other in partition.waiting_for} - {broker} - removed)
     if len(awaited) > 1 and state.last_leaders:
         missing += f"; some of its partitions are offline until one or more of {processes_name(awaited)} return"
     elif awaited:

@@ -78,7 +78,8 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
         with suppress(ClusterError):
             await _request_moves(context, state, ids, prober_replicas_min)
         missing = f"the new replicas of {some(in_display_order(map(str, held)))}"
-        if awaited := {broker for key in held for broker in state.partitions[key].waiting_for} - state.workers.keys():
+        absent = {broker for key in held for broker in state.partitions[key].waiting_for} - state.workers.keys()
+        if awaited := absent - context.model.state.removed:
             missing = f"the return of {some(f'broker {broker}' for broker in sorted(awaited))}, to copy from"
             if missing != reported:
                 request.step("waiting", f"for {missing}")

@@ -40,6 +40,7 @@ from brokerdemo.topic_partition import TopicPartition
 from coordination.connect_string import host_and_port
 
 STATUS_SCHEMA = "brokerdemo.status/1"
+_IN_BETWEEN = (Process.STOPPING, Process.DEAD, Process.STARTING)
 
 
 async def ping(context: ClusterContext, request: Request) -> PingReply:
@@ -230,6 +231,10 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
         }
         if seen.process is Process.STOPPING:
             entry["stopping"] = True
+        if broker is not None and broker.changed_by not in (None, "kill") and seen.process in _IN_BETWEEN:
+            entry["changed_by"] = broker.changed_by
+        elif broker is not None and broker.exit and not seen.is_running and not context.options.hides_faults:
+            entry["exit"] = broker.exit
         if broker_id in harmful:
             entry["endangers_records"] = True
         if broker is not None and broker.earlier_addresses:

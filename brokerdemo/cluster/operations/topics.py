@@ -23,6 +23,7 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import NO_COORDINATION, SLOW_READ_S, wait_for_state
 from brokerdemo.cluster.operations.settings import checked
 from brokerdemo.cluster.operations.status import as_served
+from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.replies import CreatedTopic, DeletedTopic, DescribedTopic, RebalanceReply, TopicsReply
 from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.controller.limits import check_partitions
@@ -70,6 +71,8 @@ async def create(
             str(error),
             f"brokerdemo topics create {name} -p {partitions} -r {max(1, min(rf, len(racks) + len(absent)))}",
         ) from None
+    held = Counter(broker for replicas in [*existing.values(), *placed.values()] for broker in replicas)
+    host.check_open_files(len(context.brokers.by_id), max(held[broker] for broker in context.brokers.by_id))
     topic = znodes.Topic(
         uuid.uuid4().hex,
         {number: znodes.ReplicaAssignment(replicas) for number, replicas in placed.items()},

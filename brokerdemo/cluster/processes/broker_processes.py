@@ -28,10 +28,11 @@ import coordination
 from brokerdemo.broker.membership.data_directory import delete_own_files, simulate_power_cut
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.cluster.processes import exits
 from brokerdemo.cluster.processes.child import Child, Process, ZygoteClient, read_lines
-from brokerdemo.cluster.processes.host import log_tail
+from brokerdemo.cluster.replies import BrokerExit
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import Event, FaultInjected, LostBy, ProcessExited
+from brokerdemo.observe.event_types import DiskFailed, Event, FaultInjected, LostBy, ProcessExited
 from brokerdemo.observe.fault_kinds import LOSE_DISK, kind_of, lasting_fault
 from brokerdemo.observe.samples import BrokerSample, Writes
 from brokerdemo.settings.startup import StartSettings
@@ -62,6 +63,9 @@ class _Incarnation:
         """True if a client has deleted or overwritten the broker's znode, and the broker has not registered again."""
         self.loss_reported = False
         """True once a controller has reported `broker_lost` for this incarnation."""
+        self.disk_failed: DiskFailed | None = None
+        self.exit: BrokerExit | None = None
+        """Why the process has ended, unless it runs or the supervisor has ended it."""
 
     def lost_by(self) -> LostBy:
         """Return what ended this incarnation's session, as far as the supervisor knows."""
@@ -130,6 +134,11 @@ class LocalBroker(Process):
         return [
             fault for fault in self._brokers.log.model.state.faults.of(self.broker_id) if kind_of(fault).ends_process
         ]
+
+    @property
+    def exit(self) -> BrokerExit | None:
+        """Why the broker has ended by itself; None if it runs, or a command has stopped it."""
+        return self._run.exit if self._run else None
 
     @property
     def stderr_log(self) -> Path:
@@ -217,15 +226,22 @@ class LocalBroker(Process):
         ended_ns = await run.child.wait_ended()
         if run is self._run:
             self._brokers.note_unexpected_exit(self, ended_ns)
-        nursery.start_soon(self._report_end, run.child)
+        nursery.start_soon(self._report_end, run)
         # Close the session in the task that the pidfd woke, because any delay here adds to the failover time.
         await self._close_session(run)
 
-    async def _report_end(self, child: Child) -> None:
+    async def _report_end(self, run: _Incarnation) -> None:
         # The exit code comes from the zygote, a moment after the pidfd.
-        await child.wait_reaped()
-        child.close()
-        self._brokers.log.emit(child.exit_event(self.name) | {"broker": self.broker_id})
+        await run.child.wait_reaped()
+        run.child.close()
+        exited = run.child.exit_event(self.name)
+        if not run.child.doomed:
+            run.exit = self.explain(exited)
+        self._brokers.log.emit(exited | {"broker": self.broker_id})
+
+    def explain(self, exited: ProcessExited) -> BrokerExit:
+        """Return why the broker's latest process has ended."""
+        return exits.explained(exited, self._run.disk_failed if self._run else None, self.data_dir, self.stderr_log)
 
     async def _close_session(self, run: _Incarnation) -> None:
         """Close the session of a dead broker, using the id and password that the broker handed over.
@@ -338,6 +354,8 @@ class LocalBroker(Process):
         match event["event"]:
             case "broker_stopping":
                 run.shuts_down = True
+            case "disk_failed":
+                run.disk_failed = event
             case "broker_fenced":
                 run.was_unregistered_by_client = event.get("has_session", False)
             case "broker_registered" if run is self._run:
@@ -485,11 +503,15 @@ def start_failed(broker: LocalBroker, exited: ProcessExited) -> ClusterError:
             "another command or process sent it a signal",
             f"brokerdemo restart {broker.broker_id}",
         )
-    why = log_tail(broker.stderr_log) or log_tail(broker.directory / "log.ndjson") or "it logged nothing"
+    ended = broker.explain(exited)
+    why = ended["why"]
     if disk_faults := broker.disk_faults:
         what = f"{broker.name} cannot start: {lasting_fault(disk_faults[0])}"
         heal = f"brokerdemo heal {' '.join(fault['fault'] for fault in disk_faults)}"
         return ClusterError(Code.ENVIRONMENT, what, why, f"{heal}\nbrokerdemo restart {broker.broker_id}")
+    if ended["cause"] != "error":
+        again = f"brokerdemo restart {broker.broker_id}, once that is repaired"
+        return ClusterError(Code.ENVIRONMENT, f"{broker.name} ended while starting", why, again)
     is_id_taken = code == Code.CONFLICT and "another cluster" not in why
     return ClusterError(
         Code(code) if code in (Code.CONFLICT, Code.ENVIRONMENT) else Code.BUG,

@@ -121,26 +121,26 @@ def log_tail(path: Path) -> str:
         tail = [line.strip() for line in path.read_text(errors="replace").strip().splitlines()[-_TAIL_LINES:]]
     except OSError:
         return ""
-    return " / ".join([line for line in tail if not line.startswith("{")] or map(_readable, tail))
+    return " / ".join([line for line in tail if not line.startswith("{")] or filter(None, map(_readable, tail)))
 
 
 def _readable(log_line: str) -> str:
     try:
         record = json.loads(log_line)
     except ValueError:
-        return log_line
+        return ""  # a full disk has cut the line short
     return ": ".join(str(record[key]) for key in ("event", "reason", "error") if key in record)
 
 
-def check_open_files(brokers: int) -> str:
-    """Check that the open-file limit suffices for this many brokers, and return a description of the limit.
+def check_open_files(brokers: int, replicas: int = 0) -> str:
+    """Check that the open-file limit suffices for these brokers and each one's `replicas`, and describe the limit.
 
     Raises ClusterError (ENVIRONMENT) if the limit is too low. Brokers that reached it would hang silently.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return "no limit"
-    files = 128 + 8 * brokers  # connections to all others, logs, and some clients
+    files = 128 + 8 * brokers + replicas  # connections to all others and to some clients, and a file for each log
     if soft >= files:
         return f"at most {soft} in each process"
     if hard == resource.RLIM_INFINITY or hard >= files:
@@ -149,10 +149,11 @@ def check_open_files(brokers: int) -> str:
         do = f"sudo prlimit --pid $$ --nofile={files}\nor, as root: ulimit -n {files}"
     else:
         do = f"ulimit -n {files}, in a new terminal"
+    holding = f" of {replicas} replicas each" if replicas else ""
     raise ClusterError(
         Code.ENVIRONMENT,
         f"a process may open only {soft} files here",
-        f"with {brokers} brokers each process needs up to {files}, and the hard limit is {hard}",
+        f"with {brokers} brokers{holding}, each process needs up to {files}, and the hard limit is {hard}",
         do,
     )
 

@@ -132,6 +132,9 @@ class ClusterModel:
             for member in (*self.latest, *self.open_stops):
                 # Waits are measured once for a command such as `kill 1 2`, under the id of its first fault.
                 member.note_clients(event, self.latest[0].id if isinstance(member, Fault) else member.id)
+        elif is_a(event, ev.ZnodesRead) and not self.state.counts_all_acks and self.incident.recovered_ns == inf:
+            for member in self.incident:  # a broker that the supervisor has not started may have joined
+                member.counts_acks = False
         elif is_a(event, ev.PartitionsChecked):
             self._decide(event, update)
         return update
@@ -361,8 +364,7 @@ class ClusterModel:
         """Return the fault with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
         fault = self.latest[-1] if name == "last" and self.latest else self.faults.get(name)
         if fault is None:
-            known = f"faults of this cluster: {', '.join(list(self.faults)[-8:]) or 'none so far'}"
-            raise ClusterError(Code.NOT_FOUND, f"no fault {name!r}", known, "brokerdemo kill random")
+            raise _not_found("fault", name, list(self.faults), "brokerdemo kill random")
         return fault
 
     @property
@@ -375,8 +377,7 @@ class ClusterModel:
         stop = self.last_stop if name == "last" else self.stops.get(name)
         if stop is None:
             names = [stop.id for stop in self.stops.values() if not stop.is_sequel]
-            known = f"stops of this cluster: {', '.join(names[-8:]) or 'none so far'}"
-            raise ClusterError(Code.NOT_FOUND, f"no stop {name!r}", known, "brokerdemo restart all --rolling")
+            raise _not_found("stop", name, names, "brokerdemo restart all --rolling")
         return stop
 
     def member(self, name: str) -> Fault | Stop:
@@ -426,6 +427,13 @@ class ClusterModel:
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         known = self.state.broker(broker)
         return is_hit or bool(self.state.faults.of(broker)) or known.is_fenced or known.state == "paused"
+
+
+def _not_found(noun: str, name: str, known: list[str], do: str) -> ClusterError:
+    latest = ", ".join(known if len(known) <= 8 else [known[0], "...", *known[-6:]])
+    return ClusterError(
+        Code.NOT_FOUND, f"no {noun} {name!r}", f"{noun}s of this cluster: {latest or 'none so far'}", do
+    )
 
 
 def _apply_to_named_fault(fault: Fault, event: BaseEvent, update: Update) -> None:

@@ -65,6 +65,11 @@ class Broker(NamedTuple):
         return self.epoch is not None
 
     @property
+    def is_replaced(self) -> bool:
+        """True if the broker is registered by a process that the supervisor has not started, instead of its own."""
+        return self.process is Process.REMOTE and self.pid is not None and self.is_registered
+
+    @property
     def is_running(self) -> bool:
         """True unless the broker is known to be dead or paused. A fenced broker still copies from its leaders."""
         if self.process is Process.REMOTE:

@@ -44,25 +44,26 @@ def outages_json(state: State, causes: Mapping[TopicPartition, Cause], now_ns: i
         situation = (key.topic, cause, partition.leader, partition.replicas, partition.isr, partition.waiting_for)
         alike.setdefault(situation, []).append(key)
     # Then merge the states about which the same is said.
-    grouped: dict[tuple[Cause, int, tuple[int | str, ...], int | None], list[TopicPartition]] = {}
+    grouped: dict[tuple[Cause, str, tuple[int | str, ...], int | None], list[TopicPartition]] = {}
     for keys in alike.values():
         key, cause, min_isr, due_ns = keys[0], causes[keys[0]], 0, None
         # Only this cause is explained with the minimum, and only it can be ended by moving replicas.
         if cause is Cause.TOO_FEW_IN_SYNC:
             min_isr = state.settings.min_isr(key, state.partitions[key])
             due_ns = remedies.refilled_ns(state, key, scheduled)
-        grouped.setdefault((cause, min_isr, remedies.to_repair(state, key, cause), due_ns), []).extend(keys)
+        why = wording.why(cause, min_isr, has_one_replica=len(state.partitions[key].replicas) == 1)
+        grouped.setdefault((cause, why, remedies.to_repair(state, key, cause), due_ns), []).extend(keys)
     return [
         {
             "partitions": [str(key) for key in sorted(keys)],
             "effect": cause.effect,
-            "why": wording.why(cause, min_isr),
+            "why": why,
             "cause": cause.name.lower(),
             "until": "" if due_ns is None else wording.REPLICAS_MOVE,
             "waits_for": list(to_repair),
             "in_ms": None if due_ns is None else (due_ns - now_ns) // NS_PER_MS,
         }
-        for (cause, min_isr, to_repair, due_ns), keys in grouped.items()
+        for (cause, why, to_repair, due_ns), keys in grouped.items()
     ]
 
 

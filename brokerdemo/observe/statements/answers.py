@@ -34,7 +34,7 @@ def answers(reports: Reports) -> list[t.Measurement]:
     """Return both answers."""
     users, lost = users_of(reports), loss(reports)
     losses: list[t.Measurement] = [*([lost] if lost else []), *later_losses(users)]
-    return [*losses, *partitions_out(reports), *_groups_out(users), *_of_producers(reports)]
+    return [*losses, *partitions_out(reports), *_of_clients(reports)]
 
 
 def users_of(reports: Reports) -> list[UsersReport]:
@@ -191,8 +191,10 @@ def _has_spared_users(reports: Reports) -> bool:
     """
     with_outage = RecoveryVerdict.RECOVERED, RecoveryVerdict.RECOVERED_AT_LAST, RecoveryVerdict.NOT_RECOVERED
     is_visible = all("users" in report for report in reports) and not _has_slow_fault(reports)
-    are_past_stops = all("stop" in report and report["is_over"] for report in reports)
-    return is_visible and (are_past_stops or measurements.verdict(reports)[0] in with_outage)
+    are_stops_over = all(report["is_over"] for report in reports if "stop" in report)
+    return (
+        is_visible and are_stops_over and (not faults_among(reports) or measurements.verdict(reports)[0] in with_outage)
+    )
 
 
 def _has_slow_fault(reports: Reports) -> bool:
@@ -250,11 +252,12 @@ def _silences(reports: Reports) -> Iterator[t.ProducerSilent]:
             yield silence_of(name, longest)._replace(is_after_incident=all(report.get("is_over") for report in users))
 
 
-def _of_producers(reports: Reports) -> list[t.Measurement]:
-    """Return the longest waits, the most important silences, and the numbers of the others."""
+def _of_clients(reports: Reports) -> list[t.Measurement]:
+    """Return the longest outages of groups, the longest waits, the most important silences, and count the others."""
+    most, groups = STATEMENTS_MAX, _groups_out(users_of(reports))
     waits, silences = gaps(reports), sorted(_silences(reports), key=_rank_of_silence)
-    more = t.MoreProducers(len(waits[STATEMENTS_MAX:]), len(silences[STATEMENTS_MAX:]))
-    return [*waits[:STATEMENTS_MAX], *silences[:STATEMENTS_MAX], *([more] if any(more) else [])]
+    more = t.MoreProducers(len(waits[most:]), len(silences[most:]), sum(len(out.subjects) for out in groups[most:]))
+    return [*groups[:most], *waits[:most], *silences[:most], *([more] if any(more) else [])]
 
 
 def _rank_of_silence(silent: t.ProducerSilent) -> tuple[bool, bool, float, str]:
@@ -279,7 +282,7 @@ def _groups_out(users: Sequence[UsersReport]) -> list[t.GroupsOut]:
         key = ms // SIMILAR_MS, without_ms // SIMILAR_MS, bool(without_ms), outage["is_ongoing"], late_ms
         similar = statements.get(key, t.GroupsOut((), without_ms or None, no_commits_ms, outage["is_ongoing"], late_ms))
         statements[key] = similar._replace(subjects=(*similar.subjects, group))
-    return list(statements.values())[:STATEMENTS_MAX]
+    return list(statements.values())
 
 
 def new_coordinators(reports: Reports) -> list[t.CoordinatorChanged]:

@@ -6,7 +6,7 @@ from typing import TypeVar
 from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
 from brokerdemo.observe.event_types import Outage
 from brokerdemo.observe.events import is_internal
-from brokerdemo.observe.model.entities import NO_LEADER, Broker, LastLeader, Partition, Process
+from brokerdemo.observe.model.entities import NO_LEADER, Broker, Partition, Process
 from brokerdemo.observe.model.outages import Cause, cause_of
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import types as t
@@ -61,26 +61,20 @@ def offline(state: State) -> list[t.Offline]:
     """Return the partitions that wait for a broker that is not live, unless they are only the prober's."""
     conditions = []
     waits = (
-        ((awaited, _last_leader(partition)), key)
+        ((awaited, len(partition.replicas) == 1, partition.last_leader), key)
         for key, partition in sorted(state.partitions.items())
         if (awaited := _awaited(state, partition))
     )
-    for (brokers, last_leader), keys in grouped(waits):
+    for (brokers, is_single, last_leader), keys in grouped(waits):
         replicas = {str(key): state.partitions[key].replicas for key in keys if key.topic != PROBER_TOPIC}
         if not replicas:
             continue
         # An unclean election needs a live replica.
         electable = tuple(name for name in replicas if any(state.broker(b).state == "live" for b in replicas[name]))
         candidates = tuple(tuple(b for b in replicas[name] if state.broker(b).is_registered) for name in electable)
-        conditions.append(t.Offline(tuple(map(str, keys)), brokers, electable, last_leader, candidates))
+        condition = t.Offline(tuple(map(str, keys)), brokers, electable, None if is_single else last_leader, candidates)
+        conditions.append(condition._replace(has_one_replica=is_single, is_removed=state.removed.issuperset(brokers)))
     return conditions
-
-
-def _last_leader(partition: Partition) -> LastLeader | None:
-    """Return a partition's last leader. Its damage is left out if no other replica could lose records by it."""
-    if partition.last_leader and len(partition.replicas) == 1:
-        return LastLeader(partition.last_leader.broker)
-    return partition.last_leader
 
 
 def _awaited(state: State, partition: Partition) -> tuple[int, ...]:

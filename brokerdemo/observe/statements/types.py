@@ -257,10 +257,11 @@ class ProducerSilent(NamedTuple):
 
 
 class MoreProducers(NamedTuple):
-    """The numbers of producers' longest waits and silences that a report has, and that get no statement."""
+    """The numbers of producers' longest waits and silences, and of groups with an outage, that get no statement."""
 
     waits: int
     silences: int
+    groups: int = 0
 
 
 class GroupsOut(NamedTuple):
@@ -385,7 +386,8 @@ class FaultActive(NamedTuple):
 class ProcessesAre(NamedTuple):
     subjects: Processes
     state: str
-    """`dead`, `paused`, `silent`, `fenced`, `suspect`, `unregistered`, `draining` or `dead but registered`."""
+    """Such as `dead`, `paused`, `silent`, `fenced`, `suspect`, `unregistered`, `restarting` or `draining`."""
+    why: str = ""
 
 
 class Missing(Enum):
@@ -403,9 +405,12 @@ class Offline(NamedTuple):
     waiting_for: Processes
     electable: Names
     last_leader: LastLeader | None = None
-    """None unless Kafka 4's election applies. Its `damage` is None if no partition has another replica."""
+    """None unless Kafka 4's election has replicas to choose from."""
     candidates: tuple[tuple[int, ...], ...] = ()
     """For each of `electable`: its registered replicas, of which Kafka's unclean election chooses the first."""
+    has_one_replica: bool = False
+    is_removed: bool = False
+    """True if the brokers that the partitions wait for were removed."""
 
 
 class Unwritable(NamedTuple):

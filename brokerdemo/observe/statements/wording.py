@@ -216,9 +216,10 @@ def as_sentence(statement: t.Statement, most: int = 3, written: Collection[str] 
     return f"{text}." if begins_with_id else sentence(text)
 
 
-def why(cause: Cause, min_isr: int) -> str:
+def why(cause: Cause, min_isr: int, *, has_one_replica: bool = False) -> str:
     """Word the cause of an outage. `min_isr` is used only by `Cause.TOO_FEW_IN_SYNC`."""
-    return _WORDS[cause].format(min_isr=min_isr)
+    is_down = has_one_replica and cause is Cause.NO_LEADER
+    return _WORDS[cause].format(min_isr=min_isr) + (", because the only replica is down" if is_down else "")
 
 
 def partitions(names: Collection[str], most: int = 3, first: Collection[str] = ()) -> str:
@@ -376,10 +377,10 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return _gap(measurement, most)
         case t.ProducerSilent():
             return _silence(measurement, most)
-        case t.MoreProducers(waits, silences):
-            counts = {"more wait": waits, "more silence": silences}
+        case t.MoreProducers(waits, silences, groups):
+            counts = {"more wait": waits, "more silence": silences, "more group": groups}
             omitted = listed([plural(count, noun) for noun, count in counts.items() if count])
-            return f"not shown: {omitted}; --json has all producers"
+            return f"not shown: {omitted}; --json has all {'clients' if groups else 'producers'}"
         case t.GroupsOut():
             return _groups_out(measurement, most)
         case t.OutageLasted(names, began_ms, ms, is_slow):
@@ -482,6 +483,10 @@ def _waited(wait: t.LongestWait) -> str:
 def _awaited(offline: t.Offline) -> str:
     """Word the brokers that offline partitions wait for, and what their return brings about."""
     brokers = processes_name(offline.waiting_for)
+    if offline.is_removed:
+        return f"{brokers}, which {_inflect('[was|were]', offline.waiting_for)} removed and cannot return"
+    if offline.has_one_replica:
+        return f"{brokers}, which has {_inflect('[its|their]', offline.subjects)} only replica"
     if offline.last_leader is None:
         return f"{brokers}, which may have records that no live broker has"
     if offline.waiting_for == (offline.last_leader.broker,):
@@ -497,8 +502,9 @@ def _condition(condition: t.Condition, most: int) -> str:
     match condition:
         case t.FaultActive(fault):
             return f"{lasting_fault(fault)} ({fault['fault']})"
-        case t.ProcessesAre(processes, state):
-            return f"{processes_name(processes)} {_inflect(f'[is|are] {_STATES.get(state, state)}', processes)}"
+        case t.ProcessesAre(processes, state, reason):
+            are = _inflect(f"[is|are] {_STATES.get(state, state)}", processes)
+            return f"{processes_name(processes)} {are}" + (f": {reason}" if reason else "")
         case Missing():
             return _WORDS[condition]
         case t.Offline(names):

@@ -4,6 +4,8 @@ import json
 from pathlib import Path
 from xml.etree import ElementTree
 
+import pytest
+
 from brokerdemo.cluster import state_dir
 from tests.brokerdemo.cli.conftest import FAULT, Cli, Fake
 from tests.brokerdemo.observe.recorded import Log
@@ -99,3 +101,15 @@ def test_a_brokers_crash_output_comes_last_in_its_log(home: Path, cli: Cli) -> N
     (directory / "log.ndjson").write_text('{"event":"serving","time_ms":1}\n')
     (directory / "stderr").write_text("error: the disk is full\n")
     assert [line.split()[-1] for line in cli("logs 1").lines] == ["serving", "full"]
+
+
+@pytest.mark.parametrize(("since", "first"), [("0", 1), ("2", 3), ("last-fault", 2)])
+def test_events_that_have_left_the_supervisors_memory_come_from_the_file(since, first, fake: Fake, cli: Cli) -> None:
+    def event(seq):
+        return {"seq": seq, "event": "fault_injected" if seq == 2 else "mark", "t_ns": 1, "source": "runner"}
+
+    state_dir.select().events.write_text("".join(json.dumps(event(seq)) + "\n" for seq in (1, 2, 3, 7, 8)))
+    fake.answers["events"] = lambda request: ([{"event": event(seq)} for seq in (8, 9)], {"last_seq": 9})
+    ran = cli(f"events --json --since {since}")
+    assert [json.loads(line)["seq"] for line in ran.out.splitlines()] == [*range(first, 4), 7, 8, 9]
+    assert "events 4 to 6 are missing" in ran.err

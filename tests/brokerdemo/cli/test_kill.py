@@ -1,11 +1,12 @@
 """The fault commands against a fake supervisor: the requests they send, and how they display a recovery."""
 
+import signal
 from collections.abc import Callable
 
 import pytest
 
-from brokerdemo.cli.kill import still_down_text
-from tests.brokerdemo.cli.conftest import FAULT, Cli, Fake, Rejection
+from brokerdemo.cluster.control_socket.client import ControlClient
+from tests.brokerdemo.cli.conftest import FAULT, STATUS, Cli, Fake, Rejection
 
 
 def test_kill_json_is_the_contract(fake: Fake, cli: Cli) -> None:
@@ -88,24 +89,39 @@ def test_a_timeout_shows_the_partial_recovery_and_is_exit_5(fake: Fake, cli: Cli
     )
 
 
+@pytest.fixture
+def ctrl_c(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Send Ctrl-C during each request other than `status`."""
+    call = ControlClient.call
+
+    def interrupted(client, request, *arguments):
+        return call(client, request, *arguments) if request.verb == "status" else signal.raise_signal(signal.SIGINT)
+
+    monkeypatch.setattr(ControlClient, "call", interrupted)
+
+
+@pytest.mark.usefixtures("ctrl_c")
+@pytest.mark.parametrize("command", ["kill 2", "pause 2", "resume 2", "restart 2", "remove 2", "add --yes"])
 @pytest.mark.parametrize(
-    ("verb", "targets", "signal", "said"),
+    ("second", "said"),
     [
-        ("kill", ["1"], None, "1 is still down.   brokerdemo restart 1"),
-        ("kill", ["1", "2-3"], "KILL", "1, 2-3 is still down.   brokerdemo restart 1 2-3"),
-        ("kill", ["controller"], None, "controller is still down.   brokerdemo status"),
-        ("kill", ["2"], "STOP", "2 is still paused.   brokerdemo resume 2"),
-        ("pause", ["leader:demo/0"], None, "leader:demo/0 is still paused.   brokerdemo resume all"),
+        ({}, "brokers 1-3 are live\n"),
+        ({"state": "dead", "pid": None}, "broker 2 is dead\n"),
+        ({"state": "dead", "pid": None, "changed_by": "restart"}, "broker 2 is restarting\n"),
     ],
 )
-def test_ctrl_c_says_that_the_fault_remains_and_how_to_undo_it(
-    verb: str, targets: list[str], signal: str | None, said: str
-) -> None:
-    assert still_down_text(verb, targets, signal).endswith(said)
+def test_ctrl_c_says_what_it_has_read_back(command: str, second: dict, said: str, fake: Fake, cli: Cli) -> None:
+    brokers = [broker | second if broker["id"] == 2 else broker for broker in STATUS["brokers"]]
+    fake.answers["status"] = lambda request: {**STATUS, "brokers": brokers}
+    ran = cli(command)
+    assert (ran.code, said in ran.err) == (130, True), ran.err
+    assert ("brokerdemo restart 2" in ran.err) == ("is dead" in said)
 
 
-def test_a_pause_that_ends_by_itself_needs_no_command() -> None:
-    assert "brokerdemo" not in still_down_text("pause", ["2"], None, 3_000)
+@pytest.mark.usefixtures("ctrl_c")
+def test_ctrl_c_claims_nothing_if_the_state_cannot_be_read(fake: Fake, cli: Cli) -> None:
+    fake.answers = {}
+    assert "What the command has done is unknown" in cli("kill 2").err
 
 
 def test_a_hint_comes_from_the_supervisor_and_names_the_selected_cluster(

@@ -167,3 +167,15 @@ def test_an_interrupted_restart_starts_its_broker_at_once(run, moment):
     if moment == "broker_stopping":
         run(f"resume {controller}")
     ControlClient.find().call("await", event={"event": "broker_in_sync", "broker": broker}, since=since)
+
+
+def test_status_and_restart_say_why_a_broker_has_ended_and_that_it_is_restarting(run, cli):
+    pid = up(run, "-n 2 --load 0 --topic demo:2:1")["brokers"][1]["pid"]
+    client = ControlClient.find()
+    os.kill(pid, signal.SIGUSR2)
+    client.call("await", event={"event": "process_exited", "pid": pid}, since=0, within_ms=20_000)
+    assert ": ended by SIGUSR2\n" in run("status").out
+    with client.request("restart", targets=2, down_for_ms=60_000) as answers:
+        assert next(iter(answers))["step"]["detail"] == "broker 2 had stopped: ended by SIGUSR2"
+        text = run("status").out
+    assert ("! broker 2 is restarting" in text, "is dead" in text, "brokerdemo restart" in text) == (True, False, False)

@@ -69,6 +69,10 @@ class Sequence:
         """When each step began, and each turn of a rolling restart."""
         return [*(step.began for step in self.steps), *self.stops_began]
 
+    def is_followed_by_shutdown(self, t: float) -> bool:
+        """Return True if a queued restart stops its broker so soon that no write of the witness need come between."""
+        return any(t < at < t + 3 * WRITE_EVERY_S for at in self.shutdowns_began)
+
     def fails_throughout(self, name: str, begin: float, end: float) -> bool:
         """Return True if writes to a partition were tried without a pause, and none was acknowledged."""
         is_tried = not self.witness.stalled_s(begin, end)
@@ -156,7 +160,8 @@ def _moments(sequence: Sequence) -> Iterator[str]:
             continue
         writable, replicated = _at(report, moments["writable_ms"] or 0), _at(report, moments["replicated_ms"])
         for name in witness.partitions:
-            if moments["writable_ms"] and sequence.fails_throughout(name, writable - LATE_S, writable + OUTAGE_S):
+            is_visible = moments["writable_ms"] and not sequence.is_followed_by_shutdown(writable)
+            if is_visible and sequence.fails_throughout(name, writable - LATE_S, writable + OUTAGE_S):
                 yield f"{fault} is writable after {moments['writable_ms']} ms, in an outage of {name}"
             assigned = sequence.around(f"/topics/{witness.topic}", replicated)
             replicas = [set(assignment["partitions"][name.rpartition("/")[2]]["replicas"]) for assignment in assigned]

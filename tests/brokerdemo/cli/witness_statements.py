@@ -403,7 +403,8 @@ def _(recovery, seen):
     names = seen.sequence.witness.partitions
     match recovery.verdict:
         case RecoveryVerdict.RECOVERED | RecoveryVerdict.RECOVERED_AT_LAST | RecoveryVerdict.WAS_SLOW:
-            return not seen.at(recovery.ms).fails(names)
+            then = seen.at(recovery.ms)
+            return not then.fails(names) or seen.sequence.is_followed_by_shutdown(then.began)
         case RecoveryVerdict.NO_OUTAGE | RecoveryVerdict.NO_OUTAGE_SO_FAR:
             until = min([seen.began, *(at for at in seen.sequence.disturbances if at > seen.t0)])
             gaps = (gap for name in names for gap in seen.sequence.witness.gaps(name, OUTAGE_S))
@@ -516,6 +517,8 @@ def _(active, seen):
 @checks(t.ProcessesAre)
 def _(condition, seen):
     brokers = [process for process in condition.subjects if isinstance(process, int)]
+    if condition.why and not seen.was_typed("disk|signal|kill_broker"):
+        return False
     if condition.state in ("dead", "unregistered"):
         return all(None in seen.values(f"/workers/{broker}") for broker in brokers)
     if condition.state == "dead but registered":
@@ -524,6 +527,8 @@ def _(condition, seen):
             write.leader in brokers and seen.ended < write.sent < write.acked < seen.ended + 0.1 for write in writes
         )
         return not answers and all(any(seen.values(f"/workers/{broker}")) for broker in brokers)
+    if command := {"restarting": "restart", "leaving": "remove", "starting": "add"}.get(condition.state):
+        return seen.was_typed(command, LATE_S)
     if condition.state in ("paused", "draining"):
         return seen.was_typed("pause|STOP" if condition.state == "paused" else "--drain")
     led = [name for name in seen.sequence.witness.partitions if seen.states(name)[0]["leader"] in brokers]

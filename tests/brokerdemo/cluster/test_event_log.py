@@ -1,5 +1,6 @@
 """Tests for the event log: the order of events, fast and slow followers, and the file on disk."""
 
+import errno
 import json
 import os
 from pathlib import Path
@@ -95,16 +96,28 @@ async def test_lines_on_disk_are_the_events(tmp_path: Path) -> None:
     assert [json.loads(line)["n"] for line in lines] == list(range(11))
 
 
-async def test_a_full_disk_stops_the_file_but_not_the_log_in_memory(capsys: pytest.CaptureFixture[str]) -> None:
-    fd = os.open("/dev/full", os.O_WRONLY)
-    log = EventLog(fd)
-    log.emit({"event": "x"})
-    log.flush()
-    os.close(fd)
-    assert "events.ndjson ends at event 1" in capsys.readouterr().err
-    log.emit({"event": "y"})
-    log.flush()
-    assert [e["event"] for e in log.kept(0)] == ["x", "y"]
+async def test_recording_resumes_when_a_full_disk_has_room_again(tmp_path, monkeypatch, capsys, autojump_clock):
+    path, write, room = tmp_path / "events.ndjson", os.write, [100]
+
+    def write_while_there_is_room(fd, data):
+        if not room[0]:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        room[0] -= (written := write(fd, data[: room[0]]))
+        return written
+
+    with path.open("wb") as file:
+        log = EventLog(file.fileno(), capacity=3)
+        monkeypatch.setattr(os, "write", write_while_there_is_room)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(log.write)
+            for _ in range(10):
+                log.emit({"event": "x"})
+                await trio.sleep(5)
+            assert capsys.readouterr().err.count("events.ndjson pauses at event 2") == 1
+            room[0] = 10_000
+            await trio.sleep(5)
+            nursery.cancel_scope.cancel()
+    assert [json.loads(line)["seq"] for line in path.read_text().splitlines()] == [1, 2, 8, 9, 10]
 
 
 def test_a_listener_for_some_types_gets_only_their_events():

@@ -2,7 +2,11 @@
 
 import pytest
 
+from brokerdemo.cluster.health import lines_of
+from brokerdemo.errors import ClusterError
+from brokerdemo.observe.model.entities import Process
 from brokerdemo.observe.model.outages import cause_of
+from brokerdemo.observe.statements.conditions import offline
 from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample, t_ns
 
@@ -126,6 +130,8 @@ def test_a_stopping_leader_serves_while_no_controller_can_replace_it():
 def test_a_restart_has_spared_the_users_only_once_it_is_over():
     log = Log()
     begin_restart(log, 0, 4)
+    log.add(10, "leader_started", 4, leader_epoch=0, isr=[4, 3], **OFFSETS)
+    log.add(30, "leader_started", 3, leader_epoch=1, isr=[3, 1], **OFFSETS)
     assert results(log, "s1") == "your topics have lost no acknowledged record so far"
     log.add(2_000, "broker_in_sync", broker=4)
     assert results(log, "s1").endswith("record none of your partitions was out")
@@ -255,6 +261,7 @@ def test_the_late_return_of_a_leader_adds_to_the_answers_of_a_kill_and_keeps_its
         "t/0 took no writes with acks=all for 30.0 ms "
         "longest wait of shop: 120 ms, on t/0 all replicas are in sync again: after 1.20 s"
     )
+    assert log.text("m1") == log.text("f1")
     assert "last_stop" not in log.report()
     assert log.report()["users"]["lost"] == []
 
@@ -266,3 +273,50 @@ def test_a_kill_joins_a_reassignment_only_if_a_user_has_asked_for_that(is_sequel
     log.fail_over(11_000, 2, 1, [1, 3])
     assert log.text("f2").splitlines()[0].endswith(f"  {tag}")
     assert "so far" not in log.text("f1")
+
+
+def test_a_removed_broker_is_not_said_to_return():
+    log = killed_leader()
+    log.add(90, "replica_moves_scheduled", 4, broker=1, in_ms=10_000, reason="broker_lost")
+    assert "in 10 s, unless it returns" in results(log)
+    log.add(1_000, "broker_removed", broker=1)
+    assert "move to other brokers in 9 s" in results(log)
+    assert "return" not in results(log)
+
+
+def test_an_offline_partition_says_that_it_has_one_replica_or_that_its_broker_was_removed():
+    log = Log()
+    log.add(-900, "assignment_written", 4, controller_epoch=1, partitions=["t/0"], replicas=[["t", 0, [1]]])
+    log.fail_over(0, 1, -1, [1])
+    assert "t/0 is offline: there is no leader, because the only replica is down" in results(log)
+    assert lines_of(offline(log.model.state)) == ["t/0 is offline, waiting for broker 1, which has its only replica"]
+    log.add(1_000, "broker_removed", broker=1)
+    assert lines_of(offline(log.model.state))[0].endswith("broker 1, which was removed and cannot return")
+
+
+def test_a_replacement_is_not_taken_for_the_process_that_had_its_id():
+    log = Log()
+    pid = log.model.state.broker(1).pid
+    log.inject(0, "cut", 1, peers=["coordination"], **COUNTED)
+    log.add(1_000, "broker_fenced", 1, reason="")
+    log.lose(1_500, 1, by="session_timeout")
+    log.add(3_000, "znodes_read", brokers=[[1, 999, "h", 77]])
+    log.heal(4_000, "f1")
+    log.add(4_100, "session_expired", 1)
+    log.add(4_200, "process_exited", process="broker 1", broker=1, pid=pid, certainty="proven")
+    assert log.model.state.broker(1).state == "live"
+    assert "losses in your topics are not judged" in results(log)
+    log.lose(9_000, 1, by="unknown")
+    assert log.model.state.broker(1).state == "dead"
+    log.start(10_000, 1)
+    assert log.model.state.broker(1).process is Process.RUNNING
+
+
+def test_lists_that_are_cut_short_say_so():
+    log = Log()
+    for number in range(40):
+        log.inject(number, "cut", 4, peers=[f"client:{number}"])
+    assert "(10 more faults and stops of this incident are left out" in log.text("f1")
+    with pytest.raises(ClusterError) as raised:
+        log.model.fault("f41")
+    assert raised.value.why.endswith("f1, ..., f35, f36, f37, f38, f39, f40")

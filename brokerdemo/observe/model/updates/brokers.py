@@ -4,6 +4,7 @@ from typing import Final, TypeAlias
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import is_a
 from brokerdemo.observe.model.entities import UNKNOWN_EPOCH, Broker, Leadership, OwnRegistration, Process
 from brokerdemo.observe.model.updates.transition import Transition
 
@@ -15,11 +16,14 @@ MembershipEvent: TypeAlias = (
     | ev.SessionTimeoutChanged | ev.SessionClosed | ev.BrokerLost | ev.RegistrationEnded | ev.SessionExpired
     | ev.BrokerRemoved | ev.ControllerElected | ev.ControllerResigned
 )  # fmt: skip
+_OfOwnProcess: TypeAlias = ev.ProcessExited | ev.BrokerFenced | ev.BrokerStopping | ev.SessionClosed | ev.SessionExpired
 
 
 def apply(step: Transition, event: MembershipEvent) -> None:
     """Update the broker that an event names, and the controller."""
     state = step.state
+    if state.broker(event["broker"]).is_replaced and is_a(event, _OfOwnProcess):
+        return  # its id belongs to the replacement now
     match event["event"]:
         case "process_started":
             _on_broker_started(step, event)
@@ -68,7 +72,8 @@ def apply(step: Transition, event: MembershipEvent) -> None:
 def _on_broker_started(step: Transition, event: ev.ProcessStarted) -> None:
     known = step.state.brokers.get(event["broker"], Broker(epoch=None))
     fresh = known._replace(process=Process.STARTING, pid=event["pid"], started_ns=event["t_ns"], is_fenced=False)
-    step.put_broker(event["broker"], fresh._replace(port=event.get("port", known.port), led=()))
+    fresh = fresh._replace(port=event.get("port", known.port), led=())
+    step.put_broker(event["broker"], known._replace(pid=event["pid"]) if known.is_replaced else fresh)
 
 
 def _on_broker_exited(step: Transition, event: ev.ProcessExited) -> None:
@@ -89,7 +94,7 @@ def _on_broker_registered(step: Transition, event: ev.BrokerRegistered) -> None:
     known = known._replace(is_fenced=False, session_timeout_ms=event.get("session_timeout_ms"))
     if known.pid is None:
         known = known._replace(process=Process.REMOTE)
-    elif known.process is Process.STARTING:
+    elif known.process in (Process.STARTING, Process.REMOTE):
         # A busy supervisor may date `process_started` after the first registration of that process.
         known = known._replace(process=Process.RUNNING, started_ns=min(known.started_ns, event["t_ns"]))
     # A broker that was killed just after it registered is reported as lost, perhaps before this event arrives.
@@ -130,6 +135,6 @@ def _is_about_earlier_registration(known: Broker, t_ns: int) -> bool:
     """
     if t_ns < known.epoch_ns:
         return True
-    # Without a pid, the broker is on another host, and may really have died just after it registered.
-    is_healthy_here = known.state == "live" and known.pid is not None and known.silence is None
+    # A broker of another host may really have died just after it registered.
+    is_healthy_here = known.state == "live" and known.process is not Process.REMOTE and known.silence is None
     return is_healthy_here and t_ns - known.epoch_ns < LATE_REPORT_NS

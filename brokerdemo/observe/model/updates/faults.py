@@ -68,8 +68,8 @@ def _on_stop_began(step: Transition, event: ev.StopBegan) -> None:
 
 def _on_broker_signalled(step: Transition, broker: int, process: Process) -> None:
     before = step.state.broker(broker).process
-    if before is Process.DEAD:
-        return  # its exit was reported before the fault that has caused it
+    if before is Process.DEAD or step.state.broker(broker).is_replaced:
+        return  # its exit was reported before the fault that has caused it, or another process has its id
     if before is Process.PAUSED and process is Process.STOPPING:
         return  # a paused process acts on SIGTERM only once it is resumed
     step.update_broker(broker, process=process)

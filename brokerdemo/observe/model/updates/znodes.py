@@ -5,6 +5,7 @@ So the supervisor compares each read of the znodes with the state, and emits the
 """
 
 from collections.abc import Iterator, Mapping
+from typing import Final
 
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.model.entities import Broker, Leadership, OwnRegistration, Partition, Process
@@ -12,6 +13,8 @@ from brokerdemo.observe.model.state import REMOVED_BROKER, State
 from brokerdemo.observe.model.updates.partition_values import with_znodes
 from brokerdemo.observe.model.updates.transition import Transition
 from brokerdemo.topic_partition import TopicPartition
+
+_REPLACED: Final = {"process": Process.REMOTE, "is_fenced": False, "silence": None, "led": ()}
 
 
 def compare(
@@ -70,7 +73,7 @@ def apply(step: Transition, event: ev.ZnodesRead) -> None:
         if epoch is None:
             step.update_broker(broker, epoch=None, epoch_ns=t_ns, silence=None)
         else:
-            replaced = {"process": Process.REMOTE, "pid": None} if _is_replaced(step.state, broker, epoch, port) else {}
+            replaced = _REPLACED if _is_replaced(step.state, broker, epoch, port) else {}
             step.update_broker(broker, epoch=epoch, epoch_ns=t_ns, host=host, port=port, **replaced)
     if "controller" in event:
         controller = event["controller"]
@@ -81,14 +84,14 @@ def apply(step: Transition, event: ev.ZnodesRead) -> None:
 
 
 def _is_replaced(state: State, broker: int, epoch: int, port: int) -> bool:
-    """Return True if this registration is of another process than the dead one that the supervisor has started.
+    """Return True if this registration is of another process than the one that the supervisor has started.
 
     Example: after `kill 3`, the user runs `brokerdemo broker --id 3`. A process that was killed before it could
     report its first registration has not been replaced, and has the known port.
     """
     known = state.broker(broker)
-    if known.process is not Process.DEAD:
-        return False
     own = state.own_registrations.get(broker, OwnRegistration(pid=None, epoch=0))
     has_reported_registration = own.pid == known.pid
+    if known.process is not Process.DEAD:  # it may have registered again itself, and then has the same port
+        return has_reported_registration and port != known.port
     return epoch > own.epoch if has_reported_registration else port != known.port
