@@ -92,15 +92,6 @@ def matches(event: Mapping[str, Any], pattern: Mapping[str, Any]) -> bool:
     return True
 
 
-def text(event: Mapping[str, Any]) -> str:
-    """Format the event's fields as `key=value` pairs, leaving out the fields that all events have."""
-    return " ".join(
-        f"{field}={(','.join(map(str, value)) or '-') if isinstance(value, list | tuple) else value}"
-        for field, value in event.items()
-        if field not in ("seq", *EVERY)
-    )
-
-
 def describe_rejection(rejection: JSON) -> str:
     """Say which value a broker has rejected, and why. `rejection` has the fields of the event `config_rejected`."""
     znode, key, value, reason = (rejection[field] for field in ("znode", "key", "value", "reason"))

@@ -5,9 +5,9 @@ import re
 import pytest
 
 from brokerdemo.cli.up import OPTIONS
-from brokerdemo.observe.events import CATALOGUE
 from docs.reference import DOCS, regenerate
 from docs.reference.sections import MISSING
+from tests.brokerdemo.observe.catalogue import CATALOGUE
 
 REFERENCE = "\n".join(path.read_text(encoding="utf-8") for path in DOCS.glob("reference/*.md"))
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.observe.events import problems
+from tests.brokerdemo.observe.catalogue import problems
 
 from .stored_data import LIKE_KAFKA, RELEASES, STORED, Run, addresses_of, found, unpack
 

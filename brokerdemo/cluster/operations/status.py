@@ -98,7 +98,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "faults": [*map(_active, context.faults.present), *context.request_faults.present_json()],
         "problems": list(state.problems),
         "stalls": [*map(say, _stalls(context, state, brokers))] if fresh else [],
-        "unsafe": known.settings.safety_off.now,
+        "unsafe": known.settings.warnings,
         "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
     }

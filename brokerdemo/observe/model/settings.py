@@ -6,7 +6,7 @@ from typing import Any, Final, Self
 
 from brokerdemo.kafka.min_isr import configured_min_isr, effective_min_isr
 from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.events import SafetyOff
+from brokerdemo.observe.events import UNCLEAN_ELECTIONS, UNSAFE, SafetyOff
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.topic_partition import TopicPartition
 
@@ -26,6 +26,7 @@ class Settings:
         self.written: dict[str, Mapping[str, str | None]] = {}
         """The settings that `config set` has written, by znode."""
         self.safety_off = SafetyOff()
+        self._unsafe: str | None = None
         self._default_min_isr = DEFAULT_MIN_ISR
         self._transactions_min_isr: int | None = None
 
@@ -35,6 +36,15 @@ class Settings:
         other.applied, other.written = self.applied.copy(), self.written.copy()
         other.safety_off = deepcopy(self.safety_off)
         return other
+
+    @property
+    def warnings(self) -> list[str]:
+        """A sentence for each safety mechanism that is disabled."""
+        warnings = [text for name, text in UNSAFE.items() if name == self._unsafe]
+        for znode in (znode for znode, applied in self.applied.items() if applied.get(UNCLEAN_ELECTIONS)):
+            where = f"topic {znode.removeprefix(TOPIC_CONFIGS)}" if znode.startswith(TOPIC_CONFIGS) else "all topics"
+            warnings.append(f"Replicas that are not in sync may lead {where}: records can be lost")
+        return warnings
 
     def of_topic(self, topic: str, name: str) -> Any:
         """Return the value that brokers have applied for a topic's setting, or None if it has its default."""
@@ -56,6 +66,7 @@ class Settings:
         """Record the cluster's defaults, which `--like-kafka` changes, and the value of `--unsafe`."""
         self._default_min_isr = event.get("min_insync_replicas", DEFAULT_MIN_ISR)
         self._transactions_min_isr = event.get("transactions_min_isr")
+        self._unsafe = event.get("unsafe")
         self.safety_off.listen(event)
 
     def note_written(self, event: ev.ConfigWritten) -> None:

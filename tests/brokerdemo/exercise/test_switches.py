@@ -11,7 +11,7 @@ from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.controller.elections import next_state
 from brokerdemo.dashboard.server import _Routes
 from brokerdemo.errors import ClusterError
-from brokerdemo.observe.events import SafetyOff
+from brokerdemo.observe.model.settings import Settings
 from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment
 from tests.brokerdemo.cluster.conftest import home, up  # noqa: F401 (fixtures)
 
@@ -62,14 +62,18 @@ def test_two_leaders_without_fencing_lose_records_only_with_acks_1(up, run_comma
 
 
 def test_a_disabled_mechanism_is_reported_until_it_is_enabled_again() -> None:
-    safety = SafetyOff()
+    settings = Settings()
     znode = "/config/topics/orders"
-    safety.listen({"event": "cluster_starting", "unsafe": "no-fence"})
-    safety.listen({"event": "config_applied", "znode": znode, "changed": {"unclean.leader.election.enable": True}})
-    assert [("Leaders" in text, "topic orders" in text) for text in safety.now] == [(True, False), (False, True)]
-    safety.listen({"event": "config_applied", "znode": znode, "changed": {"unclean.leader.election.enable": None}})
-    safety.listen({"event": "cluster_starting", "unsafe": ""})
-    assert safety.now == []
+    settings.note_start({"event": "cluster_starting", "unsafe": "no-fence"})
+    settings.note_applied(
+        {"event": "config_applied", "znode": znode, "changed": {"unclean.leader.election.enable": True}}
+    )
+    assert [("Leaders" in text, "topic orders" in text) for text in settings.warnings] == [(True, False), (False, True)]
+    settings.note_applied(
+        {"event": "config_applied", "znode": znode, "changed": {"unclean.leader.election.enable": None}}
+    )
+    settings.note_start({"event": "cluster_starting", "unsafe": ""})
+    assert settings.warnings == []
 
 
 @pytest.mark.parametrize(("address", "may_watch_only"), [("192.0.2.1", True), ("127.0.0.1", False)])

@@ -6,10 +6,10 @@ from typing import Any
 
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe import waterfall
-from brokerdemo.observe.events import problems
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, roles_of
 from brokerdemo.observe.timeline import summary_of, timeline_of, verbose_timeline_of
+from tests.brokerdemo.observe.catalogue import problems
 
 GOLDEN = Path(__file__).parent / "golden"
 MS = 1_000_000

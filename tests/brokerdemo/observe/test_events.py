@@ -8,10 +8,11 @@ from brokerdemo.cluster.control_socket.verbs import VERBS
 from brokerdemo.cluster.processes.zygote import FAULTS
 from brokerdemo.observe import event_line, event_types
 from brokerdemo.observe.event_types import BaseEvent, BrokerFenced, BrokerLost, is_a
-from brokerdemo.observe.events import CATALOGUE, matches, problems, text
+from brokerdemo.observe.events import matches
 from brokerdemo.observe.fault_kinds import DETAILS, KINDS, fill, kind_of, lasting_fault
 from brokerdemo.observe.statements.types import FaultBegan
 from brokerdemo.observe.statements.wording import say
+from tests.brokerdemo.observe.catalogue import CATALOGUE, problems
 
 REJECTED = {"event": "config_rejected", "broker": 1, "znode": "/config/cluster", "reason": "why"}
 LOST = {"event": "broker_lost", "t_ns": 1, "source": "broker 2", "broker": 3, "by": "certificate"}
@@ -21,13 +22,13 @@ def test_an_event_is_checked_against_the_catalogue() -> None:
     assert problems({**LOST, "colour": "blue"}) == []
     assert problems({"event": "nonsense", "source": "x"}) == ["no field 't_ns'", "unknown event 'nonsense'"]
     assert problems({**LOST, "by": "magic"}) != []
+    assert problems({**LOST, "event": "broker_fenced"}) == ["broker_fenced: no field 'reason'"]
 
 
 def test_every_event_type_is_in_the_catalogue() -> None:
     classes = [value for value in vars(event_types).values() if is_typeddict(value) and value is not BaseEvent]
     assert {event_types.name_of(cls) for cls in classes if "event" in cls.__annotations__} == CATALOGUE.keys()
     assert set(get_args(event_types.EventName)) == CATALOGUE.keys()
-    assert CATALOGUE["broker_fenced"].fields == ("broker", "reason")
     assert set(DETAILS) == event_types.FaultDetails.__annotations__.keys()
 
 
@@ -36,10 +37,6 @@ def test_is_a_accepts_a_type_or_a_union() -> None:
     assert is_a(LOST, BrokerFenced | BrokerLost)
     assert not is_a(LOST, BrokerFenced)
     assert not is_a({"event": "of_a_later_release"}, event_types.Event)
-
-
-def test_text_leaves_out_the_common_fields() -> None:
-    assert text({"seq": 7, **LOST, "partitions": []}) == "broker=3 by=certificate partitions=-"
 
 
 def test_matches() -> None:

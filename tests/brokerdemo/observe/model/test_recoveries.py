@@ -11,9 +11,9 @@ import pytest
 
 from brokerdemo.harness.observation.view import Recovery
 from brokerdemo.harness.observation.waiting import drawn
-from brokerdemo.observe.events import problems
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.failover import Phase
+from tests.brokerdemo.observe.catalogue import problems
 from tests.brokerdemo.observe.recorded import GOLDEN, Followed, Log, checked, load
 
 
