@@ -29,7 +29,7 @@ async def bounce_before_expiry(cluster: Cluster) -> None:
     # An external cluster does not report why a broker was lost. Like Kafka, a restart waits for the session's end.
     if not (cluster.external or cluster.like_kafka):
         await cluster.event("broker_lost", broker=fault.target, by="bounced", since=fault.seq)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     assert restarted.in_sync_ms is not None
     cluster.metric("back_ms", restarted.in_sync_ms)
     await cluster.recovered(fault)

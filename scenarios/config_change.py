@@ -37,7 +37,7 @@ async def config_change(cluster: Cluster) -> None:
         assert rejected["reason"], "a rejection says why"
         applied = await cluster.event("config_applied", since=start, broker=broker)
         assert applied["changed"] == {"log.level": "debug"}, "the valid setting is still applied"
-    await cluster.steady()
+    await cluster.steady(leaders=False)
 
     corrected = await cluster.config.set("cluster", {"reassign.delay.ms": "10000", "log.level": "info"})
     assert sorted(corrected.applied_ms) == sorted(cluster.brokers)

@@ -29,7 +29,7 @@ async def coordination_restart(cluster: Cluster) -> None:
 
     await cluster.restart("coordination")
     await cluster.event("coordination_resumed", since=start)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
 
     # Check that the cluster still works: a change of settings reaches every broker.
     change = await cluster.config.set("cluster", {"reassign.delay.ms": "9000"})

@@ -21,6 +21,6 @@ async def empty_disk_restart(cluster: Cluster) -> None:
     """
     for broker in cluster.brokers:
         await cluster.restart(broker, clean=True)
-        await cluster.steady()
+        await cluster.steady(leaders=False)
     checked = await cluster.check()
     assert checked.acked > 0

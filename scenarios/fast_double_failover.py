@@ -27,5 +27,5 @@ async def fast_double_failover(cluster: Cluster) -> None:
         second = await cluster.kill("leader:__prober/0")
         await cluster.event("writes_refused", since=second.seq)
         await cluster.restart(f"{first.target},{second.target}")
-        await cluster.steady()
+        await cluster.steady(leaders=False)
         await cluster.check()

@@ -31,5 +31,5 @@ async def flapping_link(cluster: Cluster) -> None:
         await cluster.mark(f"cut {flap + 1}")
         (fault,) = await cluster.begin("cut", "leader:__prober/0", for_ms=CUT_MS)
         await cluster.event("records_checked", fault=fault.id)  # the cut is over, and the delayed writes are stored
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

@@ -26,5 +26,5 @@ async def full_disk(cluster: Cluster) -> None:
         exited = await cluster.event("process_exited", broker=fault.target, since=fault.seq)
         assert exited["code"] == 7
     await cluster.restart(fault.target)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

@@ -27,7 +27,7 @@ async def isolate_controller(cluster: Cluster) -> None:
         assert cluster.controller_epoch == epoch + 1
     resigned = await cluster.event("controller_resigned", broker=old, since=fault.seq)
     assert resigned["controller_epoch"] == epoch
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     elected = next(e for e in await cluster.events(since=fault.seq) if e["event"] == "controller_elected")
     assert elected["t_ns"] < resigned["t_ns"], "for a while there were two controllers"
     assert cluster.controller == elected["broker"] != old

@@ -31,5 +31,5 @@ async def isolate_leader_from_coordination(cluster: Cluster) -> None:
         began = await cluster.event("leader_started", topic="__prober", partition=0, since=fault.seq)
         assert began["broker"] != fault.target
         cluster.metric("stopped_before_ms", (began["t_ns"] - fenced["t_ns"]) / 1e6)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

@@ -27,7 +27,7 @@ async def kill_coordination_leader(cluster: Cluster) -> None:
 
     await cluster.kill("coordination-leader")
     await cluster.event("coordination_resumed", since=start)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
 
     assert cluster.view.assignment() == before, "nothing moved"
     assert (cluster.controller, cluster.controller_epoch) == controller

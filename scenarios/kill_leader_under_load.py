@@ -28,5 +28,5 @@ async def kill_leader_under_load(cluster: Cluster) -> None:
     assert recovery.first_ack_ms >= recovery.serving_ms
 
     await cluster.restart(fault.target)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

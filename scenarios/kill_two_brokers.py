@@ -30,5 +30,5 @@ async def kill_two_brokers(cluster: Cluster) -> None:
     start = await cluster.now()
     await cluster.restart(f"{first},{second}")
     await cluster.event("first_ack", since=start)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

@@ -37,6 +37,6 @@ async def last_replica_standing(cluster: Cluster) -> None:
         nursery.start_soon(cluster.restart, late)
         await cluster.until(lambda view: view.leader("__prober", 0) is not None, "the partition has a leader")
         nursery.start_soon(cluster.restart, early)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     checked = await cluster.check()
     assert checked.acked > 0

@@ -25,5 +25,5 @@ async def leader_without_followers(cluster: Cluster) -> None:
     async with cluster.cut(leader, others) as fault:
         await cluster.event("isr_changed", topic="__prober", partition=0, isr=[[leader]], since=fault.seq)
         await cluster.event("writes_refused", topic="__prober", partition=0, since=fault.seq)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

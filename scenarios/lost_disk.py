@@ -34,6 +34,6 @@ async def lost_disk(cluster: Cluster) -> None:
         )
         for broker in others:
             nursery.start_soon(cluster.restart, broker)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     checked = await cluster.check()
     assert checked.acked > 0

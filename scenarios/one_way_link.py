@@ -27,5 +27,5 @@ async def one_way_link(cluster: Cluster) -> None:
         fenced = await cluster.event("broker_fenced", broker=fault.target, since=fault.seq)
         began = await cluster.event("leader_started", topic="__prober", partition=0, since=fault.seq)
         cluster.metric("stopped_before_ms", (began["t_ns"] - fenced["t_ns"]) / 1e6)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

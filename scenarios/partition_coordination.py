@@ -35,5 +35,5 @@ async def partition_coordination(cluster: Cluster) -> None:
             except ClusterError:
                 pass  # the old leader stepped down before it answered
         assert sorted(change.applied_ms) == sorted(cluster.brokers)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

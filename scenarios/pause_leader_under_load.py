@@ -31,5 +31,5 @@ async def pause_leader_under_load(cluster: Cluster) -> None:
         recovery = await cluster.writable(fault)
         assert recovery.detected_by == "session_timeout" or cluster.external
     await cluster.event("broker_registered", broker=fault.target, since=fault.seq)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

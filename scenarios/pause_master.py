@@ -44,7 +44,7 @@ async def pause_master(cluster: Cluster) -> None:
     if not cluster.external:  # an external cluster does not report this event
         await cluster.event("broker_fenced", broker=zombie, since=fault.seq)
     await cluster.event("broker_registered", broker=zombie, since=fault.seq)
-    await cluster.steady()
+    await cluster.steady(leaders=False)
 
     elected = [
         event["broker"] for event in await cluster.events(since=fault.seq) if event["event"] == "controller_elected"

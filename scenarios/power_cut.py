@@ -23,6 +23,6 @@ async def power_cut(cluster: Cluster) -> None:
     before = await cluster.check()  # its writes are acknowledged after a sync, which covers all earlier records
     await cluster.kill_together("all", power_cut=True)
     await cluster.restart("all")
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     after = await cluster.check()
     assert after.acked > before.acked > 0

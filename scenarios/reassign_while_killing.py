@@ -29,5 +29,5 @@ async def reassign_while_killing(cluster: Cluster) -> None:
     await cluster.until(lambda view: not view.not_in_sync(), "the copies to be in sync", within="90s")
 
     await cluster.restart(f"{first.target},{second.target}")
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

@@ -35,5 +35,5 @@ async def slow_follower(cluster: Cluster) -> None:
         await cluster.event("first_ack", topic="__prober", partition=0)
     checked = await cluster.event("records_checked", fault=fault.id, since=fault.seq)
     cluster.metric("write_ms", checked["unavailable_ms"])
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     await cluster.check()

@@ -16,7 +16,7 @@ LAYERS = {
     ],
     "brokerdemo": [
         "durations errors internal_topics listeners plurals redaction syntax_trees topic_partition version znode_value",
-        "__init__ kafka znodes",
+        "__init__ copy_progress kafka znodes",
         "observe",
         "client controller coordinator judge migrations replication",
         "prober storage",

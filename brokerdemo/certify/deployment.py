@@ -281,7 +281,7 @@ async def deployed(
     workspace: Workspace | None = None,
 ) -> AsyncIterator[tuple[Deployment, trio.Nursery]]:
     """Yield a deployment whose program has not started yet. Its program and the nursery's tasks end with the block."""
-    await cluster.steady(within=WITHIN)
+    await cluster.steady(within=WITHIN, leaders=False)
     if options.imitates_kafka:
         await _replicate_new_topics(cluster)
     async with (

@@ -43,7 +43,7 @@ async def separate_output_leader(cluster: Cluster, admin: AdminClient, used: Use
     others = [broker for broker in view.replicas(topic, number) if broker != successor]
     await _reassign(cluster, admin, {used.partition: [successor, *others]})
     await cluster.until(has_moved, f"broker {successor} to lead {used.partition}", within=WITHIN)
-    await cluster.steady(within=WITHIN)
+    await cluster.steady(within=WITHIN, leaders=False)
     return True
 
 

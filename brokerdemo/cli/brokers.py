@@ -201,6 +201,9 @@ def add_brokers(
     within: opt.Within = "",
     yes: opt.ManyBrokers = False,
     as_json: opt.Json = False,
+    rack: Annotated[
+        str, typer.Option("--rack", metavar="NAME", help="Their rack (default: the one with the fewest live brokers).")
+    ] = "",
 ) -> None:
     """Add brokers to the cluster.
 
@@ -212,13 +215,14 @@ def add_brokers(
         if total <= BROKERS_MAX:  # above the maximum, the supervisor rejects the request anyway
             opt.confirm_many_brokers(total)
     with reading_back():
-        reply = opt.client().call(verbs.add(brokers=brokers, within_ms=within_ms))
+        reply = opt.client().call(verbs.add(brokers=brokers, rack=rack or None, within_ms=within_ms))
     if as_json:
         screen.emit(reply, schema="brokerdemo.add/1")
         return
     for row in reply["added"]:
         name = screen.look().paint(f"broker {row['broker']}", "strong")
-        screen.out(f"{name} registered after {row['registered_ms']:.1f} ms   port {row['port']}   pid {row['pid']}")
+        where = f"port {row['port']}   pid {row['pid']}" + (f"   rack {row['rack']}" if row["rack"] else "")
+        screen.out(f"{name} registered after {row['registered_ms']:.1f} ms   {where}")
 
 
 def remove_brokers(

@@ -138,7 +138,10 @@ async def _describe(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, An
     name, topics = args["name"], await _partitions(admin)
     if name not in topics:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-    return {"name": name, "partitions": topics[name], "config": await _own_settings(admin, f"topic:{name}")}
+    metadata, _ = await admin.cluster()
+    racks = {str(broker.node_id): broker.rack for broker in metadata.brokers if broker.rack}
+    config = await _own_settings(admin, f"topic:{name}")
+    return {"name": name, "partitions": topics[name], "config": config, "racks": racks}
 
 
 async def wait_led(admin: AdminClient, name: str, count: int, within_ms: float | None) -> None:

@@ -7,6 +7,7 @@ import json
 import math
 import shlex
 import sys
+from collections import defaultdict
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
@@ -16,18 +17,17 @@ import typer
 from brokerdemo.cli import kafka_admin, reassign_throttle, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
+from brokerdemo.cli.reassign_progress import Follower, Gauge, Moving, local_status
+from brokerdemo.cli.topics import shared_rack
 from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import returning_brokers
 from brokerdemo.cluster.up_options import parse_broker_ids
-from brokerdemo.cluster.waiting import LAST_CHECK_S, Obstacle, Timeout, wait_until
+from brokerdemo.cluster.waiting import LAST_CHECK_S, Timeout, wait_until
 from brokerdemo.controller.placement import MovePlan, spread_evenly
+from brokerdemo.copy_progress import Progress, amounts_of, describe, readable_bytes
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.kafka.api.metadata import MetadataResponsePartition
-from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.events import partition_name
-from brokerdemo.observe.fault_kinds import processes_are
 from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import PartitionKey
 from coordination.text_files import FILE_BYTES_MAX, TextFileError, parse_json, read_bytes, read_stream
@@ -118,7 +118,10 @@ def plan(
                 f"{of_topics} --brokers {screen.ids(sorted(racks))}",
             )
         gone = frozenset(broker for held in replicas.values() for broker in held) - chosen.keys()
-        return spread_evenly(replicas, chosen, gone)
+        if offline := {where for where in replicas if partitions[where].leader_id < 0}:
+            names = some(partition_name(*where) for where in sorted(offline))
+            screen.warn(f"the plan leaves out {names}: there is no leader to copy from; see brokerdemo status")
+        return spread_evenly({where: held for where, held in replicas.items() if where not in offline}, chosen, gone)
 
     planned = kafka_admin.ask(bootstrap, client_config, "the moves cannot be planned", "brokerdemo status", work)
     assignments = sorted(planned.assignments.items())
@@ -208,13 +211,27 @@ def apply(
     within_ms = opt.duration_ms(within, "--within")
 
     async def work(admin: AdminClient) -> None:
+        await _warn_of_single_racks(admin, wanted)
         await limit.prepare(admin, wanted)
-        await _move(admin, wanted, "cannot move", within_ms, is_local=not bootstrap, throttle=limit.rate)
+        is_local = not bootstrap and not client_config
+        await _move(admin, wanted, "cannot move", within_ms, is_local=is_local, throttle=limit.rate)
         await _confirm(admin, {where: replicas or [] for where, replicas in wanted.items()})
 
     with reassign_throttle.throttling(throttle, bootstrap, client_config) as limit:
         kafka_admin.ask(bootstrap, client_config, "the replicas cannot be moved", STATUS, work, _limit_ms(within_ms))
     _done("brokerdemo.reassigned/1", wanted.keys(), "in place", as_json=as_json)
+
+
+async def _warn_of_single_racks(admin: AdminClient, wanted: Mapping[PartitionKey, list[int] | None]) -> None:
+    """Name the partitions that a plan puts into one rack, although the cluster has several."""
+    metadata, _partitions = await admin.cluster()
+    racks = {broker.node_id: broker.rack for broker in metadata.brokers if broker.rack}
+    confined: dict[str, list[str]] = defaultdict(list)
+    for where, replicas in sorted(wanted.items()) if len(set(racks.values())) > 1 else ():
+        if rack := shared_rack(replicas or (), racks):
+            confined[rack].append(partition_name(*where))
+    for rack, names in confined.items():
+        screen.warn(f"the plan puts all replicas of {some(names)} into the rack {rack}, so its loss takes them offline")
 
 
 def _limit_ms(within_ms: int | None) -> int | None:
@@ -237,9 +254,10 @@ async def _move(
     """Reassign partitions and wait until that is complete. A replica list of None cancels a reassignment."""
     if wanted and (rejected := await admin.move(wanted, throttle)):
         raise _rejection(rejected, cannot, STATUS)
-    progress = _Progress(admin, wanted.keys(), is_local=is_local)
-    timeout = Timeout(within_ms, math.inf if throttle > 0 else WITHIN_MS)
-    if unmet := await wait_until(None, progress.check, timeout, progress.obstacle):
+    follower = Follower(admin, wanted.keys(), is_local=is_local)
+    default_ms = math.inf if throttle > 0 else WITHIN_MS
+    timeout = Timeout(within_ms, default_ms, lambda obstacle: screen.say_obstacle(str(obstacle)))
+    if unmet := await wait_until(None, follower.check, timeout, lambda: follower.obstacle):
         raise unmet.error("the replicas have not all moved", STATUS, "the move continues")
 
 
@@ -263,64 +281,16 @@ async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collectio
         raise ClusterError(Code.CONFLICT, what, some(differences, 3), STATUS)
 
 
-class _Progress:
-    """Follows the reassignment of some partitions, and reports what it is waiting for."""
-
-    def __init__(self, admin: AdminClient, partitions: Collection[PartitionKey], *, is_local: bool) -> None:
-        self._admin = admin
-        self._is_local = is_local
-        """True for the selected cluster of this host, whose status says which brokers will return by themselves."""
-        self._partitions = set(partitions)
-        self._reported = ""
-        self._seen_live: set[int] = set()
-        self._absent: set[int] = set()
-        """The brokers that the moves need, and that are not registered."""
-
-    async def check(self) -> str:
-        """Return what the moves are waiting for, or an empty string once they are complete."""
-        moving = {where: move for where, move in (await self._admin.moving()).items() if where in self._partitions}
-        if not moving:
-            return ""
-        metadata, partitions = await self._admin.cluster()
-        live = {broker.node_id for broker in metadata.brokers}
-        self._seen_live |= live
-        self._absent = set()
-        for where in moving.keys() & partitions.keys():
-            self._absent |= _needed_and_absent(partitions[where], moving[where], live)
-        absent = f"; {processes_are(self._absent)} not live" if self._absent else ""
-        progress = f"{plural(len(moving), 'partition')} not yet in sync{absent}"
-        if progress != self._reported:
-            screen.say(f"  {progress}")
-            self._reported = progress
-        return f"the replicas of {some(partition_name(*where) for where in sorted(moving))} to be in sync"
-
-    def obstacle(self) -> Obstacle | None:
-        """Return the needed brokers that have been down all along. One that has just left may be restarting."""
-        down = self._absent - self._seen_live
-        if down and self._is_local and (status := _local_status()):
-            down -= returning_brokers(status)
-        if down:
-            return Obstacle(f"{processes_are(down)} needed, but not live", "brokerdemo status")
-        return None
-
-
-def _needed_and_absent(
-    partition: MetadataResponsePartition, move: OngoingPartitionReassignment, live: set[int]
-) -> set[int]:
-    """Return the brokers that are not live, and without which the reassignment of a partition cannot finish."""
-    isr = set(partition.isr_nodes)
-    if partition.leader_id < 0:
-        return set() if isr & live else isr
-    if copying := set(move.adding_replicas) - isr:
-        return copying - live
-    behind = set(move.replicas) - set(move.removing_replicas) - isr
-    return set() if behind & live else behind
-
-
 def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
-    """List the reassignments in progress."""
-    moving = kafka_admin.ask(
-        bootstrap, client_config, "the moves cannot be listed", "brokerdemo status", AdminClient.moving
+    """List the reassignments in progress, and how far their copies are."""
+
+    async def work(admin: AdminClient) -> tuple[Moving, Progress | None]:
+        moving = await admin.moving()
+        gauge = Gauge(admin, is_local=not bootstrap and not client_config)
+        return moving, await gauge.read_with_rates(moving) if moving else None
+
+    moving, progress = kafka_admin.ask(
+        bootstrap, client_config, "the moves cannot be listed", "brokerdemo status", work
     )
     if as_json:
         partitions = [
@@ -333,16 +303,33 @@ def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", 
             }
             for (topic, partition), move in moving.items()
         ]
-        screen.emit({"partitions": partitions}, schema="brokerdemo.reassign/1")
-        return
-    rows = [
-        (partition_name(*where), *map(screen.ids, (move.replicas, move.adding_replicas, move.removing_replicas)))
-        for where, move in moving.items()
-    ]
-    if rows:
-        screen.print_table(("PARTITION", "REPLICAS", "ADDING", "REMOVING"), rows)
+        screen.emit({"partitions": partitions, "copying": progress}, schema="brokerdemo.reassign/1")
+    elif moving:
+        _print_moves(moving, progress)
     else:
         screen.say("no reassignments in progress")
+
+
+def _print_moves(moving: Moving, progress: Progress | None) -> None:
+    """Print a row for each copy, and one for each move that waits for something else. Then print the total."""
+    copies: dict[str, list[tuple[object, ...]]] = defaultdict(list)
+    for copy in progress["copies"] if progress else ():
+        done, left, rate = ("?" if amount is None else readable_bytes(amount) for amount in amounts_of(copy))
+        route = f"{'?' if copy['source'] is None else copy['source']} -> {copy['destination']}"
+        copies[copy["partition"]].append((route, done, left, rate if rate == "?" else f"{rate}/s"))
+    rows = [
+        (
+            partition_name(*where),
+            *map(screen.ids, (move.replicas, move.adding_replicas, move.removing_replicas)),
+            *cells,
+        )
+        for where, move in moving.items()
+        for cells in copies.get(partition_name(*where), [("-",) * 4])
+    ]
+    header = ("PARTITION", "REPLICAS", "ADDING", "REMOVING", "COPY", "DONE", "LEFT", "RATE")
+    screen.print_table(header, rows, right=(5, 6, 7))
+    if progress and progress["count"] > 1:
+        screen.out(describe(progress))
 
 
 def cancel(
@@ -360,7 +347,9 @@ def cancel(
 
     async def work(admin: AdminClient) -> list[PartitionKey]:
         chosen = await _chosen(admin, partitions, await admin.moving())
-        await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms, is_local=not bootstrap)
+        await _move(
+            admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms, is_local=not bootstrap and not client_config
+        )
         return chosen
 
     cancelled = kafka_admin.ask(
@@ -404,7 +393,7 @@ def elect(
         return await admin.elect(due, unclean=unclean) if due else {}
 
     within_ms = opt.duration_ms(within, "--within")
-    before = _local_status() if unclean and not bootstrap else None
+    before = local_status() if unclean and not bootstrap else None
     errors = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
     rejected = {where: error for where, error in errors.items() if error is not None}
     elected = [where for where in errors if where not in rejected]
@@ -418,14 +407,6 @@ def elect(
         what = "has no leader" if without_leader else "is not led by its first replica"
         topic, _ = next(iter(without_leader or rejected))
         raise _rejection(without_leader or rejected, what, f"brokerdemo topics describe {topic}")
-
-
-def _local_status() -> "Status | None":
-    """Return the status of the selected cluster of this host, or None if there is none."""
-    try:
-        return opt.client().call(verbs.status())
-    except ClusterError:
-        return None
 
 
 def _report_lost_records(partitions: list[str], before: "Status | None") -> None:

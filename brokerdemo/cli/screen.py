@@ -255,6 +255,11 @@ def say_step(answer: Mapping[str, Any]) -> None:
         say(f"  {step.get('name', '')} {step.get('detail', '')}".rstrip())
 
 
+def say_obstacle(text: str) -> None:
+    """Say that a command keeps waiting for something that needs a repair."""
+    say(f"waiting: {text}")
+
+
 def warn(text: str) -> None:
     """Print a warning on stderr, also with `--quiet`."""
     _print_wrapped(sys.stderr, paint_err("warning: ", "warn") + typeable(text))

@@ -26,8 +26,12 @@ INT32_MAX = (1 << 31) - 1
 INT64_MAX = (1 << 63) - 1
 _DIGITS_MAX = 1000  # `int` raises ValueError above a few thousand digits
 
-client = ControlClient.find
-"""Returns a client for the supervisor of the selected cluster (see `state_dir.select`)."""
+
+def client(name: str | None = None, *, timeout_s: float | None = None) -> ControlClient:
+    """Return a client for the selected cluster. Raise ClusterError if it is not running."""
+    found = ControlClient.find(name, timeout_s=timeout_s)
+    found.on_obstacle = screen.say_obstacle
+    return found
 
 
 def complete_targets(incomplete: str) -> list[str]:

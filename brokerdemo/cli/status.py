@@ -9,7 +9,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
-from brokerdemo.cli.topics import cells_of
+from brokerdemo.cli.topics import cells_of, rack_cells
 from brokerdemo.cluster import health
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.durations import clock
@@ -44,7 +44,7 @@ def status(
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Update the display after each change.")] = False,
     check: Annotated[bool, typer.Option("--check", help="Exit with code 6 if the cluster is unhealthy.")] = False,
     wide: Annotated[
-        bool, typer.Option("--wide", help="Also show broker epochs, racks, memory use and all partitions.")
+        bool, typer.Option("--wide", help="Also show broker epochs, memory use, and all partitions.")
     ] = False,
     as_json: opt.Json = False,
 ) -> None:
@@ -155,7 +155,7 @@ def _lines(reply: "Status", *, wide: bool) -> list[str]:
         lines.append(paint(f"on another host: {noun_for(len(remote), 'broker')} {', '.join(remote)}", "dim"))
     partitions |= health.partitions_of(reply.get("internal_topics", []))
     if wide and partitions:
-        lines += _partition_lines(partitions)
+        lines += _partition_lines(partitions, {b["id"]: b["rack"] for b in reply["brokers"] if b["rack"]})
     if problems := health.problems(reply) + health.orphan_lines(reply):
         lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
     return lines + _moves(reply) + _next_steps(reply)
@@ -185,13 +185,14 @@ def _external_lines(reply: "ExternalStatus", *, wide: bool) -> list[str]:
         "",
         paint(head, "dim"),
         *brokers,
-        *(_partition_lines(partitions) if wide and partitions else ()),
+        *(_partition_lines(partitions, {}) if wide and partitions else ()),
     ]
 
 
-def _partition_lines(partitions: "dict[str, PartitionStatus]") -> list[str]:
-    rows = [(name, *cells_of(partition)) for name, partition in partitions.items()]
-    head, *lines = screen.table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC"), rows, right=(1, 2))
+def _partition_lines(partitions: "dict[str, PartitionStatus]", racks: dict[int, str]) -> list[str]:
+    rows = [(name, *cells_of(partition), *rack_cells(partition, racks)) for name, partition in partitions.items()]
+    header = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", *(["RACKS"] if racks else []))
+    head, *lines = screen.table(header, rows, right=(1, 2))
     return ["", screen.look().paint(head, "dim"), *lines]
 
 
@@ -222,8 +223,9 @@ def _repairs(reply: "Status", broker: int) -> list[str]:
 
 def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide: bool) -> list[str]:
     header = ["ID", "STATE", "ROLE", "LEADS", "FOLLOWS", "PID", "ADDRESS", "UPTIME"]
-    if wide:
-        header += ["EPOCH", "RACK", "RSS"]
+    has_racks = any(broker["rack"] for broker in brokers)
+    if wide or has_racks:
+        header += ["EPOCH", "RACK", "RSS"] if wide else ["RACK"]
     rows = []
     for b in brokers:
         row = [
@@ -233,6 +235,8 @@ def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide
         ]  # fmt: skip
         if wide:
             row += [b["epoch"] or "-", b["rack"] or "-", f"{b['rss_mib']:.0f} MiB" if b.get("rss_mib") else "-"]
+        elif has_racks:
+            row.append(b["rack"] or "-")
         rows.append(row)
     paint, lines = screen.look().paint, []
     for head, *drawn in screen.tables(header, rows, right=(0, 3, 4, 5)):

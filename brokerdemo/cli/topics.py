@@ -1,6 +1,6 @@
 """`brokerdemo topics create|list|describe|alter|delete|rebalance`, modelled on Kafka's `kafka-topics`."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -126,6 +126,7 @@ def describe(
     if style == "kafka":
         _print_as_kafka(topic, config)
         return
+    racks = {int(broker): rack for broker, rack in topic["racks"].items()}
     rows = []
     for partition in topic["partitions"]:
         missing = [broker for broker in partition["replicas"] if broker not in partition["isr"]]
@@ -134,8 +135,11 @@ def describe(
             troubles.append(f"waiting for {processes_name(awaited)}")
         elif missing:
             troubles.append(f"{processes_are(missing)} not in sync")
-        rows.append((partition["partition"], *cells_of(partition), ", ".join(troubles)))
-    screen.print_table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", ""), rows, right=(0, 1, 2))
+        if len(set(racks.values())) > 1 and shared_rack(partition["replicas"], racks):
+            troubles.append("all replicas are in one rack")
+        rows.append((partition["partition"], *cells_of(partition), *rack_cells(partition, racks), ", ".join(troubles)))
+    header = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", *(["RACKS"] if racks else []), "")
+    screen.print_table(header, rows, right=(0, 1, 2))
     for setting in config:
         screen.out(f"config {setting}")
 
@@ -144,6 +148,17 @@ def cells_of(partition: "PartitionStatus") -> tuple[object, ...]:
     """Return a partition's table cells: leader, leader epoch, replicas and ISR."""
     leader = partition["leader"] if partition["leader"] >= 0 else "none"
     return leader, partition["leader_epoch"], screen.ids(partition["replicas"]), screen.ids(partition["isr"])
+
+
+def rack_cells(partition: "PartitionStatus", racks: Mapping[int, str]) -> list[str]:
+    """Return the cell with the racks of a partition's replicas, or no cell if the cluster has no racks."""
+    return [",".join(racks.get(broker, "-") for broker in partition["replicas"])] if racks else []
+
+
+def shared_rack(replicas: Collection[int], racks: Mapping[int, str]) -> str | None:
+    """Return the rack that has all of several replicas, or None if there is none."""
+    used = {racks.get(broker) for broker in replicas}
+    return used.pop() if len(replicas) > 1 and len(used) == 1 else None
 
 
 def _print_as_kafka(topic: "DescribedTopic", config: list[str]) -> None:
@@ -230,9 +245,7 @@ def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json
     Moves as few replicas as possible, and waits until the moves are complete.
     """
     within_ms = opt.duration_ms(within, "--within")
-    reply = opt.client().call(
-        verbs.topics_rebalance(within_ms=within_ms), lambda answer: screen.say(f"  {answer['step']['detail']}")
-    )
+    reply = opt.client().call(verbs.topics_rebalance(within_ms=within_ms), screen.say_step)
     if as_json:
         screen.emit(reply, schema="brokerdemo.rebalance/1")
         return

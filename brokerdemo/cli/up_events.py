@@ -12,6 +12,8 @@ from brokerdemo.cli import kill, screen
 from brokerdemo.cli.events import clock_of, of_same_command
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.copy_progress import Pace
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
@@ -44,6 +46,7 @@ class EventPrinter:
         self._is_stopping = False
         self._is_terminal = sys.stdout.isatty()
         self._last_rejection = ""
+        self._pace = Pace()
 
     def show(self, event: BaseEvent) -> None:
         if self._is_stopping and event["event"] in _EXPECTED_WHILE_STOPPING:
@@ -58,6 +61,9 @@ class EventPrinter:
             elif is_a(event, ev.RecordsChecked):
                 if "fault" in event:
                     self._show_results(event, self._reports(event["fault"]))
+            elif is_a(event, ev.ReplicasCopying):
+                if self._pace.is_due(event["t_ns"] / NS_PER_S):
+                    self._show_event(event)
             elif _is_notable(event):
                 self._show_event(event)
 

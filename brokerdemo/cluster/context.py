@@ -22,6 +22,7 @@ from brokerdemo.cluster.armed_rules import RequestFaults
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
+from brokerdemo.cluster.copy_watch import CopyWatch
 from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector, InjectorEvent
@@ -93,8 +94,9 @@ class ClusterContext:
         self.partition_checks = PartitionChecks(log, self.coordination, self.prober)
         self.demo_clients = DemoClients(self.brokers, paths.state_dir / "demo-clients.log", nursery)
         self.sampler = Sampler(self.brokers, self.demo_clients.backlogs)
+        self.copies = CopyWatch(self.brokers)
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
-        log.listeners += [self.partition_checks.listen, self.sampler.listen, self.faults.listen]
+        log.listeners += [self.partition_checks.listen, self.sampler.listen, self.copies.listen, self.faults.listen]
         log.listeners.append(Moves(self.brokers, nursery).listen)
         log.on(InjectorEvent, self.faults.on_event)
         log.on(RequestFaultStruck, self.request_faults.on_triggered)
@@ -113,9 +115,9 @@ class ClusterContext:
         """The directory that holds the data of the brokers and of the coordination server."""
         return self.data.root
 
-    def new_broker(self, broker_id: int) -> LocalBroker:
-        """Create a broker with the next port and the next rack, and add it to this host without starting it."""
-        options, place = self.options, len(self.brokers.by_id)
+    def new_broker(self, broker_id: int, rack: str) -> LocalBroker:
+        """Create a broker with the next port, and add it to this host without starting it."""
+        options = self.options
         port_place = self.brokers.next_place
         directory = self.paths.broker_dir(broker_id)
         data_dir = self.data_root / "brokers" / str(broker_id) / "data"
@@ -127,7 +129,7 @@ class ClusterContext:
             "connect": self.brokers.connect,
             "session_timeout_ms": options.session_timeout_ms,
             "data_dir": os.fspath(data_dir),
-            "rack": options.racks[place % len(options.racks)] if options.racks else "",
+            "rack": rack,
             "log_file": os.fspath(directory / "log.ndjson"),
             "request_log": os.fspath(directory / "requests.ndjson") if options.logs_requests else None,
             "kafka_version": options.kafka_version,

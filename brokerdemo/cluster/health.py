@@ -125,7 +125,10 @@ def planned(status: "Status", state: State) -> Iterator[t.Condition]:
         yield t.MovesDue(due["broker"], due["in_ms"], due["reason"] != "broker_joined", due["broker"] in state.removed)
     if draining := tuple(broker["id"] for broker in status["brokers"] if broker.get("draining")):
         yield t.ProcessesAre(draining, "draining")
-    yield from conditions.moving(state)
+    if "copying" in status:
+        yield t.CopyProgress(status["copying"])
+    else:
+        yield from conditions.moving(state)
 
 
 def on_removed_brokers(state: State, brokers: Collection[int]) -> list[t.PartitionsAre]:

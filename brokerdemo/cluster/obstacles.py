@@ -6,6 +6,7 @@ controller is about to replace.
 """
 
 from collections.abc import Collection, Iterable
+from math import inf
 
 from brokerdemo.cluster import health
 from brokerdemo.cluster.context import ClusterContext
@@ -13,8 +14,9 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.targets import Target
 from brokerdemo.cluster.waiting import Obstacle
 from brokerdemo.observe.event_types import FaultInjected
-from brokerdemo.observe.fault_kinds import are_cut
-from brokerdemo.observe.model.remedies import harmful_leaders, moves_due
+from brokerdemo.observe.fault_kinds import are_cut, processes_are, processes_name
+from brokerdemo.observe.model.entities import Partition, ScheduledMoves
+from brokerdemo.observe.model.remedies import harmful_leaders, moves_due, refilled_ns, to_repair
 from brokerdemo.plurals import some
 from brokerdemo.topic_partition import TopicPartition
 
@@ -51,10 +53,74 @@ def of_controller(context: ClusterContext) -> Obstacle | None:
     return _obstacle(context, why, context.brokers.by_id)
 
 
-def of_catching_up(context: ClusterContext, replicas: Iterable[tuple[TopicPartition, int]]) -> Obstacle | None:
+def of_elections(context: ClusterContext) -> Obstacle | None:
+    """Return the obstacle to every partition having a leader."""
+    return _of_leaders(context, context.coordination.last_known.partitions.values())
+
+
+def _of_leaders(context: ClusterContext, partitions: Iterable[Partition]) -> Obstacle | None:
+    for partition in partitions:
+        candidates = partition.waiting_for or partition.isr
+        if candidates and all(_why_away(context, broker) for broker in candidates):
+            return of_brokers(context, candidates)
+    return of_controller(context)
+
+
+def of_writes(context: ClusterContext, deadline_ns: float) -> Obstacle | None:
+    """Return the obstacle to every partition taking writes by the deadline."""
+    state, timers = context.model.state, _replacements(context, deadline_ns)
+    lasting = {
+        key: cause for key, cause in context.model.outages.causes().items() if not refilled_ns(state, key, timers)
+    }
+    targets = {target for key, cause in lasting.items() for target in to_repair(state, key, cause)}
+    away = {target for target in targets if _state(context, target)}
+    if faulty := targets & {fault["target"] for fault in _lasting_faults(context)} - away:
+        return _obstacle(context, f"a fault of {processes_name(sorted(faulty, key=str))} lasts", faulty | away)
+    return of_brokers(context, (target for target in away if isinstance(target, int)))
+
+
+def of_replication(context: ClusterContext, deadline_ns: float) -> Obstacle | None:
+    """Return the obstacle to all replicas being in sync by the deadline."""
+    partitions = context.coordination.last_known.partitions
+    behind = [(key, b) for key, partition in partitions.items() for b in partition.target if b not in partition.isr]
+    removed = context.model.state.removed & {broker for _key, broker in behind}
+    if orphaned := sorted(removed - _replacements(context, deadline_ns).keys()):
+        why = f"{processes_are(orphaned)} removed, and the replicas do not move by themselves"
+        return Obstacle(why, f"brokerdemo add, if too few brokers are left\n{health.REASSIGN}")
+    return of_elections(context) or of_catching_up(context, behind, deadline_ns)
+
+
+def of_moves(context: ClusterContext, keys: Iterable[TopicPartition]) -> Obstacle | None:
+    """Return the obstacle to the end of these partitions' reassignments."""
+    partitions = context.coordination.last_known.partitions
+    moving = {key: partitions[key] for key in keys if key in partitions and partitions[key].moving}
+    # A move does not wait for a replica that stays, unless an old one has to make up for it in the ISR.
+    awaited = [
+        (key, broker)
+        for key, partition in moving.items()
+        for broker in set(partition.adding) - set(partition.isr) or _replicas_to_await(context, partition)
+    ]
+    return (_of_leaders(context, moving.values()) or of_catching_up(context, awaited)) if moving else None
+
+
+def _replicas_to_await(context: ClusterContext, partition: Partition) -> set[int]:
+    """Return the replicas outside the ISR if all of them are away. One that returns may be enough."""
+    behind = set(partition.target) - set(partition.isr)
+    return behind if all(_why_away(context, broker) for broker in behind) else set()
+
+
+def _replacements(context: ClusterContext, deadline_ns: float) -> dict[int, ScheduledMoves]:
+    """Return the lost brokers whose replicas begin to move before the deadline."""
+    due = moves_due(context.model.state).items()
+    return {broker: moves for broker, moves in due if moves.reason == "broker_lost" and moves.due_ns < deadline_ns}
+
+
+def of_catching_up(
+    context: ClusterContext, replicas: Iterable[tuple[TopicPartition, int]], deadline_ns: float = inf
+) -> Obstacle | None:
     """Return the obstacle to these replicas joining their ISRs. Each is given as a partition and a broker."""
     partitions, faults = context.coordination.last_known.partitions, _lasting_faults(context)
-    replaced = {broker for broker, moves in moves_due(context.model.state).items() if moves.reason == "broker_lost"}
+    replaced = _replacements(context, deadline_ns)
     needed: set[int] = set()
     for key, broker in replicas:
         partition = partitions[key]

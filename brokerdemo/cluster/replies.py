@@ -5,6 +5,7 @@ Commands should import this module under `TYPE_CHECKING`, to keep their start-up
 
 from typing import Any, Literal, NotRequired, TypedDict
 
+from brokerdemo.copy_progress import Progress
 from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.event_types import Ack, Controller, Event, FaultDetails, GivenUp, PartitionStatus
 from brokerdemo.observe.fault_report import FaultReport, StopReport
@@ -181,6 +182,8 @@ class Status(TypedDict):
     """The `bootstrap.servers` of each listener that `--advertise` has added, by name."""
     topics: list[TopicStatus]
     replica_moves_due: list[ScheduledMove]
+    copying: NotRequired[Progress]
+    """The progress of reassignments, while a new replica is being filled."""
     internal_topics: list[TopicStatus]
     prober: ProberStatus | None
     session_timeout_ms: int
@@ -330,6 +333,7 @@ class AddedBroker(TypedDict):
     port: int
     pid: int
     registered_ms: float
+    rack: str
 
 
 class AddReply(TypedDict):
@@ -491,6 +495,8 @@ class DescribedTopic(TopicStatus):
     """A topic with its own settings, as printed by `brokerdemo topics describe`."""
 
     config: dict[str, str]
+    racks: dict[str, str]
+    """The rack of each broker that has one, by broker id."""
 
 
 class TopicsReply(TypedDict):
@@ -513,6 +519,21 @@ class RebalanceReply(TypedDict):
     partitions: dict[str, list[int]]
     """The new replicas of each partition that changed."""
     ms: float
+
+
+# --- waits
+
+
+class AgendaReply(TypedDict):
+    """What the controller has left to do."""
+
+    work: list[str]
+
+
+class ObstacleReply(TypedDict):
+    """Why something cannot happen without the user, and the commands that would help."""
+
+    obstacle: tuple[str, str] | None
 
 
 # --- the dashboard

@@ -30,6 +30,7 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.replies import InitialTopic, UpReply
 from brokerdemo.cluster.stored_data import check_coordination_data
+from brokerdemo.cluster.stored_options import round_robin_racks
 from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import (
     DEFAULT_BASE_PORT,
@@ -138,7 +139,8 @@ class Startup:
             advertised = options.advertised_at(0)
             names = [advertised[name][0] for name in (PLAINTEXT, options.secure_listener) if name in advertised]
             security_files.make(context.paths.security_dir, [options.host, *names], options)
-        brokers = [context.new_broker(broker_id) for broker_id in options.ids]
+        racks = round_robin_racks(options, list(options.ids))
+        brokers = [context.new_broker(broker_id, rack) for broker_id, rack in racks.items()]
         await self._connect()
         await self._store_settings()
         if note := options.selected_settings.note:

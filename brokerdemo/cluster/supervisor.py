@@ -26,8 +26,13 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket import client, verbs
 from brokerdemo.cluster.control_socket.server import ControlServer, handle, listen
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, settings, status, topics, traffic
-from brokerdemo.cluster.operations.conditions import after_sample, after_timed_outage, unless_coordination_hangs
+from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, outlook, settings, status, topics, traffic
+from brokerdemo.cluster.operations.conditions import (
+    after_sample,
+    after_timed_outage,
+    unless_coordination_hangs,
+    with_copy_progress,
+)
 from brokerdemo.cluster.processes.child import ZygoteClient
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.replies import UpReply
@@ -79,7 +84,7 @@ HANDLERS = dict([
     handle(verbs.heal, faults.heal),
     handle(verbs.restart, brokers.restart),
     handle(verbs.add, after_timed_outage(brokers.add)),
-    handle(verbs.remove, after_timed_outage(brokers.remove)),
+    handle(verbs.remove, with_copy_progress(after_timed_outage(brokers.remove))),
     handle(verbs.down, brokers.down),
     handle(verbs.events, event_log.events),
     handle(verbs.timeline, faults.timeline),
@@ -87,6 +92,8 @@ HANDLERS = dict([
     handle(verbs.stop_report, traffic.stop_report),
     handle(verbs.await_, event_log.await_event),
     handle(verbs.emit, event_log.emit),
+    handle(verbs.agenda, outlook.agenda),
+    handle(verbs.obstacle, outlook.obstacle),
     handle(verbs.config_get, unless_coordination_hangs(settings.config_get)),
     handle(verbs.config_set, unless_coordination_hangs(settings.config_set)),
     handle(verbs.config_watch, settings.config_watch),
@@ -94,7 +101,7 @@ HANDLERS = dict([
     handle(verbs.topics_list, topics.topics_list),
     handle(verbs.topics_describe, topics.topics_describe),
     handle(verbs.topics_delete, after_timed_outage(topics.topics_delete)),
-    handle(verbs.topics_rebalance, after_timed_outage(topics.topics_rebalance)),
+    handle(verbs.topics_rebalance, with_copy_progress(after_timed_outage(topics.topics_rebalance))),
     handle(verbs.load, load.load),
     handle(verbs.check, load.check),
     handle(verbs.acks, load.acks),
@@ -139,6 +146,7 @@ class Supervisor:
                 nursery.start_soon(log.write)
                 background.start_soon(context.partition_checks.run)
                 background.start_soon(context.sampler.run)
+                background.start_soon(context.copies.run)
                 nursery.start_soon(self._handle_signals)
                 nursery.start_soon(trio.serve_listeners, server.serve, [listener])
                 nursery.start_soon(self._start, pipe)

@@ -6,6 +6,7 @@ and an event only makes the next check happen sooner.
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from math import inf
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio
@@ -36,10 +37,17 @@ class Timeout:
     """A time limit that starts when it is created. Several waits may share it.
 
     `given_ms` is the user's `--within`. A user who gives one may be planning a repair, so no obstacle ends the wait.
+    Each one is passed to `announce` instead.
     """
 
-    def __init__(self, given_ms: float | None, default_ms: float = 0) -> None:
+    def __init__(
+        self,
+        given_ms: float | None,
+        default_ms: float = 0,
+        announce: "Callable[[Obstacle], None]" = lambda obstacle: None,
+    ) -> None:
         self.is_given = given_ms is not None
+        self.announce = announce
         self.ms = default_ms if given_ms is None else given_ms
         self.deadline = trio.current_time() + self.ms / 1000
 
@@ -49,6 +57,9 @@ class Obstacle(NamedTuple):
 
     why: str
     repair: str
+
+    def __str__(self) -> str:
+        return f"{self.why}; next: {', then '.join(self.repair.splitlines())}"
 
 
 class Unmet(NamedTuple):
@@ -76,6 +87,7 @@ async def wait_until(
     find_obstacle: Callable[[], Obstacle | None] = lambda: None,
     *,
     pause_s: float = 0,
+    grace_s: float = OBSTACLE_S,
 ) -> Unmet | None:
     """Wait until a condition holds. When the time is up, check once more.
 
@@ -85,15 +97,19 @@ async def wait_until(
         timeout: The time limit.
         find_obstacle: Returns the reason why waiting is futile, if there is one.
         pause_s: An additional pause between two checks, if they are expensive.
+        grace_s: How long an obstacle must last to end the wait.
 
     Returns:
         None if the condition holds, and otherwise what is still missing.
     """
-    missing, give_up_at = NO_RESPONSE, timeout.deadline
+    missing, blocked_since, announced = NO_RESPONSE, inf, None
     while True:
         now, obstacle = trio.current_time(), find_obstacle()
-        is_futile = obstacle is not None and not timeout.is_given
-        give_up_at = min(give_up_at, now + OBSTACLE_S) if is_futile else timeout.deadline
+        blocked_since = inf if obstacle is None else min(blocked_since, now)
+        give_up_at = timeout.deadline if timeout.is_given else min(timeout.deadline, blocked_since + grace_s)
+        if obstacle and obstacle != announced and blocked_since + OBSTACLE_S <= now < give_up_at:
+            timeout.announce(obstacle)
+            announced = obstacle
         is_last = now >= give_up_at
         with trio.move_on_at(now + LAST_CHECK_S if is_last else give_up_at):
             seen = events.last_seq if events else 0

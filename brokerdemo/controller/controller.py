@@ -141,7 +141,7 @@ class Controller:
         self.controller_epoch = controller_epoch
         self._seen: dict[int, int] | None = None
         self._seen_since_ms: dict[int, int] = {}
-        self._leader_return_ms: int | None = None
+        self.leader_return_ms: int | None = None
         self._replica_moves_ms: int | None = None
         self.replacement = BrokerReplacement()
         self._move_planner = MovePlanner(broker_id, self.replacement)
@@ -149,7 +149,7 @@ class Controller:
 
     def next_deadline(self) -> int | None:
         """Return when the next delay expires and `step` must be called, on the clock of `now_ms`; or None."""
-        return earliest(self._replica_moves_ms, self._leader_return_ms)
+        return earliest(self._replica_moves_ms, self.leader_return_ms)
 
     def step(self, view: ControllerView, now_ms: int) -> Plan:
         """Return the writes and events that the view calls for. The result is deterministic."""
@@ -247,7 +247,7 @@ class Controller:
 
     def _elections(self, view: ControllerView, topics: Topics, now_ms: int) -> tuple[list[Step], list[Step]]:
         """Return the urgent elections and the others, at most `STEPS_MAX` in all."""
-        self._leader_return_ms = None
+        self.leader_return_ms = None
         if view.elections is not None and view.elections.resigning is not None:
             self._seen_since_ms[view.elections.resigning] = now_ms  # or it would take the leadership back at once
         urgent, others = _by_urgency(_unsettled(view, topics), topics, view.live)
@@ -295,7 +295,7 @@ class Controller:
         if due_ms <= now_ms:
             return True
         if preferred != state.leader and preferred in state.isr:
-            self._leader_return_ms = min(due_ms, self._leader_return_ms or due_ms)
+            self.leader_return_ms = min(due_ms, self.leader_return_ms or due_ms)
         return False
 
     def _state_step(

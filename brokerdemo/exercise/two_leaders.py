@@ -51,7 +51,7 @@ async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], 
     except ImportError:
         do = "pip install confluent-kafka"
         raise ClusterError(Code.ENVIRONMENT, "this experiment needs a Kafka client", "", do) from None
-    await cluster.steady(within=f"{WITHIN_S}s")
+    await cluster.steady(within=f"{WITHIN_S}s", leaders=False)
     settings: dict[str, Any] = {"bootstrap.servers": cluster.bootstrap, "log_level": 0}
     producer, prefix = Producer({**settings, "acks": acks, "linger.ms": 0}), uuid.uuid4().hex
     acknowledged: set[bytes] = set()
@@ -80,7 +80,7 @@ async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], 
             await trio.sleep(TWO_LEADERS_S)
         nursery.cancel_scope.cancel()
     report(f"The link is healed. Broker {old} becomes a follower, and truncates its diverging records.")
-    await cluster.steady(within=f"{WITHIN_S}s")
+    await cluster.steady(within=f"{WITHIN_S}s", leaders=False)
     producer.flush(WITHIN_S)
     count = Count(len(acknowledged), len(acknowledged - _read(settings, topic)))
     figures = {"acks": acks, "acked": count.acknowledged, "lost": count.lost}

@@ -17,7 +17,7 @@ from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.syntax_trees import definition_of
 
 _UNREPORTED_EVENTS: Final = (
-    "assignment_planned", "broker_fenced", "broker_stopping", "broker_unfenced", "config_applied", "config_rejected",
+    "assignment_planned", "replicas_copying", "broker_fenced", "broker_stopping", "broker_unfenced", "config_applied", "config_rejected",
     "connection_closed", "login_rejected", "read_replica_chosen", "share_group_rejected",
     "controller_resigned", "log_truncated", "process_exited", "process_started", "registration_ended",
     "replica_moves_finished", "replica_moves_scheduled", "session_closed", "session_expired", "unclean_election",

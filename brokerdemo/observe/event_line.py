@@ -6,6 +6,7 @@ An event that is unknown or malformed is printed as its `key=value` fields, so t
 from collections.abc import Mapping
 from typing import cast
 
+from brokerdemo import copy_progress
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, Outage, is_a
@@ -291,6 +292,8 @@ def _about_partitions(e: BaseEvent) -> str | None:
         if e.get("reason") == "broker_joined":
             return f"broker {e['broker']} gets its share of the replicas in {delay}"
         return f"replicas of broker {e['broker']} are due to move in {delay}"
+    if is_a(e, ev.ReplicasCopying):
+        return copy_progress.describe(e["progress"])
     if is_a(e, ev.ReplicaMovesFinished):
         return f"replicas of {_partitions(e['partitions'])} have moved, and are in sync"
     return None

@@ -16,6 +16,7 @@ Readers must ignore events and fields that they do not know.
 
 from typing import TYPE_CHECKING, Any, Final, Literal, NotRequired, TypeAlias, TypedDict, TypeGuard, TypeVar, get_args
 
+from brokerdemo.copy_progress import Progress
 from brokerdemo.observe.samples import Sample
 
 if TYPE_CHECKING:
@@ -419,6 +420,13 @@ class BrokerContinued(Attributable):
     broker: int
 
 
+class ReplicasCopying(Attributable):
+    """The progress of a reassignment's copies, about once a second while it changes."""
+
+    event: Literal["replicas_copying"]
+    progress: Progress
+
+
 class BrokerInSync(Attributable):
     """After a `stop_began`, a broker is in the ISR of all its partitions again."""
 
@@ -817,6 +825,9 @@ class IsrChanged(Attributable):
     log_end_offset: NotRequired[int]
     high_watermark: NotRequired[int]
     """The offsets of the leader after the change, if the leader wrote it."""
+    size_bytes: NotRequired[int]
+    write_ms: NotRequired[float]
+    """If the leader wrote the change: the size of its log, and the time since it decided on the change."""
 
 
 class GroupResumed(Attributable):
@@ -1190,7 +1201,7 @@ SupervisorEvent: TypeAlias = (
     | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
     | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
     | PartitionsChecked | ZnodesRead | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
-    | BrokersSampled | RecordsLost | StopBegan | BrokerContinued | BrokerInSync | MoveEnded
+    | BrokersSampled | RecordsLost | StopBegan | BrokerContinued | BrokerInSync | MoveEnded | ReplicasCopying
 )  # fmt: skip
 ElectionEvent: TypeAlias = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving
@@ -1238,7 +1249,7 @@ EventName: TypeAlias = Literal[
     "request_fault_struck", "scenario_ended", "scenario_started", "session_closed", "session_expired",
     "session_given_up", "session_timeout_changed", "share_group_rejected", "stop_began", "threshold_judged",
     "topic_created", "topic_deleted", "unclean_election", "write_failed", "writes_refused", "writes_resumed",
-    "writes_stalled", "znodes_read", "move_ended",
+    "writes_stalled", "znodes_read", "move_ended", "replicas_copying",
 ]  # fmt: skip
 
 

@@ -180,11 +180,44 @@ class Row(TypedDict):
     """True for a step of the failover that the fault's chart shows too."""
 
 
+class BrokerLoad(TypedDict):
+    """How many of the users' partitions a broker held and led, before a reassignment and after it."""
+
+    broker: int
+    replicas: tuple[int, int]
+    leaders: tuple[int, int]
+
+
+class Reassignment(TypedDict):
+    """Replica moves that overlap in time. Times are on the monotonic clock, and null until they have come."""
+
+    began_ns: int
+    copied_ns: int | None
+    """The last new replica has caught up with its leader."""
+    in_sync_ns: int | None
+    removed_ns: int | None
+    """The last old replica has left its partition. A running broker then deletes that log."""
+    leaders_ns: int | None
+    """In addition, the preferred replicas lead."""
+    replicas: int
+    internal_replicas: int
+    """The numbers of new replicas of users' topics, and of internal ones."""
+    copied: int
+    copied_bytes: int | None
+    """The number of those that are complete, and their size if it is known."""
+    destinations: list[int]
+    removed_from: list[int]
+    unpreferred: int
+    """The number of users' partitions that their preferred replica does not lead."""
+    brokers: list[BrokerLoad]
+
+
 class IncidentReport(TypedDict):
     """Faults and stops that overlap, and the changes from the first of them to the next incident."""
 
     reports: list["FaultReport"]
     stops: NotRequired[list["StopReport"]]
+    reassignments: NotRequired[list[Reassignment]]
     changes: list[Row]
     is_complete: bool
     """False if the first changes are no longer in memory."""

@@ -11,6 +11,7 @@ from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import time_of
 from brokerdemo.observe.model.incident import Member
+from brokerdemo.observe.model.reassignment import reassignments_of
 from brokerdemo.observe.model.stop import Absence, Stop
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import BURST_NS, Observed, dated_in, merged_in, observed_in
@@ -42,12 +43,15 @@ def incident_of(
         changes.append(
             {"t_ns": max(row["t_ns"] or 0 for row in changes) if changes else None, "fault": "", "text": note}
         )
-    return {
+    report: IncidentReport = {
         "reports": [model.report(member, now_ns) for member in members if isinstance(member, Fault)],
         "stops": [model.stop_report(member, now_ns) for member in members if isinstance(member, Stop)],
         "changes": changes,
         "is_complete": len(model.history) != model.history.maxlen or time_of(model.history[0]) < first.t0_ns,
     }
+    if report["is_complete"] and (reassignments := reassignments_of(model, first.t0_ns, end_ns)):
+        report["reassignments"] = reassignments
+    return report
 
 
 def _with_folded_restarts(changes: list[Observed], members: Sequence[Member]) -> Iterator[Observed]:

@@ -41,6 +41,9 @@ NOT_CHECKED: Final = "it is not measured for a request fault, or on an external 
 _REPLACED = "there was no failover"
 _ENDS_FIRST = "the scenario ends before that"
 _READ = "there is no load, or a record cannot be read"
+_NO_TOPIC = "there is no topic"
+_EXTERNAL = "the cluster is external"
+_SPREAD = "the most {} of user partitions on a live broker, minus the fewest"
 
 BUILT_IN: Final[Mapping[str, Metric]] = {
     # One value for each fault that the scenario waits for with `recovered`, `writable` or `replicated`.
@@ -74,7 +77,17 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "epoch_changes": Metric("count", "the scenario", "it ends; counts controller elections", ""),
     "registrations": Metric("count", "the scenario", "it ends; counts broker registrations", ""),
     "writable_share": Metric(
-        "rate", "the scenario", "all brokers are back; the share of that time without an outage", "there is no topic"
+        "rate", "the scenario", "all brokers are back; the share of that time without an outage", _NO_TOPIC
+    ),
+    "replica_spread": Metric("count", "the scenario", f"it ends; {_SPREAD.format('replicas')}", _NO_TOPIC),
+    "leader_spread": Metric("count", "the scenario", f"it ends; {_SPREAD.format('leaders')}", _NO_TOPIC),
+    "copied_bytes": Metric("count", "the scenario", "it ends; the size of the replicas that have moved", _EXTERNAL),
+    # One value for each call of `steady` after a fault, or after a broker was restarted, added or removed.
+    "balanced_ms": Metric(
+        "ms",
+        "the last fault, or the last request to restart, add or remove a broker",
+        "the last replica and the last leader have moved, and the load is even; 0 if none had to",
+        "the scenario does not wait with `steady`, or the load stays uneven",
     ),
     # One value for each broker.
     "rejoin_ms": Metric("ms", "the request to restart it", "the broker is registered again", "it did not restart"),

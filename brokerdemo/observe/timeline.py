@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, readable_ms
-from brokerdemo.observe import broker_stops
+from brokerdemo.observe import broker_stops, reassignment_chart
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.fault_report import RETURNING, FaultReport, IncidentReport, MemberReport, Row, StopReport
@@ -48,6 +48,13 @@ class Timeline(NamedTuple):
     repair: Sequence[str]
     table: Sequence[str]
     """If there are stops: a heading, and a line for each stopped broker."""
+    moves: Sequence[Sequence[Stage]] = ()
+    loads: Sequence[str] = ()
+    """If replicas have moved: a chart for each reassignment, and a table of the brokers' replicas and leaders."""
+
+    @property
+    def charts(self) -> list[Sequence[Stage]]:
+        return [chart for chart in (self.stages, *self.moves) if chart]
 
 
 def summary_of(command: Reports, incident: IncidentReport | None = None) -> Timeline:
@@ -106,6 +113,9 @@ def verbose_timeline_of(command: Reports, incident: IncidentReport | None) -> Ti
     """Return what `timeline --verbose` prints: every change in `incident`, also those that the chart shows."""
     reports = _members(incident) or command
     timeline = _with_list(_without_list(command, reports, incident), incident, lambda row: True)
+    if incident and (moves := incident.get("reassignments")):
+        charts = reassignment_chart.charts_of(moves, timeline.t0_ns)
+        timeline = timeline._replace(moves=charts, loads=reassignment_chart.loads_of(moves))
     circumstances = measurements.circumstances(timeline.fault) if timeline.fault else ()
     return timeline._replace(results=[*_results(timeline, reports, incident), *circumstances])
 

@@ -24,7 +24,7 @@ STAMP_W, LABEL_W = 10, 11
 BAR_MIN_W, BAR_MAX_W = 11, 44
 
 _NO_BREAK = "\N{NO-BREAK SPACE}"
-_ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "writable": "warn"}
+_ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "writable": "warn", "delay": "warn"}
 
 
 def _plain(text: str, role: str) -> str:
@@ -40,8 +40,10 @@ def render(timeline: Timeline, *, width: int = 100, paint: Paint = _plain, unico
     lines = [paint(headline, "strong") + " " * gap + paint(tag, "dim"), ""]
     if timeline.table:
         lines += [paint(timeline.table[0], "dim"), *timeline.table[1:], ""]
-    if timeline.stages:
-        lines += [*_chart(timeline, width, paint, unicode), ""]
+    for stages in timeline.charts:
+        lines += [*_chart(timeline, stages, width, paint, unicode), ""]
+    if timeline.loads:
+        lines += [paint(timeline.loads[0], "dim"), *timeline.loads[1:], ""]
     if timeline.lines:
         lines += [*render_lines(timeline.lines, width, paint), ""]
     for result in timeline.results:
@@ -76,13 +78,13 @@ def _total_ms(stages: Iterable[Stage]) -> float:
     return max((stage.end_ms or 0.0 for stage in stages), default=0.0)
 
 
-def _chart(timeline: Timeline, width: int, paint: Paint, unicode: bool) -> Iterator[str]:
-    """Yield the lines of the chart: the fault, and then each stage with its time, label, bar and detail."""
-    fault, stages = timeline.fault, timeline.stages
-    assert fault is not None, "a stop has no stages"
+def _chart(timeline: Timeline, stages: Sequence[Stage], width: int, paint: Paint, unicode: bool) -> Iterator[str]:
+    """Yield the lines of one of a timeline's charts, each with a time, a label, a bar and a detail."""
     before_bar = STAMP_W + len(MARGIN) + LABEL_W
     # The bars get the room that the longest detail leaves, but at most half of the line. Details are cut to fit.
-    beside_details = width - before_bar - len(MARGIN) - max(len(stage.detail) for stage in stages)
+    beside_details = (
+        width - before_bar - len(MARGIN) - max(len(stage.detail) for chart in timeline.charts for stage in chart)
+    )
     # The 6 columns are a margin, so that bars at this limit are narrower than the room left for the details.
     bar_w = max(BAR_MIN_W, min(BAR_MAX_W, (max(width, 80) - before_bar - 6) // 2, beside_details))
     detail_w = max(20, width - (before_bar + bar_w + len(MARGIN)))
@@ -91,10 +93,11 @@ def _chart(timeline: Timeline, width: int, paint: Paint, unicode: bool) -> Itera
         left = paint(stamp.rjust(STAMP_W), stamp_role or role) + MARGIN + paint(label.ljust(LABEL_W), role)
         return left + bar + MARGIN + paint(cut(detail, detail_w, unicode), detail_role)
 
-    # SIGTERM and SIGINT are faults of the kind `kill`, but their target is only "asked" to stop.
-    did = "asked" if fault.get("signal") in GRACEFUL else kind_of(fault).state or kind_of(fault).name
-    process = f"pid {fault['pid']}" if fault.get("pid") else ""
-    yield row(stamp_of(0), did, paint(_tick(unicode).ljust(bar_w), "bad"), process, "dim", "")
+    if stages is timeline.stages and (fault := timeline.fault):
+        # SIGTERM and SIGINT are faults of the kind `kill`, but their target is only "asked" to stop.
+        did = "asked" if fault.get("signal") in GRACEFUL else kind_of(fault).state or kind_of(fault).name
+        process = f"pid {fault['pid']}" if fault.get("pid") else ""
+        yield row(stamp_of(0), did, paint(_tick(unicode).ljust(bar_w), "bad"), process, "dim", "")
     for stage in stages:
         if not stage.applies:
             yield row("-", stage.label, " " * bar_w, stage.detail, "dim", "dim")
@@ -159,21 +162,25 @@ _STYLE = """
   text { font: 13px ui-monospace, SFMono-Regular, Menlo, Consolas, monospace; fill: #1f2328; }
   .paper { fill: #ffffff; } .title { font-weight: 700; font-size: 15px; } .dim { fill: #59636e; }
   .grid { stroke: #d1d9e0; stroke-width: 1; } .signal { stroke: #b3261e; stroke-width: 2; }
-  .detected, .writable, .warn { fill: #9a5b00; } .controller { fill: #0b57d0; } .reassigned { fill: #6f42c1; }
-  .serving, .first_ack { fill: #116329; }
+  .detected, .writable, .delay, .warn { fill: #9a5b00; } .controller { fill: #0b57d0; } .reassigned { fill: #6f42c1; }
+  .serving, .first_ack, .copied, .in_sync, .deleted, .leaders { fill: #116329; }
   .bad { fill: #b3261e; font-weight: 700; } .good { fill: #116329; font-weight: 700; }
   @media (prefers-color-scheme: dark) {
     text { fill: #e6edf3; } .paper { fill: #0d1117; } .dim { fill: #9198a1; } .grid { stroke: #3d444d; }
-    .signal { stroke: #ff8a80; } .detected, .writable, .warn { fill: #f0b429; } .controller { fill: #79b8ff; }
-    .reassigned { fill: #c297ff; } .serving, .first_ack, .good { fill: #57d37c; } .bad { fill: #ff8a80; }
+    .signal { stroke: #ff8a80; }
+    .detected, .writable, .delay, .warn { fill: #f0b429; } .controller { fill: #79b8ff; }
+    .reassigned { fill: #c297ff; } .bad { fill: #ff8a80; }
+    .serving, .first_ack, .copied, .in_sync, .deleted, .leaders, .good { fill: #57d37c; }
   }
 """.strip("\n")
 
 
 def draw(timeline: Timeline) -> str:
-    """Render a timeline's chart, or else its list, as SVG without scripts, fonts or links, for a README."""
-    stages, lines, total_ms = timeline.stages, () if timeline.stages else timeline.lines, _total_ms(timeline.stages)
-    lines = [*(Line("", "", row.replace(" ", _NO_BREAK)) for row in timeline.table), *lines]
+    """Render a timeline's charts, or else its list, as SVG without scripts, fonts or links, for a README."""
+    charts = timeline.charts
+    stages = [stage for chart in charts for stage in chart]
+    tables = [Line("", "", row.replace(" ", _NO_BREAK)) for row in (*timeline.loads, *timeline.table)]
+    lines = [*tables, *(() if timeline.stages else timeline.lines)]
     # A stop has no results if the cluster has no topic of a user.
     tag, (result, *notes) = timeline.tag, [*map(_said, timeline.results)] or [""]
     # Make the drawing wide enough for its longest text, because SVG text does not wrap.
@@ -184,16 +191,22 @@ def draw(timeline: Timeline) -> str:
         *(RIGHT + len(note) * CHARACTER for note in (result, *notes)),
         RIGHT + (len(timeline.headline) + 2) * TITLE_CHARACTER + len(tag) * CHARACTER,
     ]
-    width, bottom = round(max(widths) + RIGHT), TOP + ROW * len(stages) + 14
-    result_y = bottom + 42 if stages else TOP + LINE * len(lines) + 14
-    height = result_y + LINE * len(notes) + 20
+    drawn, top = [], TOP
+    for chart in charts:
+        bottom = top + ROW * len(chart) + 14
+        drawn += _axis(_total_ms(chart), top - 18, bottom)
+        drawn += [
+            part for number, stage in enumerate(chart) for part in _row(stage, _total_ms(chart), top + ROW * number)
+        ]
+        top = bottom + 56
+    drawn += [part for number, line in enumerate(lines) for part in _line(line, top + LINE * number)]
+    result_y = top + LINE * len(lines) + 14 if lines or not charts else top - 14
+    width, height = round(max(widths) + RIGHT), result_y + LINE * len(notes) + 20
     body = [
         f'<rect class="paper" width="{width}" height="{height}"/>',
         _text(20, 30, timeline.headline, "title"),
         _text(width - RIGHT, 30, tag, "dim", anchor="end"),
-        *(_axis(total_ms, bottom) if stages else ()),
-        *(part for number, stage in enumerate(stages) for part in _row(stage, total_ms, TOP + ROW * number)),
-        *(part for number, line in enumerate(lines) for part in _line(line, TOP + LINE * number)),
+        *drawn,
         _text(20, result_y, result, role_of(timeline.results[0]) if result else ""),
         *(_text(20, result_y + 22 + LINE * number, note, "dim") for number, note in enumerate(notes)),
     ]
@@ -207,7 +220,7 @@ def draw(timeline: Timeline) -> str:
     )
 
 
-def _axis(total_ms: float, bottom: int) -> list[str]:
+def _axis(total_ms: float, top: int, bottom: int) -> list[str]:
     """Draw the time axis, with 3 to 6 grid lines at multiples of 1, 2 or 5 times a power of ten."""
     step, count = 0.0, 0
     # If no stage has taken any time, there is no scale, and only the line at 0 is drawn.
@@ -218,10 +231,10 @@ def _axis(total_ms: float, bottom: int) -> list[str]:
     drawn = []
     for ms in (step * number for number in range(count + 1)):
         x = LEFT + (PLOT * ms / total_ms if ms else 0)
-        drawn.append(f'<line class="grid" x1="{x:.1f}" y1="{TOP - 18}" x2="{x:.1f}" y2="{bottom}"/>')
+        drawn.append(f'<line class="grid" x1="{x:.1f}" y1="{top}" x2="{x:.1f}" y2="{bottom}"/>')
         label = f"{ms / 1000:g} s" if step >= 1000 else f"{ms:g} ms"
         drawn.append(_text(x, bottom + 16, label, "dim", anchor="middle"))
-    return [*drawn, f'<line class="signal" x1="{LEFT}" y1="{TOP - 18}" x2="{LEFT}" y2="{bottom}"/>']
+    return [*drawn, f'<line class="signal" x1="{LEFT}" y1="{top}" x2="{LEFT}" y2="{bottom}"/>']
 
 
 def _line(line: Line, y: int) -> list[str]:

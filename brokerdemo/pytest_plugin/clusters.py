@@ -156,7 +156,7 @@ class Clusters:
                     raise ValueError("\n".join(sorted(reasons)))
                 if change.warning:
                     self.warnings.append(change.warning)
-            brokers.steady()  # `up` does not wait for full ISRs
+            brokers.steady(leaders=False)  # `up` does not wait for full ISRs
             return Lifecycle(brokers, isolate=isolate, load_per_s=described.load_per_s), stack.pop_all()
 
     def clean_up(self, cluster: "Lifecycle") -> str:

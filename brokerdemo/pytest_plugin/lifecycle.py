@@ -151,7 +151,7 @@ class Lifecycle:
             self._remove_added_brokers()
         else:
             self._run(self._aio._undo, self._own_changes(), self.undone.append)
-        self.brokers.steady()
+        self.brokers.steady(leaders=False)
 
     def _own_changes(self) -> Journal:
         """Return what the cleanup undoes without isolation: the topics whose names `topic` has generated."""
@@ -162,7 +162,7 @@ class Lifecycle:
         # New brokers have the highest ids. One that replaces a removed broker stays.
         if self._ids_before and (added := sorted(self.brokers.brokers)[len(self._ids_before) :]):
             self._run(self._aio._do, verbs.remove(targets=added, drain=True))
-            self.brokers.steady()
+            self.brokers.steady(leaders=False)
             self._undo()  # the topics whose replicas the drain has moved
 
     def _undo(self) -> None:

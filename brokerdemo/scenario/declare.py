@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from brokerdemo.harness.control.cluster import Cluster
 
 Story = Callable[Concatenate["Cluster", ...], Awaitable[None]]
-TIMEOUT = "30s"
+TIMEOUT = "2m"
 _OWN_ARGUMENTS = (
     *("thresholds", "external_thresholds", "metrics", "accept", "vary"),
     *("repeat", "timeout", "settings", "away", "needs"),
@@ -241,7 +241,7 @@ def scenario(
         metrics: Declares custom metrics for `Cluster.metric`. Maps each name to `"ms"`, `"count"` or `"rate"`.
         repeat: The number of runs, each on a new cluster.
         seed: The seed for the choice of the first controller and of `"random"` targets.
-        timeout: The timeout for the function in each run. The default is 30 s, or more if failovers are slow.
+        timeout: The timeout for the function in each run. The default is 2 min, or more if failovers are slow.
         settings: Cluster settings to apply before the function is called.
         away: The maximum number of brokers that are down at the same time. An external cluster must be large enough
             to survive this.

@@ -20,8 +20,9 @@ from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Outages
+from brokerdemo.observe.model.reassignment import reassignments_of
 from brokerdemo.plurals import plural
-from brokerdemo.scenario import findings, hidden_outages, run_warnings
+from brokerdemo.scenario import balance, findings, hidden_outages, run_warnings
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.scenario_cluster import LAST_CHECK_WITHIN_MS, ScenarioCluster
@@ -83,6 +84,7 @@ class Measurement:
         unhealed = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
         for fault in cluster.awaited:
             self._note(metrics.of_moments(unhealed[fault]), fault)
+        spreads = balance.spreads(await cluster.refresh())
         cluster._is_cleaning_up = True
         check = await self._heal()
         for fault in cluster.awaited:
@@ -98,9 +100,12 @@ class Measurement:
         self.ended_ns = time.monotonic_ns()
         own_events = [event for event in events if event["seq"] > self._since]
         counts = metrics.of_cluster(story, self._leaders) | await self._record_counts(own_events)
+        counts["copied_bytes"] = self._copied_bytes(events, ended_ns)
         if story and story[0]["seq"] > self._since + 1:
             counts = dict.fromkeys(counts, "the run had more events than the supervisor keeps")
-        self._note(counts, "")
+        self._note(counts | spreads, "")
+        for balancing in cluster._balancings:
+            self._note({"balanced_ms": balancing.ms(story)}, "")
         for fault in dict.fromkeys(injected):
             run.add_fault(await cluster.timeline(fault))
         if any(self._scenario.kind_of(threshold.metric) == "ms" for threshold in self._scenario.thresholds):
@@ -121,6 +126,17 @@ class Measurement:
             not_compared=await self._why_not_compared(story),
         )
         findings.judge(run, self._scenario, seen)
+
+    def _copied_bytes(self, events: Sequence[Event], ended_ns: int) -> metrics.Value:
+        if self._cluster.external:
+            return metrics.BUILT_IN["copied_bytes"].missing
+        if not any(event["event"] == "assignment_planned" and event["moves"] for event in events):
+            return 0
+        moves = reassignments_of(ClusterModel(events, self._cluster._past.state.copy()), self._since_ns, ended_ns)
+        if any(move["copied_ns"] is None for move in moves):
+            return "at the end, replicas were still being copied; wait with `await cluster.steady()`"
+        sizes = [move["copied_bytes"] for move in moves]
+        return "the size of a copy is not known" if None in sizes else sum(filter(None, sizes))
 
     async def _why_not_compared(self, story: Sequence[Event]) -> str:
         """Return why a check of records could not have noticed a loss, or ""."""

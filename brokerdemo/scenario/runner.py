@@ -35,6 +35,7 @@ from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
 from brokerdemo.harness.observation.observer import WITHIN
+from brokerdemo.harness.observation.view import View
 from brokerdemo.harness.observation.waiting import Event
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.scenario import earlier_records, external_run, mistakes
@@ -290,7 +291,8 @@ def _record(scenario: Scenario, run: Run, metric: str, value: float | None, faul
 
 async def _prepare(scenario: Scenario, run: Run, cluster: ScenarioCluster) -> None:
     """Bring the cluster to the steady state, with the scenario's load and settings."""
-    await cluster.steady(within=STEADY_WITHIN)
+    await cluster._until(View.not_steady, STEADY_WITHIN, "replicas")  # the cleanup would start a broker that is down
+    await cluster.steady(within=STEADY_WITHIN, leaders=False)
     stops_load = "load" in scenario.variant and "load" not in scenario.arguments and cluster.view.status.get("prober")
     if (scenario.load_per_s or stops_load) and cluster._last_load != (scenario.load_per_s, None):
         await cluster.load(f"{scenario.load_per_s}/s")

@@ -19,7 +19,7 @@ from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.observation.observer import LONGER, WITHIN
+from brokerdemo.harness.observation.observer import LONGER, LONGEST, WITHIN
 from brokerdemo.harness.observation.topic_reader import read_all
 from brokerdemo.harness.observation.view import Fault, Recovery, Restarted
 from brokerdemo.harness.observation.waiting import Event
@@ -28,7 +28,7 @@ from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.state import State
-from brokerdemo.scenario import earlier_records
+from brokerdemo.scenario import balance, earlier_records
 
 LAST_CHECK_WITHIN_MS = 1_000
 READ_WITHIN_S = 10.0
@@ -79,6 +79,8 @@ class ScenarioCluster(Cluster):
         """The records of stopped loads that were already missing when the scenario deleted their topic."""
         self._heals_ns: list[int] = []
         self._restarts: list[Restarted] = []
+        self._disturbed_ns: int | None = None
+        self._balancings: list[balance.Balancing] = []
         self._replicated_calls_ns: dict[str, int] = {}
         """When each fault was first passed to `replicated`."""
         self._protected_topics: Sequence[str] = ()
@@ -97,7 +99,15 @@ class ScenarioCluster(Cluster):
 
     async def _ask(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
         earlier_records.check(call, self._protected_topics)
+        if call.verb in balance.DISTURBANCES and not self._is_cleaning_up:
+            self._disturbed_ns = time.monotonic_ns()
         return await super()._ask(call)
+
+    async def steady(self, *, within: str = LONGEST, leaders: bool = True) -> None:
+        await super().steady(within=within, leaders=leaders)
+        if leaders and self._disturbed_ns is not None:
+            self._balancings.append(balance.Balancing(self._disturbed_ns, time.monotonic_ns(), self.view))
+            self._disturbed_ns = None
 
     async def heal(self, *, within: str = LONGER) -> None:
         self._heals_ns.append(time.monotonic_ns())

@@ -25,7 +25,7 @@ def leader_of(cluster: Cluster) -> str | None:
 
 
 async def set_up(cluster: Cluster) -> None:
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     # Cut server 2 off before pausing it. Otherwise it would find the write in its socket when it resumes.
     cut = await cluster.begin("cut", "coordination:2")
     await cluster.event("coordination_looking", process="coordination:2", within="20s")

@@ -12,7 +12,7 @@ FAULTS = ("dead", "hangs", "cut", "disk")
 
 
 async def set_up(cluster: Cluster) -> None:
-    await cluster.steady()
+    await cluster.steady(leaders=False)
     # Remove a lagging follower from the ISR quickly, and do not reassign its replicas.
     await cluster.config.set("cluster", {"replica.lag.time.max.ms": "1000", "reassign.delay.ms": "3600000"})
     match cluster.random.choice(FAULTS):
@@ -36,7 +36,7 @@ async def check(trial: Trial) -> dict[str, Any]:
         if event["event"] == "process_exited" and event.get("broker", broken) != broken:
             raise Failed("interrupted", broker=event["broker"])
     try:
-        await cluster.steady()
+        await cluster.steady(leaders=False)
     except NotInTime as late:
         raise Failed("not_whole", missing=late.waited_for) from None
     healed = {event["fault"] for event in await cluster.events(since=0) if event["event"] == "fault_healed"}

@@ -42,6 +42,7 @@ class _Write(NamedTuple):
     change: IsrChange
     checks: tuple["coordination.Check", ...]
     set: "coordination.Set"
+    decided_s: float
 
 
 def _in_multis(writes: list[_Write]) -> Iterator[list[_Write]]:
@@ -100,7 +101,7 @@ class IsrWriter:
             self._nursery.start_soon(self._write_queued, self._zk)
         check = coordination.Check(znodes.topic_path(replica.topic), topic.version)
         write = coordination.Set(znodes.state_path(*replica.where), change.state.encode(), change.version)
-        self._queued.append(_Write(replica, change, (check,), write))
+        self._queued.append(_Write(replica, change, (check,), write, trio.current_time()))
 
     async def _write_queued(self, zk: "coordination.Client") -> None:
         writes, self._queued = self._queued, []
@@ -132,11 +133,11 @@ class IsrWriter:
             return
         with self._manager.channel.batch():
             for write in writes:
-                self._written(write.replica, write.change)
+                self._written(write)
 
-    def _written(self, replica: Replica, change: IsrChange) -> None:
-        self._manager.isr_written(replica, change)
-        state = change.state
+    def _written(self, write: _Write) -> None:
+        replica, state = write.replica, write.change.state
+        self._manager.isr_written(replica, write.change)
         if state.leader != znodes.NO_LEADER:
             self._manager.channel.emit(
                 {
@@ -148,6 +149,8 @@ class IsrWriter:
                     "leader_epoch": state.leader_epoch,
                     "high_watermark": replica.partition.high_watermark,
                     "log_end_offset": replica.log.log_end_offset,
+                    "size_bytes": replica.log.size_bytes,
+                    "write_ms": round((trio.current_time() - write.decided_s) * 1000, 3),
                 }
             )
 

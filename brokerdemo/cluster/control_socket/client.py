@@ -82,6 +82,8 @@ class ControlClient:
 
         None waits while the supervisor responds.
         """
+        self.on_obstacle: Callable[[str], None] = lambda text: None
+        """Called if a request keeps waiting for something that needs a repair, with the cause and the repair."""
         self._pid: int | None = None
 
     @classmethod
@@ -108,7 +110,9 @@ class ControlClient:
         """
         with self.request(verb, **args) as answers:
             for answer in answers:
-                if on_step is not None:
+                if "obstacle" in answer:
+                    self.on_obstacle(answer["obstacle"])
+                elif on_step is not None:
                     on_step(answer)
             return answers.result
 
@@ -233,7 +237,7 @@ class AsyncControlClient:
         """
         async with self.request(verb, **args) as answers:
             async for answer in answers:
-                if on_step is not None:
+                if on_step is not None and "obstacle" not in answer:
                     on_step(answer)
             return answers.result
 

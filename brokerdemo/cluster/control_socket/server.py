@@ -120,7 +120,8 @@ class Request:
 
     def timeout(self, default_ms: float = WITHIN_MS) -> Timeout:
         """Start the time limit of this request, which is its argument `within_ms` or the default."""
-        return Timeout(None if self.get("within_ms") is None else self.ms("within_ms"), default_ms)
+        given_ms = None if self.get("within_ms") is None else self.ms("within_ms")
+        return Timeout(given_ms, default_ms, lambda obstacle: self.stream({"obstacle": str(obstacle)}))
 
     def mapping(self, name: str, *, required: bool = False) -> dict[str, Any]:
         return dict(self._read(name, (dict,), _REQUIRED if required else {}, "a JSON object"))

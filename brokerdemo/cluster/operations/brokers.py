@@ -5,6 +5,7 @@ Each handler replies once its effect has been observed: the broker is registered
 
 import signal
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
@@ -29,7 +30,7 @@ from brokerdemo.cluster.operations.conditions import (
     wait_recovered,
     wait_registered,
 )
-from brokerdemo.cluster.operations.drain import clean_up, drained
+from brokerdemo.cluster.operations.drain import DRAIN_WITHIN_MS, clean_up, drained
 from brokerdemo.cluster.partition_checks import TAKE_OVER_WITHIN_S
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
@@ -55,6 +56,7 @@ from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements.conditions import grouped, would_block
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.plurals import some
+from brokerdemo.settings.definitions import RACK_LENGTH_MAX
 
 SHARE_SCHEDULED_WITHIN_MS = 500
 # How long `restart` keeps its locks while it waits for the brokers to get in sync. Restarts normally run one after the
@@ -62,7 +64,6 @@ SHARE_SCHEDULED_WITHIN_MS = 500
 KEEP_LOCKS_S = 2.0
 REPORT_WAIT_AFTER_S = 3.0
 OFFSETS_WITHIN_S = 5.0  # for the comparison of the logs after an election
-DRAIN_WITHIN_MS = 120_000.0
 EXPIRY_MARGIN_MS = 2_000  # a coordination server looks for expired sessions once per tick
 
 T = TypeVar("T")
@@ -421,7 +422,7 @@ async def _remove_data(context: ClusterContext, brokers: list[LocalBroker], comm
 async def add(context: ClusterContext, request: Request) -> AddReply:
     """Start additional brokers, one at a time. If one fails to register, remove it and skip the rest."""
     count, within_ms = request.whole("brokers", 1, least=1, most=BROKERS_MAX), request.ms("within_ms")
-    local = context.brokers.by_id
+    local, rack = context.brokers.by_id, _requested_rack(context, request)
     if len(local) + count > BROKERS_MAX:
         why = f"the limit is {BROKERS_MAX} on one machine, and {len(local)} exist already"
         raise ClusterError(Code.USAGE, f"{len(local) + count} brokers are too many", why, "brokerdemo add")
@@ -430,7 +431,8 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
     host.check_ports_free(context.options.host, context.options.port_users(dict.fromkeys(places, "a new broker")))
     state = await context.coordination.read()
     first = max(local.keys() | state.workers.keys() | context.remote_brokers.seen.keys(), default=0) + 1
-    brokers = [context.new_broker(broker_id) for broker_id in range(first, first + count)]
+    ids = range(first, first + count)
+    brokers = [context.new_broker(broker_id, rack or _thinnest_rack(context)) for broker_id in ids]
     had_data = {broker.broker_id for broker in brokers if broker.data_dir.exists()}
     added: list[AddedBroker] = []
     # A client that disconnects now must not leave brokers that are neither started nor removed.
@@ -453,6 +455,26 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
     return {"added": added}
 
 
+def _requested_rack(context: ClusterContext, request: Request) -> str:
+    """Return the rack that `add` was given, or an empty string. Raise ClusterError (USAGE) if it cannot be used."""
+    rack = request.text("rack", "").strip()
+    if rack and not any(broker.options["rack"] for broker in context.brokers.by_id.values()):
+        raise ClusterError(Code.USAGE, "this cluster has no racks", "", "brokerdemo up --racks a,b,c")
+    if len(rack) > RACK_LENGTH_MAX or "," in rack or not rack.isprintable():
+        why = f"it must have at most {RACK_LENGTH_MAX} printable characters, and no comma"
+        raise ClusterError(Code.USAGE, f"{rack[:40]!r} is not the name of a rack", why, "brokerdemo status")
+    return rack
+
+
+def _thinnest_rack(context: ClusterContext) -> str:
+    """Return the rack with the fewest brokers that are not dead, so that a replacement fills the gap."""
+    members = context.brokers.by_id.values()
+    racks = dict.fromkeys([*context.options.racks, *(broker.options["rack"] for broker in members)])
+    # A broker without a process so far is one that the same command is adding.
+    sizes = Counter(broker.options["rack"] for broker in members if broker.alive or broker.child is None)
+    return min(racks, key=lambda rack: sizes[rack], default="")
+
+
 def _store_brokers(context: ClusterContext) -> None:
     brokers = sorted(context.brokers.by_id.items())
     context.data.store_brokers({broker_id: broker.options["rack"] for broker_id, broker in brokers})
@@ -465,7 +487,8 @@ async def _start_new(context: ClusterContext, broker: LocalBroker, timeout: Time
     if unmet := await wait_registered(context, [broker], timeout):
         raise unmet.error(f"{broker.name} did not register", "brokerdemo status", "it was stopped again")
     ms = _ms_to_register(broker, began_ns)
-    return {"broker": broker.broker_id, "port": broker.port, "pid": child.pid, "registered_ms": ms}
+    rack = broker.options["rack"]
+    return {"broker": broker.broker_id, "port": broker.port, "pid": child.pid, "registered_ms": ms, "rack": rack}
 
 
 # --- remove
@@ -487,10 +510,10 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
     _check_not_last(context, ids)
     as_dead, keeps_records = _selected_as_dead(context, request, ids), not request.flag("lose_data")
     if keeps_records and not drain:
-        await last_copies.move_away(context, frozenset(ids), within_ms, request)
+        await last_copies.move_away(context, frozenset(ids), request)
     await context.sampler.before_fault()
     async with (
-        drained(context, frozenset(ids), within_ms, request) if drain else nullcontext(),
+        drained(context, frozenset(ids), request) if drain else nullcontext(),
         context.brokers.changing(ids, "remove", within_ms / 1000) as brokers,
     ):
         _check_not_last(context, ids)  # another command may have removed the others

@@ -11,7 +11,8 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Handler, Request
 from brokerdemo.cluster.control_socket.verbs import Reply
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
-from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
+from brokerdemo.cluster.waiting import OBSTACLE_S, Obstacle, Timeout, Unmet, wait_until
+from brokerdemo.copy_progress import Pace, describe
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import in_display_order
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
@@ -28,6 +29,8 @@ async def wait_for_state(
     check: Callable[[ClusterState], Awaitable[str]],
     timeout: Timeout,
     find_obstacle: Callable[[], Obstacle | None] = lambda: None,
+    *,
+    grace_s: float = OBSTACLE_S,
 ) -> Unmet | None:
     """Wait as `wait_until` does, and pass the current state of the znodes to each check."""
 
@@ -36,7 +39,7 @@ async def wait_for_state(
         return await check(state) if fresh else NO_COORDINATION
 
     pause_s = context.coordination.reread_pause_s
-    return await wait_until(context.log, read_and_check, timeout, find_obstacle, pause_s=pause_s)
+    return await wait_until(context.log, read_and_check, timeout, find_obstacle, pause_s=pause_s, grace_s=grace_s)
 
 
 def after_sample(handler: Handler[Reply]) -> Handler[Reply]:
@@ -47,6 +50,26 @@ def after_sample(handler: Handler[Reply]) -> Handler[Reply]:
         return await handler(context, request)
 
     return sampled
+
+
+def with_copy_progress(handler: Handler[Reply]) -> Handler[Reply]:
+    """Wrap the handler of a request that moves replicas, so that it streams the progress of their copies."""
+
+    async def stream(context: ClusterContext, request: Request) -> None:
+        pace = Pace()
+        while True:
+            progress = await context.copies.next_progress()
+            if pace.is_due(trio.current_time()):
+                request.step(*describe(progress).split(" ", 1))
+
+    async def reporting(context: ClusterContext, request: Request) -> Reply:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(stream, context, request)
+            result = await handler(context, request)
+            nursery.cancel_scope.cancel()
+        return result
+
+    return reporting
 
 
 def unless_coordination_hangs(handler: Handler[Reply]) -> Handler[Reply]:

@@ -13,11 +13,11 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import wait_for_state
-from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.controller.moves.drains import drain_obstacle, off_brokers
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
@@ -25,29 +25,30 @@ from brokerdemo.observe.events import in_display_order
 from brokerdemo.plurals import plural, some
 from brokerdemo.topic_partition import PartitionKey, TopicPartition
 
+DRAIN_WITHIN_MS = 120_000
+GRACE_S = 10.0
+"""How long a drain outlasts an obstacle. Once it has ended, the brokers may be given new replicas."""
 RETRY_AFTER_S = 0.5
 CLEAN_UP_WAIT_S = 5.0
 
 
 @asynccontextmanager
-async def drained(
-    context: ClusterContext, ids: frozenset[int], within_ms: float, request: Request
-) -> AsyncIterator[None]:
+async def drained(context: ClusterContext, ids: frozenset[int], request: Request) -> AsyncIterator[None]:
     """Move all replicas off these brokers, and keep them empty until the block exits.
 
-    Raise ClusterError if too few brokers would be left, or if the replicas have not moved within `within_ms`.
+    Raise ClusterError if too few brokers would be left, or if the replicas have not moved in time.
     """
     context.brokers.drains.update(ids)
     try:
-        await _wait_until_empty(context, ids, within_ms, request)
+        await _wait_until_empty(context, ids, request)
         yield
     finally:
         context.brokers.drains.subtract(ids)
         await clean_up(context, ids)
 
 
-async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within_ms: float, request: Request) -> None:
-    timeout, state = Timeout(within_ms), await context.coordination.read()
+async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], request: Request) -> None:
+    timeout, state = request.timeout(DRAIN_WITHIN_MS), await context.coordination.read()
     is_marked, reported = False, ""
     held: list[TopicPartition] = []
     live_at_mark: dict[int, Registration] = {}
@@ -88,7 +89,9 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
 
     with trio.move_on_at(timeout.deadline):
         await check(state)  # no event follows the mark, so set it before the wait
-    if unmet := await wait_for_state(context, check, timeout):
+    if unmet := await wait_for_state(
+        context, check, timeout, lambda: obstacles.of_moves(context, held), grace_s=GRACE_S
+    ):
         do = "brokerdemo status --wide, then run the same command again"
         left = f"{plural(len(held), 'partition still has', 'partitions still have')} replicas on the brokers to remove"
         raise unmet.error("the drain is not complete", do, f"{left}; none was stopped, and the reassignment continues")

@@ -13,7 +13,8 @@ from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import SLOW_READ_S, wait_for_state
-from brokerdemo.cluster.waiting import Timeout
+from brokerdemo.cluster.operations.drain import DRAIN_WITHIN_MS, GRACE_S
+from brokerdemo.cluster.waiting import Obstacle
 from brokerdemo.controller.moves.drains import off_brokers
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
@@ -23,7 +24,7 @@ from brokerdemo.storage.log_directory import is_log_directory
 from brokerdemo.topic_partition import PartitionKey, TopicPartition
 
 
-async def move_away(context: ClusterContext, ids: frozenset[int], within_ms: float, request: Request) -> None:
+async def move_away(context: ClusterContext, ids: frozenset[int], request: Request) -> None:
     """Give each partition an in-sync replica on another broker. Raise ClusterError if that is impossible or late."""
     is_reported = False
 
@@ -41,9 +42,13 @@ async def move_away(context: ClusterContext, ids: frozenset[int], within_ms: flo
                     await zk.create(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest(moves).encode())
         return f"another in-sync replica of {_names(keys)}"
 
+    def find_obstacle() -> Obstacle | None:
+        endangered = _endangered(context, context.coordination.last_known, ids)
+        return obstacles.of_controller(context) or obstacles.of_moves(context, endangered)
+
     if await check(await context.coordination.read()):
-        timeout = Timeout(within_ms)
-        if unmet := await wait_for_state(context, check, timeout, lambda: obstacles.of_controller(context)):
+        timeout = request.timeout(DRAIN_WITHIN_MS)
+        if unmet := await wait_for_state(context, check, timeout, find_obstacle, grace_s=GRACE_S):
             do = "brokerdemo status --wide, then run the same command again"
             raise unmet.error("the last copies have not moved", do, "no broker was stopped")
 

@@ -7,11 +7,13 @@ every live broker of this host has reported that it applied the new version.
 import shlex
 import time
 from collections.abc import Collection, Mapping
+from functools import partial
 from typing import Any
 
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.config.config_znodes import BusyZnodeError, change_config, read_config
+from brokerdemo.broker.metadata.controller_context import side_by_side
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
@@ -109,6 +111,19 @@ async def _valid_values(zk: coordination.Client, scope: str) -> dict[str, Values
 
 async def _of_cluster(context: ClusterContext, zk: coordination.Client) -> Settings:
     return _effective(context, CLUSTER, await _valid_values(zk, CLUSTER))
+
+
+async def of_cluster_and_topics(context: ClusterContext, zk: coordination.Client) -> Settings:
+    """Read the settings that the controller follows."""
+    written = await _valid_values(zk, CLUSTER)
+
+    async def read(topic: str) -> None:
+        config, _version = await read_config(zk, path := znodes.topic_config_path(topic))
+        written[path], _rejected = SETTINGS.check(TOPIC, config.config)
+
+    await side_by_side([partial(read, topic) for topic in await zk.children(znodes.CONFIG_TOPICS)])
+    running = _running_brokers(context, CLUSTER)
+    return _effective(context, CLUSTER, _used_by(context, running[0], written) if running else written)
 
 
 def _effective(context: ClusterContext, scope: str, by_znode: Mapping[str, Values]) -> Settings:

@@ -55,6 +55,7 @@ async def ping(context: ClusterContext, request: Request) -> PingReply:
 async def status(context: ClusterContext, request: Request) -> Status:
     last_seq = context.log.last_seq  # from before the read, so that a client can wait for changes after this state
     read, fresh = await context.coordination.read_or_last_known()
+    copying = await context.copies.measure()
     model, known = context.model, context.model.state
     state = as_served(context, read)
     controller, prober = known.controller, context.prober.running
@@ -102,6 +103,8 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
     }
+    if copying:
+        reply["copying"] = copying
     if context.options.hides_faults:
         reply["faults"] = []
         for topic in [*reply["topics"], *reply["internal_topics"]]:

@@ -145,7 +145,10 @@ async def topics_describe(context: ClusterContext, request: Request) -> Describe
     async with context.coordination.client("topics describe") as zk:
         config, _version = await read_config(zk, znodes.topic_config_path(name))
     partitions = as_served(context, state).partitions_json(name)
-    return {"name": name, "partitions": partitions, "config": dict(config.config)}
+    racks = {broker_id: broker.options["rack"] for broker_id, broker in context.brokers.by_id.items()}
+    racks |= {broker_id: registration.worker.rack for broker_id, registration in state.workers.items()}
+    named = {str(broker_id): rack for broker_id, rack in sorted(racks.items()) if rack}
+    return {"name": name, "partitions": partitions, "config": dict(config.config), "racks": named}
 
 
 async def topics_delete(context: ClusterContext, request: Request) -> DeletedTopic:
@@ -194,15 +197,7 @@ async def topics_rebalance(context: ClusterContext, request: Request) -> Rebalan
         return f"the new replicas of {some(moving)}" if moving else ""
 
     def find_obstacle() -> Obstacle | None:
-        known = context.coordination.last_known.partitions.items()
-        copying = [
-            (key, broker)
-            for key, partition in known
-            if partition.moving
-            for broker in partition.target
-            if broker not in partition.isr
-        ]
-        return obstacles.of_controller(context) or obstacles.of_catching_up(context, copying)
+        return obstacles.of_moves(context, partitions)
 
     if unmet := await wait_for_state(context, check, timeout, find_obstacle):
         note = "the controller continues the reassignment"

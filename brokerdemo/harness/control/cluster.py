@@ -18,6 +18,7 @@ from typing import Any, cast
 
 import trio
 
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.client.undo import Journal, Report, Settings
 from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket import verbs
@@ -26,6 +27,8 @@ from brokerdemo.cluster.replies import FaultsReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external.requirements import FILES
+from brokerdemo.harness.clients import filler
 from brokerdemo.harness.clients.watch import Watch
 from brokerdemo.harness.control.selected_request import RequestFault, SelectedRequest
 from brokerdemo.harness.observation.checker import problems_of, shown
@@ -68,6 +71,7 @@ class Cluster(ClusterObserver):
 
     Methods raise `ClusterError` if the cluster rejects the request, for example because the target does not exist.
     They raise `NotInTime` if the timeout `within` expires. With Kafka's timing, its default is at least 63 s.
+    A wait for something that needs a repair, such as the restart of a broker, ends after 10 s, and names the repair.
     """
 
     def __init__(
@@ -322,18 +326,21 @@ class Cluster(ClusterObserver):
                     self._record(metric, ms, "")
         return done
 
-    async def add_broker(self, *, within: str = LONGER) -> int:
+    async def add_broker(self, *, rack: str | None = None, within: str = LONGER) -> int:
         """Start a broker with a new id and a new port, and wait until it is registered.
 
-        About a second later, it starts to get its share of the replicas. `steady` waits for that. With `racks`,
-        it gets the next rack in the round-robin order, which need not be that of a broker that it replaces.
+        About a second later, it starts to get its share of the replicas. `steady` waits for that.
+
+        Args:
+            rack: Its rack, if the cluster has `racks`. By default, the one with the fewest brokers that are not dead.
+            within: The timeout.
 
         Returns:
             The id of the new broker.
         """
         await self.refresh()
         self._require("resize", "a broker that can be added")
-        (added,) = (await self._do(verbs.add(within_ms=self._timeout_ms(within))))["added"]
+        (added,) = (await self._do(verbs.add(rack=rack, within_ms=self._timeout_ms(within))))["added"]
         return added["broker"]
 
     async def remove_broker(self, target: int | str, *, drain: bool = True, within: str = LONGEST) -> None:
@@ -352,7 +359,7 @@ class Cluster(ClusterObserver):
         )
 
     async def heal(self, *, within: str = LONGER) -> None:
-        """Undo all faults, resume paused processes, restart dead brokers, and wait for the steady state.
+        """Undo all faults, resume paused processes, restart dead brokers, and wait as `steady(leaders=False)` does.
 
         Args:
             within: The timeout.
@@ -375,7 +382,7 @@ class Cluster(ClusterObserver):
                     # A cleanup does not start an external broker that somebody else has stopped.
                     cleanup = self._is_cleaning_up if self.external else None
                     await self._ask(verbs.restart(targets=gone, at_once=at_once, is_cleanup=cleanup, within_ms=step_ms))
-            return (await self.refresh()).not_steady()
+            return await self._not_settled(await self.refresh())
 
         if self.external:  # its supervisor limits this wait, and may repeat a start after our timeout would have ended
             await look()
@@ -500,7 +507,7 @@ class Cluster(ClusterObserver):
             return [f"the moment when {MOMENTS[metric]}"] if isinstance(of_moments(report)[metric], str) else []
 
         try:
-            await self._waiter.view(look, since=fault.seq, within_ms=self._timeout_ms(within))
+            await self._wait(look, within, "writes" if metric == "writable_ms" else "replicas", since=fault.seq)
         except NotInTime as late:
             raise NotRecovered(str(late), await self.timeline(fault.id)) from None
         await self.refresh()
@@ -657,6 +664,20 @@ class Cluster(ClusterObserver):
             topic: An existing topic to write to. By default the prober uses its own topic.
         """
         await self._do(verbs.load(rate_per_s=parse_load(rate), topic=topic))
+
+    async def fill(self, topic: str, *, megabytes: float, within: str = LONGEST) -> None:
+        """Write random records of 10 kB to all partitions of a topic, so that its replicas take time to move.
+
+        Args:
+            topic: An existing topic.
+            megabytes: The size of all records together. Each replica stores its partition's share.
+            within: The timeout.
+        """
+        self._require(FILES, "`fill`")
+        await self._ask(verbs.topics_describe(name=topic))
+        with trio.move_on_after(self._timeout_ms(within) / 1000):
+            return await filler.fill(parse_bootstrap(self.bootstrap), topic, megabytes * 1e6)
+        raise NotInTime(f"{megabytes:g} MB to be written to {topic}", self._timeout_ms(within), await self.events())
 
     async def check(self) -> Checked:
         """Read back the prober's records, and verify the brokers' logs and leader epochs.

@@ -15,12 +15,13 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.processes.security_files import read_client_settings
 from brokerdemo.cluster.replies import Status
+from brokerdemo.cluster.waiting import Obstacle
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import only_here
 from brokerdemo.external.requirements import FILES, ONLY_HERE
 from brokerdemo.harness.observation.view import View
-from brokerdemo.harness.observation.waiting import Condition, Event, NotInTime, Waiter, evaluate
+from brokerdemo.harness.observation.waiting import Condition, Event, Look, NotInTime, Obstacles, Waiter, evaluate
 from brokerdemo.observe.events import matches
 from brokerdemo.observe.fault_report import FaultReport
 from coordination.connect_string import host_and_port
@@ -159,24 +160,34 @@ class ClusterObserver:
 
     # --- waiting
 
-    async def steady(self, *, within: str = WITHIN) -> None:
-        """Wait for the steady state.
+    async def steady(self, *, within: str = LONGEST, leaders: bool = True) -> None:
+        """Wait until every partition has a leader and a full ISR, and the controller has nothing left to do.
 
-        In the steady state there is a controller, all brokers are live, every partition has a leader and a full ISR,
-        and no replicas are being moved.
+        The replicas of a lost broker have then moved, a new broker has its share, and the preferred replicas lead. A
+        broker may stay down if it has no replicas left.
+
+        Args:
+            within: The timeout.
+            leaders: Whether to wait for the preferred replicas to lead again, which they do after
+                `leader.imbalance.check.interval.seconds`. That is not awaited either if `within` is too short for it.
 
         Raises:
-            NotInTime: If `within` expires. The message lists the conditions that are not met.
+            NotInTime: If `within` expires, or the cluster needs a repair. The message says what is missing.
         """
-        await self._until(View.not_steady, within)
+        leaders_within_ms = self._timeout_ms(within) if leaders else 0
+
+        async def look() -> list[str]:
+            return await self._not_settled(await self.refresh(), leaders_within_ms, may_be_down=True)
+
+        await self._wait(look, within, "replicas")
 
     async def in_sync(self, *, within: str = WITHIN) -> None:
         """Wait until all replicas of all partitions are in sync."""
-        await self._until(View.not_in_sync, within)
+        await self._until(View.not_in_sync, within, "replicas")
 
     async def led(self, *, within: str = WITHIN) -> None:
         """Wait until every partition has a leader."""
-        await self._until(View.not_led, within)
+        await self._until(View.not_led, within, "leaders")
 
     async def controller_is(self, broker: int, *, within: str = WITHIN) -> None:
         """Wait until the given broker is the controller."""
@@ -244,7 +255,10 @@ class ClusterObserver:
             if error.code != Code.TIMED_OUT:
                 raise
             seen = await self.events()
-            raise NotInTime(f"{call.verb}: {error.what}", call.arguments.get("within_ms") or 0, seen) from None
+            reason = Obstacle(error.why, error.do) if error.why and error.do else error.why
+            raise NotInTime(
+                f"{call.verb}: {error.what}\n{reason}".rstrip(), call.arguments.get("within_ms") or 0, seen
+            ) from None
 
     def _timeout_ms(self, within: str) -> int:
         """Parse a timeout. A default is raised if the cluster fails over slowly, and a written one is kept."""
@@ -252,8 +266,34 @@ class ClusterObserver:
             return max(parse_ms(within), int(self._patience_ms))
         return parse_ms(within)
 
-    async def _until(self, missing: Callable[[View], list[str]], within: str) -> None:
+    async def _until(self, missing: Callable[[View], list[str]], within: str, goal: str = "") -> None:
         async def look() -> list[str]:
             return missing(await self.refresh())
 
-        await self._waiter.view(look, since=self._since, within_ms=self._timeout_ms(within))
+        await self._wait(look, within, goal)
+
+    async def _not_settled(self, view: View, leaders_within_ms: float = 0, *, may_be_down: bool = False) -> list[str]:
+        """Describe what a fresh view lacks for the steady state, or else what the controller has left to do."""
+        if missing := view.not_steady(may_be_down=may_be_down):
+            return missing
+        if self.external:  # Kafka's API does not show its controller's plans
+            return []
+        agenda = await self._ask(verbs.agenda(leaders_within_ms=leaders_within_ms))
+        # The controller may have finished its work since the view was read.
+        return agenda["work"] or (await self.refresh()).not_steady(may_be_down=may_be_down)
+
+    async def _wait(self, look: Look, within: str, goal: str, since: int | None = None) -> None:
+        """Wait until `look` finds nothing missing. Give up early if the `goal` of `verbs.obstacle` needs a repair."""
+
+        async def find_obstacle(left_ms: float) -> str:
+            if not goal or self.external:
+                return ""
+            found = (await self._ask(verbs.obstacle(to=goal, within_ms=left_ms)))["obstacle"]
+            return "" if found is None else str(Obstacle(*found))
+
+        await self._waiter.view(
+            look,
+            since=self._since if since is None else since,
+            within_ms=self._timeout_ms(within),
+            obstacles=Obstacles(find_obstacle, grace_ms=self._timeout_ms(WITHIN)),
+        )

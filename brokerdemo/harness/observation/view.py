@@ -381,17 +381,22 @@ class View:
         """Return `(leader, leader_epoch)` for each partition of the user topics, keyed by `topic/partition`."""
         return {name: (row["leader"], row["leader_epoch"]) for name, row in self.partitions()}
 
-    def not_steady(self) -> list[str]:
+    def not_steady(self, *, may_be_down: bool = False) -> list[str]:
         """Describe each condition of the steady state that is not met. An empty list means the cluster is steady.
 
         In the steady state there is a controller, all brokers are live, every partition has a leader and a full ISR,
-        and no replicas are being moved.
+        and no replicas are being moved. With `may_be_down`, a broker need not be live if it has no replicas and does
+        not return by itself.
         """
         # Kafka's protocol does not tell clients who the controller is.
         missing = [] if self.controller is not None or self.status.get("external") else ["a controller"]
-        dead = [f"{b['id']} ({b['state']})" for b in self.status.get("brokers", ()) if b["state"] != "live"]
-        if dead:
-            missing.append(f"brokers {', '.join(dead)} to be live")
+        down = {b["id"]: b["state"] for b in self.status.get("brokers", ()) if b["state"] != "live"}
+        if down and may_be_down and not self.status.get("external"):
+            holders = {broker for _name, row in self.partitions(internal=True) for broker in row["replicas"]}
+            awaited = holders | health.returning_brokers(self.status)
+            down = {broker: state for broker, state in down.items() if broker in awaited}
+        if down:
+            missing.append(f"brokers {', '.join(f'{broker} ({state})' for broker, state in down.items())} to be live")
         return missing + self.not_led() + self.not_in_sync() + self.not_spread()
 
     def not_led(self) -> list[str]:

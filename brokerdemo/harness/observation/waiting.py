@@ -24,10 +24,13 @@ from brokerdemo.observe.visible_text import displayed, visible_lines
 Event = Mapping[str, Any]
 """An event as tests see it. It is loosely typed, because tests select events by name and may emit their own."""
 Condition = Callable[[View], object] | Callable[[], object]
+Look = Callable[[], Awaitable[list[str]]]
+"""Returns the conditions that are not met yet."""
 
 EVENTS_SHOWN = 10
 ASK_AGAIN_S = 0.1
 """The polling interval for conditions while no event arrives."""
+OBSTACLES_EVERY_S = 0.5
 
 
 _T = TypeVar("_T")
@@ -108,6 +111,29 @@ async def evaluate(holds: Condition, view: View) -> bool:
     return bool(await result if inspect.isawaitable(result) else result)
 
 
+class Obstacles:
+    """Tells one wait whether it needs a repair by the user.
+
+    `find` gets the milliseconds that the wait has left. It returns the obstacle and its repair, or an empty string.
+    An obstacle must last for `grace_ms`, because another task of the test may be about to remove it.
+    """
+
+    def __init__(self, find: Callable[[float], Awaitable[str]], *, grace_ms: float) -> None:
+        self._find, self._grace_s = find, grace_ms / 1000
+        self._asked_s = self._clear_s = trio.current_time()
+        self.latest = ""
+
+    async def is_futile(self, deadline_s: float) -> bool:
+        """Return True if an obstacle has outlasted its grace period."""
+        now_s = trio.current_time()
+        if now_s - self._asked_s >= OBSTACLES_EVERY_S:
+            self._asked_s = now_s
+            self.latest = await self._find(max(0, deadline_s - now_s) * 1000)
+        if not self.latest:
+            self._clear_s = now_s
+        return now_s - self._clear_s >= self._grace_s
+
+
 class Waiter:
     """Waits for events and states by following one cluster's event stream."""
 
@@ -136,18 +162,22 @@ class Waiter:
                         return event
         raise NotInTime(waited_for, within_ms, list(seen))
 
-    async def view(self, look: Callable[[], Awaitable[list[str]]], *, since: int, within_ms: float) -> None:
+    async def view(self, look: Look, *, since: int, within_ms: float, obstacles: Obstacles | None = None) -> None:
         """Wait until `look` returns no unmet conditions. It is called at the start, after new events, and periodically.
 
         Earlier events, back to sequence number `since`, are only collected for the message of `NotInTime`.
         """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
         missing: list[str] = []
-        with trio.move_on_after(within_ms / 1000):
+        began_s = trio.current_time()
+        with trio.move_on_after(within_ms / 1000) as timeout:
             while True:
                 looked_at = await self.last_seq()
                 if not (missing := await look()):
                     return
+                if obstacles and await obstacles.is_futile(timeout.deadline):
+                    within_ms = round(trio.current_time() - began_s) * 1000
+                    break
                 with trio.move_on_after(ASK_AGAIN_S):
                     async with self._client.request(verbs.events(follow=True, since=since)) as answers:
                         async for answer in answers:
@@ -158,7 +188,8 @@ class Waiter:
                             since = event.get("seq", since)
                             if since > looked_at:
                                 break
-        raise NotInTime("; ".join(missing) or "an answer", within_ms, list(seen))
+        why = f"\n{obstacles.latest}" if obstacles and obstacles.latest else ""
+        raise NotInTime(("; ".join(missing) or "an answer") + why, within_ms, list(seen))
 
 
 # larger than any sequence number, so the `events` request streams nothing and returns only its result

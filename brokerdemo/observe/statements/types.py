@@ -6,6 +6,7 @@ The first field of most statements, `subjects`, names what they are about. Chang
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
+from brokerdemo.copy_progress import Progress
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.entities import LastLeader, ServerRole
 
@@ -457,6 +458,12 @@ class SessionLasts(NamedTuple):
     left_ms: float | None
 
 
+class CopyProgress(NamedTuple):
+    """How far the new replicas of a reassignment are."""
+
+    progress: Progress
+
+
 class MovesDue(NamedTuple):
     """The controller's timer for moving replicas away from a lost broker, or to a new one."""
 
@@ -539,7 +546,7 @@ Measurement: TypeAlias = (
 Condition: TypeAlias = (
     FaultActive | ProcessesAre | Missing | Offline | Unwritable | PartitionsAre | TopicUnplaced | KeepsFencing
     | TwoLeaders | MovesDue | SettingRejected | Availability | Copying | MemberSilent | AckedOnlyOn | AwaitingAck
-    | WouldBlock | SessionLasts
+    | WouldBlock | SessionLasts | CopyProgress
 )  # fmt: skip
 Statement: TypeAlias = Change | Measurement | Condition
 

@@ -4,6 +4,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from brokerdemo import copy_progress
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.events import describe_given_up, describe_rejection, in_display_order, is_internal
 from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, lasting_fault, processes_name
@@ -528,6 +529,8 @@ def _condition(condition: t.Condition, most: int) -> str:
             lasts = "[is|are] still open" if left_ms is None else f"last[s|] up to {left_ms / 1000:.1f} s more"
             template = f"[is|are] {state}, but [its session|their sessions] {lasts}"
             return f"{processes_name(brokers)} {_inflect(template, brokers)}"
+        case t.CopyProgress(progress):
+            return copy_progress.describe(progress)
         case t.MovesDue(broker, in_ms, is_lost, is_removed):
             # A timer with less than half a second left is still ahead, so it must not read "in 0 s".
             when = f"in {max(1, round(in_ms / 1000))} s"

@@ -269,13 +269,13 @@ def test_describe_says_what_an_offline_partition_waits_for(
     waiting_for: list[int], says: str, fake: Fake, cli: Cli
 ) -> None:
     offline = {**SETTLED, "partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [2, 3, 1], "isr": [1]}
-    topic = {"name": "t", "partitions": [offline | {"waiting_for": waiting_for}], "config": {}}
+    topic = {"name": "t", "partitions": [offline | {"waiting_for": waiting_for}], "config": {}, "racks": {}}
     fake.answers["topics_describe"] = lambda request: topic
     assert cli("topics describe t").lines[1].endswith(f"  {says}")
 
 
 def test_topics(fake: Fake, cli: Cli) -> None:
-    topic = {**STATUS["topics"][0], "config": {"reassign.delay.ms": "0"}}
+    topic = {**STATUS["topics"][0], "config": {"reassign.delay.ms": "0"}, "racks": {}}
     fake.answers["topics_list"] = lambda request: {"topics": [topic]}
     fake.answers["topics_describe"] = lambda request: topic
     fake.answers["topics_create"] = lambda request: {"name": request["name"], "ms": 12.34}

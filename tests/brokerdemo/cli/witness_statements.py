@@ -625,6 +625,15 @@ def _(timer, seen):
     return any(set(new) - set(old) and timer.broker in new for history in assignments for old, new in pairwise(history))
 
 
+@checks(t.CopyProgress)
+def _(statement, seen):
+    return all(
+        any(copy["destination"] in replicas for replicas in seen.replicas(copy["partition"]))
+        and any(copy["destination"] not in state["isr"] for state in seen.states(copy["partition"]))
+        for copy in statement.progress["copies"]
+    )
+
+
 @checks(t.SettingRejected)
 def _(rejected, seen):
     rejection = rejected.rejection

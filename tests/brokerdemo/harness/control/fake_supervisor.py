@@ -16,6 +16,7 @@ class Supervisor:
 
     def __init__(self) -> None:
         self.replies = {"status": deepcopy(STATUS), "events": {"last_seq": 0}, "timeline": FAULT | {"recovered": False}}
+        self.replies |= {"agenda": {"work": []}, "obstacle": {"obstacle": None}}
         self.rejected: list[dict[str, Any]] = []
 
     async def call(self, call: Any, *callback: object) -> Any:

@@ -1,0 +1,49 @@
+"""The requests of a client that waits: `agenda` says what will still happen by itself, and `obstacle` what will not."""
+
+import time
+from dataclasses import replace
+from math import inf
+
+from brokerdemo.broker.metadata.controller_context import ControllerContext
+from brokerdemo.cluster import obstacles
+from brokerdemo.cluster.context import ClusterContext
+from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.operations.conditions import NO_COORDINATION
+from brokerdemo.cluster.operations.settings import of_cluster_and_topics
+from brokerdemo.cluster.replies import AgendaReply, ObstacleReply
+from brokerdemo.controller.agenda import agenda as agenda_of
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.settings.definitions import controller_settings
+from brokerdemo.topic_partition import TopicPartition
+
+
+async def agenda(context: ClusterContext, request: Request) -> AgendaReply:
+    try:
+        async with context.coordination.client("agenda") as zk:
+            await zk.sync()
+            reader = ControllerContext(zk, rejected=lambda _error: None, known=lambda _topic: ())
+            await reader.read_everything()
+            settings = controller_settings(await of_cluster_and_topics(context, zk))
+    except ClusterError:
+        return {"work": [NO_COORDINATION]}
+    if settings.leader_return_delay_ms >= request.ms("leaders_within_ms", 0):
+        settings = replace(settings, auto_leader_rebalance=False)
+    return {"work": agenda_of(replace(reader.view, settings=settings))}
+
+
+async def obstacle(context: ClusterContext, request: Request) -> ObstacleReply:
+    await context.coordination.read_or_last_known()
+    deadline_ns = time.monotonic_ns() + request.ms("within_ms", inf) * NS_PER_MS
+    match request.text("to"):
+        case "leaders":
+            found = obstacles.of_elections(context)
+        case "writes":
+            found = obstacles.of_writes(context, deadline_ns)
+        case "replicas":
+            found = obstacles.of_replication(context, deadline_ns)
+        case "moves":
+            found = obstacles.of_moves(context, map(TopicPartition.parse, request.get("partitions") or ()))
+        case other:
+            raise ClusterError(Code.USAGE, f"obstacle has no goal {other!r}", "use leaders, writes, replicas or moves")
+    return {"obstacle": found}

@@ -1,0 +1,100 @@
+"""Derives the stages of reassignments, and each broker's load before and after, from the history."""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from math import inf
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe.events import JSON
+from brokerdemo.observe.fault_report import BrokerLoad, Reassignment
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.entities import Partition, PartitionChange
+from brokerdemo.observe.model.history import time_of
+from brokerdemo.observe.model.state import State
+from brokerdemo.topic_partition import TopicPartition
+
+
+def reassignments_of(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Reassignment]:
+    """Return the reassignments that have begun in a period. Moves that overlap in time are one reassignment."""
+    rounds: list[list[PartitionChange]] = []
+    moving: set[TopicPartition] = set()
+    for change in model.history_between(begin_ns, end_ns):
+        if not isinstance(change, PartitionChange):
+            continue
+        if _added(change) and not moving:
+            rounds.append([])
+        if rounds:
+            rounds[-1].append(change)
+        if _added(change):
+            moving.add(change.key)
+        elif change.after is None or not change.after.moving:
+            moving.discard(change.key)
+    if not rounds:
+        return []
+    # The first one starts from the state before the period, in which a lost broker still has its leaderships.
+    bounds_ns = [begin_ns, *(time_of(changes[0]) for changes in rounds[1:]), end_ns]
+    states = [model.state if t_ns == inf else model.state_before(int(t_ns)) for t_ns in bounds_ns]
+    return list(map(_reassignment, rounds, states, states[1:]))
+
+
+def _reassignment(changes: Sequence[PartitionChange], before: State, after: State) -> Reassignment:
+    began_ns = time_of(changes[0])
+    new = {(change.key, broker) for change in changes for broker in _added(change)}
+    joins = _joins(changes, new)
+    removals = [change for change in changes if _removed(change)]
+    takeovers = [change for change in changes if change.is_takeover and change.key.topic not in OWN_TOPICS]
+    is_copying = any(set(partition.adding) - set(partition.isr) for partition in after.partitions.values())
+    is_moving = any(partition.moving for partition in after.partitions.values())
+    unpreferred = sum(partition.replicas[:1] != (partition.leader,) for partition in _of_users(after))
+    sizes = [join.get("size_bytes") for join in joins]
+    caught_up_ns = [join["t_ns"] - round(join.get("write_ms", 0) * NS_PER_MS) for join in joins]
+    return {
+        "began_ns": began_ns,
+        "copied_ns": None if is_copying else max([began_ns, *caught_up_ns]),
+        "in_sync_ns": None if is_copying else max([began_ns, *(join["t_ns"] for join in joins)]),
+        "removed_ns": None if is_moving else max([began_ns, *map(time_of, removals)]),
+        "leaders_ns": None if is_moving or unpreferred else max([began_ns, *map(time_of, removals + takeovers)]),
+        "replicas": sum(key.topic not in OWN_TOPICS for key, _broker in new),
+        "internal_replicas": sum(key.topic in OWN_TOPICS for key, _broker in new),
+        "copied": len(joins),
+        "copied_bytes": None if None in sizes else sum(filter(None, sizes)),
+        "destinations": sorted({broker for _key, broker in new}),
+        "removed_from": sorted({broker for change in removals for broker in _removed(change)}),
+        "unpreferred": unpreferred,
+        "brokers": _loads(before, after),
+    }
+
+
+def _added(change: PartitionChange) -> set[int]:
+    return set(change.after.adding) - set(change.before.replicas) if change.before and change.after else set()
+
+
+def _removed(change: PartitionChange) -> set[int]:
+    return set(change.before.replicas) - set(change.after.replicas) if change.before and change.after else set()
+
+
+def _joins(changes: Iterable[PartitionChange], new: set[tuple[TopicPartition, int]]) -> list[JSON]:
+    """Return the event that shows each of the `new` replicas in its ISR. The leader's own is the most detailed."""
+    joins: dict[tuple[TopicPartition, int], JSON] = {}
+    for key, _, after, evidence in changes:
+        for broker in after.isr if after else ():
+            is_first = (key, broker) not in joins or (
+                "size_bytes" in evidence and "size_bytes" not in joins[key, broker]
+            )
+            if (key, broker) in new and is_first:
+                joins[key, broker] = evidence
+    return list(joins.values())
+
+
+def _of_users(state: State) -> list[Partition]:
+    return [partition for key, partition in state.partitions.items() if key.topic not in OWN_TOPICS]
+
+
+def _loads(before: State, after: State) -> list[BrokerLoad]:
+    """Count each broker's replicas and leaderships of users' partitions."""
+    users = [_of_users(before), _of_users(after)]
+    held = [Counter(broker for partition in partitions for broker in partition.replicas) for partitions in users]
+    led = [Counter(partition.leader for partition in partitions) for partitions in users]
+    brokers = sorted({*held[0], *held[1], *after.brokers.keys() - after.removed})
+    return [{"broker": b, "replicas": (held[0][b], held[1][b]), "leaders": (led[0][b], led[1][b])} for b in brokers]

@@ -1,0 +1,62 @@
+"""The metrics of how evenly the live brokers share the users' partitions, and of how long it took to get there."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from brokerdemo.controller.placement import spread_evenly
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.harness.observation.view import View
+from brokerdemo.harness.observation.waiting import Event
+from brokerdemo.observe.metrics import BUILT_IN, Value
+from brokerdemo.topic_partition import PartitionKey, TopicPartition
+
+DISTURBANCES: Final = frozenset({"kill", "pause", "cut", "slow", "disk", "restart", "add", "remove"})
+"""The requests from which `balanced_ms` counts."""
+
+
+def spreads(view: View) -> dict[str, Value]:
+    """Compute `replica_spread` and `leader_spread`."""
+    rows = [row for _name, row in view.partitions()]
+    if not rows or not view.live:
+        why = "no broker is live" if rows else BUILT_IN["replica_spread"].missing
+        return dict.fromkeys(("replica_spread", "leader_spread"), why)
+    replicas = Counter(broker for row in rows for broker in row["replicas"])
+    leaders = Counter(row["leader"] for row in rows)
+
+    def spread(counts: Counter[int]) -> int:
+        return max(counts[broker] for broker in view.live) - min(counts[broker] for broker in view.live)
+
+    return {"replica_spread": spread(replicas), "leader_spread": spread(leaders)}
+
+
+class Balancing(NamedTuple):
+    """The time from a disturbance until `steady` has returned, and the state at its end."""
+
+    began_ns: int
+    ended_ns: int
+    view: View
+
+    def ms(self, events: Sequence[Event]) -> Value:
+        """Compute `balanced_ms`."""
+        if not self._is_even():
+            return "the load was still uneven when `steady` returned"
+        moves_ns: list[int] = [event["t_ns"] for event in events if _is_move(event) and event["t_ns"] <= self.ended_ns]
+        return round((max([self.began_ns, *moves_ns]) - self.began_ns) / NS_PER_MS, 3)
+
+    def _is_even(self) -> bool:
+        """Return True if the brokers differ by at most one, or the racks allow nothing better."""
+        if set(spreads(self.view).values()) <= {0, 1}:
+            return True
+        rows = dict(self.view.partitions())
+        replicas: dict[PartitionKey, tuple[int, ...]] = {
+            TopicPartition.parse(name): tuple(row["replicas"]) for name, row in rows.items()
+        }
+        racks = {row["id"]: row.get("rack", "") for row in self.view.status["brokers"] if row["id"] in self.view.live}
+        is_preferred = all(row["leader"] == row["replicas"][0] for row in rows.values())
+        return is_preferred and not spread_evenly(replicas, racks).assignments
+
+
+def _is_move(event: Event) -> bool:
+    has_moved_replicas = event["event"] == "replica_moves_finished" and event["partitions"]
+    return bool(has_moved_replicas) or event["event"] == "leader_started"

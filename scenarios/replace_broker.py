@@ -1,0 +1,36 @@
+"""A broker is lost for good, and a new one takes its place."""
+
+from brokerdemo.scenario import Cluster, scenario
+
+
+@scenario(
+    brokers=4,
+    load="200/s",
+    settings={"reassign.delay.ms": "500", "leader.imbalance.check.interval.seconds": "1"},
+    thresholds={
+        "balanced_ms": "max<60000",
+        "replica_spread": "max<=1",
+        "leader_spread": "max<=1",
+        "copied_bytes": "min>0",
+        "unavailable_ms": "max<3000",
+        "acked_lost": "count==0",
+    },
+    needs=["kill", "replica_moves", "resize"],
+)
+async def replace_broker(cluster: Cluster, megabytes: int = 24) -> None:
+    """A broker dies with its disk, the survivors take over its replicas, and a new broker then gets its share.
+
+    Each of the two reassignments copies about a quarter of all replicas. `reassign.throttle.rate` makes them take
+    longer, and leaves more of the machine to the producers.
+
+    Watch for: the brokers end with equal numbers of replicas and leaders, and no more is copied than necessary.
+    """
+    await cluster.fill(await cluster.topic("ballast", partitions=6), megabytes=megabytes)
+
+    fault = await cluster.kill("leader:demo/0", lose_disk=True)
+    await cluster.replicated(fault, within="60s")
+
+    await cluster.remove_broker(fault.target)
+    await cluster.add_broker()
+    await cluster.steady()
+    await cluster.check()
