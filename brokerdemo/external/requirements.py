@@ -17,8 +17,8 @@ from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.syntax_trees import definition_of
 
 _UNREPORTED_EVENTS: Final = (
-    "assignment_planned", "replicas_copying", "broker_fenced", "broker_stopping", "broker_unfenced", "config_applied", "config_rejected",
-    "connection_closed", "login_rejected", "read_replica_chosen", "share_group_rejected",
+    "assignment_planned", "broker_fenced", "broker_stopping", "broker_unfenced", "config_applied", "config_rejected",
+    "connection_closed", "login_rejected", "read_replica_chosen", "share_group_rejected", "replicas_copying",
     "controller_resigned", "log_truncated", "process_exited", "process_started", "registration_ended",
     "replica_moves_finished", "replica_moves_scheduled", "session_closed", "session_expired", "unclean_election",
 )  # fmt: skip
