@@ -412,7 +412,10 @@ class View:
 
     def not_in_sync(self) -> list[str]:
         """Describe the under-replicated partitions, including internal ones. Return an empty list if there are none."""
-        names = [name for name, row in self.partitions(internal=True) if set(row["replicas"]) - set(row["isr"])]
+        # A broker that has just been killed is still in the ISRs.
+        dead = {broker["id"] for broker in self.status.get("brokers", ()) if broker["state"] == "dead"}
+        rows = self.partitions(internal=True)
+        names = [name for name, row in rows if not set(row["replicas"]) <= set(row["isr"]) - dead]
         names = self._of_run(names)
         return [f"{some(names)} to be in sync"] if names else []
 

@@ -543,7 +543,7 @@ def test_built_in_scenarios_load_and_are_documented() -> None:
         "reassign_while_killing", "random_faults", "kill_coordination_leader", "stale_read",
         "isolate_controller", "isolate_leader_from_coordination", "leader_without_followers", "one_way_link",
         "slow_follower", "flapping_link", "partition_coordination", "full_disk", "lost_disk", "last_replica_standing",
-        "power_cut", "lose_broker", "soak",
+        "power_cut", "lose_broker", "replace_broker", "soak",
     }  # fmt: skip
     for story in stories:
         assert story.thresholds, story.name
