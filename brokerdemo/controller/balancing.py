@@ -43,6 +43,14 @@ def balance(
     return _Search(demands, racks, other_loads).run()
 
 
+def keeps_rack_spread(brokers: Collection[int], source: int, target: int, racks: Mapping[int, str]) -> bool:
+    """Return True if a partition on `brokers` is spread over the racks no worse with `target` in place of `source`."""
+    if racks[source] == racks[target]:
+        return True
+    used = [racks.get(broker) for broker in brokers]
+    return used.count(racks[target]) < used.count(racks[source])
+
+
 @dataclass(slots=True)
 class _Partition:
     """A demand and the brokers that the search has given it so far, including the kept ones."""
@@ -78,13 +86,10 @@ class _Search:
             for broker in demand.kept:
                 if broker in racks:
                     self._loads[broker] += 1
-        # The weight makes the smallest gain in balance worth more than all copies, or than all other loads.
-        if other_loads is None:
-            self._other_loads = dict.fromkeys(racks, 0)
-            self._weight = 2 * sum(demand.count for demand in demands) + 1
-        else:
-            self._other_loads = {broker: other_loads.get(broker, 0) for broker in racks}
-            self._weight = 2 * (max(self._other_loads.values()) + 1) * (len(racks) + 1)
+        # The weights rank the goals: even loads, then even loads from other topics, then few copies.
+        more_than_copies = 2 * sum(demand.count for demand in demands) + 1
+        self._other_loads = {broker: more_than_copies * (other_loads or {}).get(broker, 0) for broker in racks}
+        self._weight = more_than_copies + 2 * max(self._other_loads.values(), default=0)
         # For each source and target, a heap of (copies, index of a partition). Stale entries are dropped lazily.
         self._offers: dict[tuple[int, int], list[tuple[int, int]]] = {
             (source, target): [] for source in self._loads for target in self._loads if source != target
@@ -93,11 +98,20 @@ class _Search:
     def run(self) -> list[set[int]]:
         for partition in self._partitions:
             self._place_greedily(partition)
-            self._offer_moves(partition)
-        while cycle := _negative_cycle([*self._loads, None], self._arcs()):
-            if not self._apply(cycle):
-                break
+        if not self._is_plainly_optimal():
+            for partition in self._partitions:
+                self._offer_moves(partition)
+            while cycle := _negative_cycle([*self._loads, None], self._arcs()):
+                if not self._apply(cycle):
+                    break
         return [partition.brokers for partition in self._partitions]
+
+    def _is_plainly_optimal(self) -> bool:
+        """Return True if no move can save a copy or improve the loads. That spares most new topics the search."""
+        if any(not partition.demand.current <= partition.brokers for partition in self._partitions):
+            return False
+        cheapest = min(map(self._cost_of_adding, self._loads), default=0)
+        return all(cheapest + self._cost_of_removing(broker) >= 0 for broker in self._loads)
 
     # --- the first placement
 
@@ -111,7 +125,7 @@ class _Search:
                 for broker in demand.allowed - partition.brokers
             )
             self._add(partition, broker)
-        if demand.current and self._has_racks:
+        if demand.current and self._has_racks and self._shares_a_rack(partition):
             self._spread_over_racks(partition)
 
     def _spread_over_racks(self, partition: _Partition) -> None:
@@ -139,8 +153,7 @@ class _Search:
         """Return True if the partition is on `source` and not on `target`, and the move keeps its rack spread."""
         if source not in partition.brokers or target in partition.brokers:
             return False
-        is_same_rack = self._racks[source] == self._racks[target]
-        return is_same_rack or self._in_rack_of(partition, target) < self._in_rack_of(partition, source)
+        return keeps_rack_spread(partition.brokers, source, target, self._racks)
 
     def _arcs(self) -> list[_Arc]:
         """Return the arcs for the loads, and the cheapest move between each two brokers."""
@@ -193,6 +206,9 @@ class _Search:
 
     def _cost_of_removing(self, broker: int) -> int:
         return -self._weight * (2 * self._loads[broker] - 1) - self._other_loads[broker]
+
+    def _shares_a_rack(self, partition: _Partition) -> bool:
+        return len({self._racks.get(broker) for broker in partition.brokers}) < len(partition.brokers)
 
     def _in_rack_of(self, partition: _Partition, broker: int) -> int:
         """Count the partition's replicas in the rack of `broker`."""

@@ -2,28 +2,33 @@
 
 Placement is deterministic. The first replica of a partition is its preferred leader. The goals, by priority:
 
-    task                first           second                      third
-    new topic           rack spread     balance within the topic    balance over the cluster
-    replace brokers     fewest moves    rack spread, balance        fewest leader changes
-    rebalance           rack spread     balance                     fewest moves
+    task                first           second                      third                       fourth
+    new topic           rack spread     balance within the topic    balance over the cluster    even successors
+    replace brokers     fewest moves    rack spread, balance        even successors
+    rebalance           rack spread     balance                     fewest moves                even successors
 
 * A partition never has two replicas on one broker, and keeps its replication factor.
 * Replacing brokers that held k replicas takes k moves, provided there are enough brokers to move to.
 * Replicas, and then leaders, are as balanced as these rules allow: the sum of the squared broker loads is minimal, so
   loads differ by at most one where that is possible. Rack spread takes priority over balance.
+* A partition's second replica is its successor. Each leader has every other broker as a successor about equally often,
+  so that its partitions spread over all survivors when it dies.
 
-Each task chooses the replicas first and then the leaders among them, both with `balancing.py`.
+Each task chooses the replicas and then the leaders among them with `balancing.py`, and the successors with
+`successors.py`. A new topic starts from the draft of `dealing.py`.
 
 Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor.
 """
 
-from collections import Counter
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.controller.balancing import Demand, balance
+from brokerdemo.controller.dealing import Dealer
 from brokerdemo.controller.model import Targets
+from brokerdemo.controller.successors import Layout, spread_followers, spread_leaders
+from brokerdemo.controller.successors import Loads as Loads
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.topic_partition import PartitionKey
 
@@ -51,21 +56,6 @@ class MovePlan:
     def __add__(self, later: "MovePlan") -> "MovePlan":
         assignments = {**self.assignments, **later.assignments}
         return MovePlan(assignments, self.moves + later.moves, self.lower_bound + later.lower_bound)
-
-
-class Loads:
-    """How many replicas, and how many preferred leaderships, each broker has."""
-
-    def __init__(self, partitions: Iterable[Sequence[int]] = ()) -> None:
-        self.replicas = Counter[int]()
-        self.leaders = Counter[int]()
-        self.add(partitions)
-
-    def add(self, partitions: Iterable[Sequence[int]]) -> None:
-        """Count further partitions, each given as its list of replicas."""
-        for replicas, count in Counter(map(tuple, partitions)).items():
-            self.replicas.update(dict.fromkeys(replicas, count))
-            self.leaders.update(dict.fromkeys(replicas[:1], count))
 
 
 # --- new topics
@@ -102,20 +92,29 @@ def assign_new_topic(
             for partition, live in assign_new_topic(partitions, len(racks), racks, existing).items()
         }
     loads = existing if isinstance(existing, Loads) else Loads((existing or {}).values())
-    members = balance([Demand(replication_factor, frozenset(racks))] * partitions, racks, loads.replicas)
-    leaders = balance([Demand(1, brokers) for brokers in members], dict.fromkeys(racks, ""), loads.leaders)
+    return dict(enumerate(_place_new(partitions, replication_factor, racks, loads)))
 
-    # The second replica takes over when the leader dies. Spread those too, so that no broker inherits all leaderships.
-    successions = Counter[tuple[int, int]]()
-    ring_size = max(racks) + 1
-    placed: dict[int, tuple[int, ...]] = {}
-    for partition, (brokers, (leader,)) in enumerate(zip(members, leaders, strict=True)):
-        ranked = sorted((successions[leader, b], (b - leader) % ring_size, b) for b in brokers - {leader})
-        followers = [broker for _successions, _distance, broker in ranked]
-        if followers:
-            successions[leader, followers[0]] += 1
-        placed[partition] = (leader, *followers)
-    return placed
+
+def _place_new(count: int, factor: int, racks: Mapping[int, str], others: Loads) -> list[tuple[int, ...]]:
+    """Draft the replicas of `count` new partitions, and then improve their brokers, leaders and followers in turn."""
+    live = frozenset(racks)
+    drafts = _draft_new(count, factor, racks, others)[::-1]  # `balance` prefers to change what it is given first
+    members = balance([Demand(factor, live, current=set(draft)) for draft in drafts], racks, others.replicas)
+    placed = [_filled_with(brokers, draft) for draft, brokers in zip(drafts, members, strict=True)]
+    demands = [Demand(1, set(replicas), current={replicas[0]}) for replicas in placed]
+    leaders = balance(demands, dict.fromkeys(racks, ""), others.leaders)
+    first, *rest = [_led_by(leader, replicas) for replicas, (leader,) in zip(placed, leaders, strict=True)][::-1]
+    # The first partition stays as it is, so that it is on brokers 1, 2 and 3 in a new cluster, as the manual says.
+    return spread_followers([Layout(first, kept=frozenset(first), keeps_order=True), *map(Layout, rest)], racks, others)
+
+
+def _draft_new(count: int, factor: int, racks: Mapping[int, str], others: Loads) -> list[tuple[int, ...]]:
+    """Deal out the partitions. A large topic repeats a pattern that can pair each leader with each successor once."""
+    period = max(1, len(racks) * (len(racks) - 1))
+    repeats = count // period if count > period else 0
+    repeated = _place_new(period, factor, racks, others) * repeats if repeats else []
+    dealer = Dealer(factor, racks, others)
+    return repeated + [dealer.deal() for _ in range(count - len(repeated))]
 
 
 # --- moves
@@ -136,23 +135,23 @@ class _Draft:
         kept = {broker for broker in self.positions if not isinstance(broker, Vacancy)} - self.movable
         return Demand(len(self.positions) - len(kept), live, kept, current=self.movable)
 
-    def filled_with(self, brokers: set[int]) -> tuple[int, ...]:
-        """Return `brokers` as a list of replicas, in which those that stay keep their positions."""
-        newcomers = iter(sorted(brokers.difference(self.positions)))
-        return tuple(next(newcomers) if isinstance(b, Vacancy) or b not in brokers else b for b in self.positions)
+    def layout(self, replicas: tuple[int, ...]) -> Layout:
+        before = frozenset(broker for broker in self.positions if not isinstance(broker, Vacancy))
+        return Layout(replicas, before, kept=before - self.movable, keeps_order=self.keeps_leader)
 
 
-def replace_brokers(assignments: Assignments, racks: Mapping[int, str], gone: AbstractSet[int]) -> MovePlan:
+def replace_brokers(assignments: Targets, racks: Mapping[int, str], gone: AbstractSet[int]) -> MovePlan:
     """Plan the moves that take all replicas off the `gone` brokers and onto the live brokers in `racks`.
 
     No other replica moves. A replica stays on a gone broker if no live broker can take it, and its partition then keeps
-    its preferred leader.
+    its preferred leader. User topics and internal topics are balanced separately.
     """
-    drafts = {
-        key: _Draft(positions, keeps_leader=not gone.isdisjoint(positions))
-        for key, positions in _vacate_brokers(assignments, racks, gone).items()
-    }
-    return _plan(drafts, racks)
+    plan = MovePlan()
+    for group in balancing_groups(assignments):
+        vacated = _vacate_brokers(group, racks, gone)
+        drafts = {key: _Draft(each, keeps_leader=not gone.isdisjoint(each)) for key, each in vacated.items()}
+        plan += _plan(drafts, racks)
+    return plan
 
 
 def fill_vacancies(partitions: Mapping[PartitionKey, Positions], racks: Mapping[int, str]) -> MovePlan:
@@ -216,11 +215,23 @@ def _vacate_brokers(
 
 
 def _plan(drafts: Mapping[PartitionKey, _Draft], racks: Mapping[int, str]) -> MovePlan:
-    """Choose the brokers of each partition, and then its preferred leader."""
+    """Choose the brokers of each partition, its preferred leader, and the order of its followers."""
     keys, live = sorted(drafts), frozenset(racks)
     members = balance([drafts[key].demand(live) for key in keys], racks)
-    placed = {key: drafts[key].filled_with(brokers) for key, brokers in zip(keys, members, strict=True)}
-    placed |= _balance_leaders(placed, live, fixed={key for key in keys if drafts[key].keeps_leader})
+    placed = {key: _filled_with(brokers, drafts[key].positions) for key, brokers in zip(keys, members, strict=True)}
+    fixed = {key for key in keys if drafts[key].keeps_leader}
+    # A plan that copies nothing leaves the followers alone, so that a balanced cluster needs no change.
+    has_copies = any(placed[key] != drafts[key].positions for key in keys)
+
+    def layouts() -> list[Layout]:
+        return [drafts[key].layout(placed[key]) for key in keys]
+
+    placed |= _balance_leaders(placed, live, fixed)
+    if has_copies:
+        placed = dict(zip(keys, spread_followers(layouts(), racks, Loads()), strict=True))
+        placed = dict(zip(keys, spread_leaders(layouts(), racks), strict=True))
+        placed |= _balance_leaders(placed, live, fixed)
+        placed = dict(zip(keys, spread_followers(layouts(), racks, Loads()), strict=True))
     changed = {key: replicas for key, replicas in placed.items() if replicas != drafts[key].positions}
     copies = sum(broker not in drafts[key].positions for key, replicas in changed.items() for broker in replicas)
     vacancies = sum(isinstance(position, Vacancy) for key in changed for position in drafts[key].positions)
@@ -239,8 +250,18 @@ def _balance_leaders(placed: Targets, live: frozenset[int], fixed: AbstractSet[P
         preferred = placed[key][0]
         # A broker that is down but keeps its replica stays the preferred leader, so that it leads when it returns.
         if leader != preferred and preferred in live:
-            reordered[key] = (leader, *(broker for broker in placed[key] if broker != leader))
+            reordered[key] = _led_by(leader, placed[key])
     return reordered
+
+
+def _filled_with(brokers: set[int], positions: Positions) -> tuple[int, ...]:
+    """Return `brokers` as a list of replicas, in which those that stay keep their `positions`."""
+    newcomers = iter(sorted(brokers.difference(positions)))
+    return tuple([next(newcomers) if isinstance(b, Vacancy) or b not in brokers else b for b in positions])
+
+
+def _led_by(leader: int, replicas: Sequence[int]) -> tuple[int, ...]:
+    return (leader, *(broker for broker in replicas if broker != leader))
 
 
 def _rebalance_bound(before: Mapping[int, int], after: Mapping[int, int]) -> int:

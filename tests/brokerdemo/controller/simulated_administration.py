@@ -287,4 +287,5 @@ class AdministeredCluster(Cluster):
             self.server.put(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest({("t", 0): tuple(replicas)}).encode())
         else:
             partitions = [ReassignablePartition(partition_index=0, replicas=self.rng.choice((replicas, None)))]
-            await reassignments._alter(await self._a_broker(), ReassignableTopic(name="t", partitions=partitions))
+            asked = ReassignableTopic(name="t", partitions=partitions)
+            await reassignments._alter(await self._a_broker(), asked, throttle=0)
