@@ -81,6 +81,7 @@ class Supervisor:
         self.brokers = SimpleNamespace(by_id={}, drains=Counter())
         self.remote_brokers = SimpleNamespace(lost=set())
         self.log = SimpleNamespace(last_seq=0, emit=lambda event: None, wait_change=self._wait_for_event)
+        self.model = SimpleNamespace(state=SimpleNamespace(removed=frozenset()))
         self.reread_pause_s = 0.25
 
     @asynccontextmanager
