@@ -17,6 +17,7 @@ from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import BURST_NS, Observed, observed_in
+from brokerdemo.observe.statements.measurements import Reports, faults_among
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
 from brokerdemo.observe.statements.wording import as_sentence, explain, say, sentence
 
@@ -41,6 +42,7 @@ _LABELS: Final[Mapping[object, str]] = {
 _FREQUENT: Final = (t.ProcessChanged, t.ReplicaChanged, t.LeaderChanged, t.Truncated)
 """The types of which only the first caption of each variant gets a label and the full time for reading."""
 _NEVER_SHOWN: Final = (t.SlowWrites, ProcessStep.STARTED, ProcessStep.DISCONNECTED, WritesStep.RESUMED)
+_SHOWN_IN_RESTART: Final = (t.FaultBegan, t.RecordsLost, WritesStep.TOO_FEW_IN_SYNC)
 
 _Captioned: TypeAlias = tuple[BaseEvent, t.Statement]
 """A statement, and the event at which the replay shows it."""
@@ -67,31 +69,35 @@ def opening(reports: Sequence[FaultReport]) -> t.FaultBegan:
     return t.FaultBegan(tuple(report["target"] for report in reports), reports[0])
 
 
+def is_restart(reports: Reports) -> bool:
+    return reports[0].get("action") == "restart"
+
+
 def captions_of(
-    reports: Sequence[FaultReport],
-    events: Sequence[BaseEvent],
-    history: Sequence[Entry],
-    state: State,
-    has_writers: bool,
+    reports: Reports, events: Sequence[BaseEvent], history: Sequence[Entry], state: State, has_writers: bool
 ) -> dict[int, list[Caption]]:
     """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes.
 
-    `has_writers` is True if a user's producer was writing when the faults began.
+    `has_writers` is True if a user's producer was writing when the command began.
     """
-    assert is_a(events[0], ev.FaultInjected), "a replay begins with its fault"
+    faults = faults_among(reports)
     changes = [change for change in observed_in(history, state) if change.evidence["t_ns"] >= reports[0]["t_ns"]]
+    # In the replay of another member, the steps of a sequel speak for themselves.
+    changes = [change for change in changes if change.evidence is events[0] or not change.evidence.get("is_sequel")]
     selected: list[_Captioned] = [
-        (events[0], opening(reports)),
-        *_of_changes(reports, changes, state),
+        *([(events[0], opening(faults))] if faults else []),
+        *_of_changes(faults, changes, state),
         *_timers(events, state),
-        *_checks(reports, events),
-        *_first_ack(reports, events),
-        *losses_in(events),
+        *_checks(faults, events),
+        *_first_ack(faults, events),
+        *_losses(events),
     ]
     if has_writers or answers.gaps(reports):  # the prober is then mentioned only if it has lost records
         selected = [pair for pair in selected if not _is_prober_without_loss(pair[1])]
     if answers.gaps(reports):
         selected += _final_answers(reports, events)
+    if is_restart(reports):  # its own steps stand for the elections and the changes of the ISR
+        selected = [pair for pair in selected if t.variant_of(pair[1]) in _SHOWN_IN_RESTART]
     position = {id(event): number for number, event in enumerate(events)}
     captions: dict[int, list[Caption]] = {}
     shown: set[object] = set()
@@ -101,14 +107,14 @@ def captions_of(
         is_repeated = kind in shown and isinstance(statement, _FREQUENT)
         shown.add(kind)
         label, stands_s = ("", GLANCE_S) if is_repeated else (_LABELS.get(kind, ""), READING_S)
-        title, detail = title_of(statement, written), _detail(statement, reports)
+        title, detail = title_of(statement, written), _detail(statement, faults)
         if isinstance(statement, t.RecordsGivenUp):  # its list of offsets is too long for a title
             title, detail = "Records are given up.", title
         captions.setdefault(id(event), []).append(Caption(statement, title, detail, label, stands_s))
     return captions
 
 
-def losses_in(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
+def _losses(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     """Yield the total so far at each loss. Losses that are found together share a caption."""
     losses = [event for event in events if is_a(event, ev.RecordsLost)]
     for number, (event, following) in enumerate(zip_longest(losses, losses[1:]), 1):
@@ -116,7 +122,7 @@ def losses_in(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
             yield event, answers.total_of(lost for earlier in losses[:number] for lost in earlier["records"])
 
 
-def _final_answers(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
+def _final_answers(reports: Reports, events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     """Yield the longest outage, wait and silence, and the losses, at the first sample at which all are final.
 
     An answer "so far" has no caption, because it would be outdated by the time that the replay gets to it.
@@ -271,11 +277,11 @@ def _checks(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> Iter
     """Yield each client's check of these faults, and those checks of the prober that have a new outcome."""
     own = {report["fault"] for report in reports}
     previous: tuple[int, bool] | None = None
-    for event in events:
+    for event in (event for event in events if event.get("fault") in own):
         ms = (event["t_ns"] - reports[0]["t_ns"]) / NS_PER_MS
-        if is_a(event, ev.ClientChecked) and event["fault"] in own:
+        if is_a(event, ev.ClientChecked):
             yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])
-        elif is_a(event, ev.RecordsChecked) and event.get("fault") in own:
+        elif is_a(event, ev.RecordsChecked):
             outcome = event["lost"], bool(event["unreadable"])
             if outcome != previous:
                 yield event, t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
@@ -299,7 +305,7 @@ def _detail(statement: t.Statement, reports: Sequence[FaultReport]) -> str:
     """Return the line below a caption's title: a related fact if there is one, and else the explanation of its term."""
     related: t.Statement | None = None
     match statement:
-        case t.FaultBegan(_, injected) if injected is reports[0] and (roles := roles_of(reports)):
+        case t.FaultBegan(_, injected) if reports and injected is reports[0] and (roles := roles_of(reports)):
             return f"Roles: {roles}. {explain(statement)}".strip()
         case t.ProcessChanged(processes, ProcessStep.EXITED):
             methods = (measurements.detection(report) for report in reports if report["target"] in processes)

@@ -11,6 +11,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.dashboard.live_view import LiveView
+from brokerdemo.dashboard.page_state import Values, differences
 from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Ack, BaseEvent
@@ -79,10 +80,12 @@ class Feed:
         self._has_viewers = trio.Event()
         self._has_event = trio.Event()
         self._poll_every_s = SAMPLE_EVERY_S
+        self._sent_summaries: Values = {}
 
     @contextmanager
     def viewer(self) -> Iterator[Viewer]:
         """Register a `Viewer` for an open page during a `with` block. Its first message has the complete state."""
+        self._send({})  # so that later differences apply to the new page too
         viewer = Viewer()
         viewer.notify(values=self._values())
         self._viewers.add(viewer)
@@ -104,27 +107,33 @@ class Feed:
         for viewer in self._viewers:
             viewer.notify(**message)
 
+    def _send(self, changes: Values, **message: Any) -> None:
+        """Send the open pages these changes, and those of the rows and the incidents."""
+        if (summaries := self.view.recording.summaries()) is not self._sent_summaries:
+            changes, self._sent_summaries = changes | differences(self._sent_summaries, summaries), summaries
+        if changes:
+            self._notify(changes=changes, **message)
+
     async def run(self, *, until_down: bool = False) -> None:
         """Follow the cluster until cancelled. With `until_down`, return once the cluster has stopped."""
         self.view = LiveView(state_dir.recorded_events(self.place))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._count_acks)
             nursery.start_soon(self._poll_status)
             nursery.start_soon(self._poll_samples)
             while True:
-                while await self._is_up():
+                while await self.is_up():
                     self.view = LiveView(state_dir.recorded_events(self.place))
                     with suppress(ClusterError):  # the cluster is stopped, or this reader fell behind
                         await self._follow()
                 self.view.forget_polled()
-                if self.view.recording.stopped():
+                if self.view.recording.page.stopped():
                     self._notify(values=self._values())
                 if until_down:
                     await trio.sleep(2 * COALESCE_S)  # give open pages time to receive the final state
                     nursery.cancel_scope.cancel()
                 await trio.sleep(RECHECK_S)
 
-    async def _is_up(self) -> bool:
+    async def is_up(self) -> bool:
         """Return True if the supervisor responds.
 
         Testing the cluster's lock instead could make a concurrent `up` fail.
@@ -138,17 +147,17 @@ class Feed:
     async def _follow(self) -> None:
         """Send the whole state to the open pages, and then what each new event changes, until the stream ends."""
         async with self.client.request(verbs.events(follow=True, since=self.view.recording.last_seq)) as answers:
+            self._send({})
             self._notify(values=self._values())
             async for answer in answers:
                 event: BaseEvent = answer["event"]
                 changes = self.view.apply(event)
                 self._has_event.set()
-                if changes and self._viewers:
+                if self._viewers:
                     # The steps of a restart are shorter than the time between two polls of the status.
                     if any(key.startswith(("cluster", "restart ")) for key in changes):
                         changes |= self.view.summary(time.monotonic_ns())
-                    causes = {key: event["event"] for key in changes if key.startswith("znode ")}
-                    self._notify(changes=changes, causes=causes)
+                    self._send(changes, causes={key: event["event"] for key in changes if key.startswith("znode ")})
 
     async def _poll_status(self) -> None:
         """Poll the supervisor's status while any page is open, and send the headline.
@@ -162,7 +171,7 @@ class Feed:
                 status = await self.client.call(verbs.status())
             if self._viewers:
                 self.view.status = status
-                self._notify(changes=self.view.summary(time.monotonic_ns()))
+                self._send(self.view.summary(time.monotonic_ns()))
             pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
             await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
             # A large cluster is sampled less often. Its status then waits longer still, unless an event arrives.
@@ -170,7 +179,7 @@ class Feed:
                 await self._has_event.wait()
 
     async def _poll_samples(self) -> None:
-        """Poll the logs and the clients while any page is open."""
+        """Poll the logs, the clients and the prober's acknowledgements while any page is open."""
         while True:
             await self._has_viewers.wait()
             began_ns, size = time.monotonic_ns(), 0
@@ -178,21 +187,18 @@ class Feed:
                 sample = await self.client.call(verbs.sample())
                 size = sum(len(logs["partitions"]) for logs in sample["logs"])
                 size += sum(len(group["offsets"]) for group in sample["groups"].values())
-                if self._viewers and (changes := self.view.add_sample(sample, began_ns, time.monotonic_ns())):
-                    self._notify(changes=changes)
+                if self._viewers:
+                    self._send(self.view.add_sample(sample, began_ns, time.monotonic_ns()))
             is_busy = time.monotonic_ns() - began_ns > BUSY_AFTER_NS
             self._poll_every_s = max(SAMPLE_EVERY_S, size * PAUSE_PER_VALUE_S * (2 if is_busy else 1))
+            await self._send_acks()
             await trio.sleep(self._poll_every_s)
 
-    async def _count_acks(self) -> None:
-        """Poll the prober's recent acknowledgements and send them to the viewers, while any page is open."""
-        while True:
-            await self._has_viewers.wait()
-            since_ns = time.monotonic_ns() - ACKS_WINDOW_NS
-            partitions: list[list[Ack]] = []
-            with suppress(ClusterError):
-                partitions = (await self.client.call(verbs.acks(since_ns=since_ns)))["partitions"]
-            prober = self.view.status.get("prober") if self.view.status else None
-            topic = prober["topic"] if prober else PROBER_TOPIC
-            self._notify(acks={"since_ms": since_ns / 1e6, "topic": topic, "partitions": partitions})
-            await trio.sleep(self._poll_every_s)
+    async def _send_acks(self) -> None:
+        since_ns = time.monotonic_ns() - ACKS_WINDOW_NS
+        partitions: list[list[Ack]] = []
+        with suppress(ClusterError):
+            partitions = (await self.client.call(verbs.acks(since_ns=since_ns)))["partitions"]
+        prober = self.view.status.get("prober") if self.view.status else None
+        topic = prober["topic"] if prober else PROBER_TOPIC
+        self._notify(acks={"since_ms": since_ns / 1e6, "topic": topic, "partitions": partitions})

@@ -53,8 +53,7 @@ def headline(
         title, detail = _NOT_UP.get(state, ("Waiting for the cluster's status.", ""))
         return {"title": title, "detail": detail, "more": []}
     subject, troubles = select(values, status, current, restart)
-    troubles = list(_unplanned(troubles, values))
-    problems = [*_lines(troubles), *status.get("stalls", ())]
+    problems = [*_lines(troubles), *status.get("stalls", ()), *map(str.strip, health.orphan_lines(status)[1:])]
     if isinstance(subject, RestartProgress):
         return {"title": subject.title, "detail": subject.detail, "more": problems}
     title = title_of(subject)
@@ -76,23 +75,6 @@ def lasting_sessions(values: Values, now_ns: int) -> list[t.SessionLasts]:
     # A session outlasts its timeout if the coordination service was away meanwhile.
     left_ms = max(broker["session"]["until_ms"] for broker in silent.values()) - now_ns / NS_PER_MS
     return [t.SessionLasts(tuple(sorted(silent)), state, left_ms if left_ms > 0 else None)]
-
-
-def _unplanned(troubles: Sequence[t.Condition], values: Values) -> Iterator[t.Condition]:
-    """Leave out that a broker is suspect or dead, and that its replicas will move, while it restarts or shuts down."""
-    for trouble in troubles:
-        match trouble:
-            case t.ProcessesAre(processes, state) if state not in ("fenced", "draining"):
-                if others := tuple(process for process in processes if not _is_planned(process, values)):
-                    yield trouble._replace(subjects=others)
-            case t.MovesDue(broker, is_lost=True) if _is_planned(broker, values):
-                continue
-            case _:
-                yield trouble
-
-
-def _is_planned(broker: int | str, values: Values) -> bool:
-    return f"restart {broker}" in values or "is_stopping" in values.get(f"broker {broker}", {})
 
 
 def _lines(troubles: Sequence[t.Condition]) -> list[str]:
@@ -131,7 +113,11 @@ def select(
     # Like Kafka's metric, the page does not call a partition under-replicated while its new replica fills.
     moves = {(move.subjects, move.brokers) for move in conditions.moving(model)}
     behind = (lag for lag in conditions.under_replicated(model) if (lag.subjects, lag.brokers) not in moves)
-    stalled, troubles = health.stalled(status), [*health.unhealthy(status, model), *behind]
+    # A removed broker has no column. Like `status`, the page says that it still has replicas instead.
+    behind = (lag._replace(brokers=tuple(sorted(set(lag.brokers) - model.removed))) for lag in behind)
+    troubles = [*health.unhealthy(status, model), *health.on_removed_brokers(model, model.removed)]
+    troubles += (lag for lag in behind if lag.brokers)
+    stalled = health.stalled(status)
     # The reason why clients cannot write comes first, so that it always fits.
     troubles.sort(key=lambda trouble: not (isinstance(trouble, t.Unwritable) and trouble.effect != "offline"))
     prober = [] if has_writers(values) else stalled

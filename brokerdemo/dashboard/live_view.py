@@ -3,7 +3,6 @@
 headline      a `Headline`
 headline_ms   the time from which its countdown counts
 recent        [[time in ms, text], ...]    the latest changes, oldest first
-has_writers   true while a user's producer writes
 remote        the ids of the brokers on other hosts
 """
 
@@ -14,9 +13,9 @@ from brokerdemo.cluster.replies import SampleReply, Status
 from brokerdemo.dashboard.headline import headline, lasting_sessions
 from brokerdemo.dashboard.page_state import Values, named
 from brokerdemo.dashboard.recording import Recording
-from brokerdemo.dashboard.restarts import Step, progress_of
+from brokerdemo.dashboard.restarts import RestartProgress, Step, progress_of
 from brokerdemo.dashboard.sample_values import TRUNCATION_SHOWN_NS, Letters, SampleValues
-from brokerdemo.dashboard.traffic import Dated, Traffic, has_writers
+from brokerdemo.dashboard.traffic import Dated, Traffic
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.event_types import BaseEvent, BrokersSampled, is_a
 from brokerdemo.observe.events import JSON, is_internal
@@ -54,7 +53,7 @@ class LiveView:
         """Apply a sample that was requested at `requested_ns`, and has arrived at `now_ns`."""
         changes = self._sampled.replace(sample, requested_ns, sample["demo_clients"])
         changes |= self._traffic.observe(self.values, now_ns)
-        changes |= self.recording.advance(now_ns, sample["producers"])
+        self.recording.advance(now_ns, sample["producers"])
         return changes | self.summary(now_ns) if self._traffic.conditions else changes  # they quote the sample
 
     @property
@@ -69,17 +68,22 @@ class LiveView:
         current = [*lasting_sessions(values, now_ns), *self._traffic.conditions, *_news(recent, now_ns)]
         if stopping := tuple(int(name) for name, broker in named(values, "broker").items() if "is_stopping" in broker):
             current.append(t.ProcessChanged(stopping, t.ProcessStep.STOPPING))
-        restart = progress_of(values)
-        if restart and restart.step is Step.DONE and now_ns - restart.at_ms * NS_PER_MS > TITLE_FOR_NS:
-            restart = None
         brokers = self.status["brokers"] if self.status else []
         return {
-            "headline": headline(values, self.status, current, restart),
+            "headline": headline(values, self.status, current, self._restart(now_ns)),
             "headline_ms": now_ns / NS_PER_MS,
             "recent": [(t_ns // NS_PER_MS, say(change, 2)) for t_ns, change in recent[-RECENT_MAX:]],
-            "has_writers": has_writers(values),
             "remote": [broker["id"] for broker in brokers if not broker.get("local", True)],
         }
+
+    def _restart(self, now_ns: int) -> RestartProgress | None:
+        """Return the progress of a restart. Its end is news for a while, unless a fault has disturbed it."""
+        restart = progress_of(self.recording.reactions.restarts)
+        if restart is None or restart.step is not Step.DONE:
+            return restart
+        restarted = {absence.broker for absence in self.recording.model.stops[restart.stop].absences}
+        is_news = now_ns - restart.at_ms * NS_PER_MS < TITLE_FOR_NS
+        return restart if is_news and restarted == set(restart.brokers) else None
 
     def _changes(self, since_ns: int) -> Iterator[Dated]:
         """Yield the faults, and the changes of users' partitions."""

@@ -8,8 +8,10 @@ deleted.
                         {role, epoch, leader, vote, zxid}        in an ensemble: looking, leader, follower or observer
                         {observes}                               true for an observer, also while it has no leader
     controller          {broker, epoch}                          broker is None if /master does not exist
-    broker N            {state, port, session, faults, away}     state: starting, live, paused, stale, fenced or dead
+    broker N            {state, session, faults, away}           state: starting, live, paused, stale, fenced or dead
     partition TOPIC/P   {leader, epoch, serving, isr, replicas}  user topics only; leader is -1 if it is offline
+                        {roles}                                  by broker: a key of `ROLES` in rows.js
+    coordinators        broker ids                               those that serve the groups that they coordinate
     problems TOPIC/P    {outage, why, counts}                    absent for a healthy partition
     move TOPIC/P        {adding, removing}                       the replicas of a reassignment in progress
     lost TOPIC/P        [{from, to, is_exact, at_ms}, ...]       the offsets of acknowledged records that are lost
@@ -19,7 +21,7 @@ deleted.
 A broker's `session` is None while it sends heartbeats. Otherwise it is {until_ms, timeout_ms}, where `until_ms` is the
 latest monotonic time at which the session expires. `faults` has a label for each of its network and disk faults, by
 fault id. A broker is `away` if it is dead, paused or cut off. It is `stale` if it was replaced, is not fenced, and
-believes that it still leads the partitions in `led`: it has just been resumed, or it is cut from the coordination
+believes that it still leads some partitions: it has just been resumed, or it is cut from the coordination
 service. In a controlled shutdown, it is live and `is_stopping`. A partition's `serving` is false while its new leader
 is elected but has not taken over yet. Its `outage` is offline, rejecting, waiting or None, and `counts` names Kafka's
 metrics that would count it.
@@ -27,11 +29,12 @@ metrics that would count it.
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from itertools import count, takewhile
 from typing import Any, Final
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.internal_topics import OFFSETS_TOPIC, OWN_TOPICS
 from brokerdemo.observe.event_types import FaultInjected
 from brokerdemo.observe.fault_kinds import fill, kind_of
 from brokerdemo.observe.model.entities import (
@@ -55,6 +58,8 @@ Values = dict[str, Any]
 
 CUT_OFF: Final = "cut off"
 _STATES: Final = {Process.STARTING: "starting", Process.PAUSED: "paused", Process.DEAD: "dead"}
+_WITHOUT_LEADER: Final = (Cause.NO_LEADER, Cause.LEADER_GONE, Cause.LEADER_PAUSED, Cause.CUT_FROM_CLIENTS)
+"""The causes of an outage in which no leader answers the clients."""
 
 
 def named(values: Mapping[str, Any], kind: str) -> Values:
@@ -93,26 +98,28 @@ class PageState:
         self._show_losses()
         for name in state.servers:
             self._show_server(name)
-        for key in state.partitions:
-            self._show_partition(key)
+        self._show_partitions(state.partitions)
 
     def update(self, changes: Iterable[Change]) -> Values:
         """Update the values that these changes concern, and return those that differ. A deleted one is None."""
         self._changed = {}
+        partitions: dict[TopicPartition, None] = {}
         for change in changes:
             match change:
                 case PartitionChange(key):
-                    self._show_partition(key)
-                case BrokerChange(broker):
+                    partitions[key] = None
+                case BrokerChange(broker, before):
                     self._show_broker(broker)
-                    self._show_problems(self._state.affected_by(change))
+                    led = map(TopicPartition.parse, before.led if before else ())  # it may have no replica of those
+                    partitions |= dict.fromkeys([*self._state.affected_by(change), *led])
                 case ServerChange(name):
                     self._show_server(name)
                 case ControllerChange():
                     self._show_controller()
                 case ConditionChange():
                     self._show_conditions()
-                    self._show_problems(self._state.affected_by(change))
+                    partitions |= dict.fromkeys(self._state.affected_by(change))
+        self._show_partitions(partitions)
         self._show_losses()  # a loss is not among the changes
         return self._changed
 
@@ -136,7 +143,7 @@ class PageState:
         state = self._state
         if (started := state.started) is not None:
             cluster = {"name": started["cluster"], "state": state.phase, "started_ms": page_ms(started["t_ns"])}
-            if warnings := state.settings.safety_off.now:
+            if warnings := state.settings.warnings:
                 cluster["unsafe"] = " ".join(f"{text}." for text in warnings)
             self._set("cluster", {**cluster, "session_timeout_ms": started["session_timeout_ms"]})
         for znode, settings in state.settings.written.items():
@@ -173,11 +180,15 @@ class PageState:
             self._set(key, link)
         self._links = links
 
-    def _show_problems(self, keys: Iterable[TopicPartition]) -> None:
+    def _show_partitions(self, keys: Collection[TopicPartition]) -> None:
         for key in keys:
             if key.topic not in OWN_TOPICS:
-                partition = self._state.partitions.get(key)
-                self._set(f"problems {key}", partition and _problems_of(self._state, key, partition))
+                self._show_partition(key)
+        if any(key.topic == OFFSETS_TOPIC for key in keys):
+            state = self._state
+            offsets = takewhile(state.partitions.__contains__, (TopicPartition(OFFSETS_TOPIC, n) for n in count()))
+            served = (key for key in offsets if cause_of(state, key, state.partitions[key]) not in _WITHOUT_LEADER)
+            self._set("coordinators", sorted({state.partitions[key].leader for key in served}))
 
     def _show_controller(self) -> None:
         controller, epoch = self._state.controller, self._state.controller_epoch
@@ -201,35 +212,46 @@ class PageState:
         state, silence = _state_of(known), known.silence
         shown = {
             "state": state,
-            "port": known.port,
             "session": silence and {"until_ms": page_ms(silence.until_ns), "timeout_ms": silence.timeout_ms},
             "faults": faults,
             "away": state in ("dead", "paused") or CUT_OFF in faults.values(),
         }
-        if known.led:
-            shown["led"] = list(known.led)
         if known.process is Process.STOPPING:
             shown["is_stopping"] = True
         self._set(f"broker {broker}", shown)
 
     def _show_partition(self, key: TopicPartition) -> None:
         """Show a user's partition, its problems, its reassignment and its znode, or delete them all."""
-        if key.topic in OWN_TOPICS:
-            return
-        shown = text = move = None
+        shown = text = move = problems = None
         if (partition := self._state.partitions.get(key)) is not None:
             leader, epoch, isr = partition.leader, partition.leader_epoch, list(partition.isr)
             serving = partition.is_served or self._is_served_without_takeover(key, partition)
+            cause = cause_of(self._state, key, partition)
+            roles = {broker: self._role(broker, key, cause, is_serving=serving) for broker in self._state.brokers}
             shown = {"leader": leader, "epoch": epoch, "serving": serving, "isr": isr}
             shown["replicas"] = sorted(partition.replicas)
+            shown["roles"] = {str(broker): role for broker, role in roles.items() if role}
+            problems = _problems_of(self._state, key, partition, cause)
             led_by = "no leader" if leader == NO_LEADER else f"leader {leader}"
             text = f"{led_by}, epoch {epoch}, isr {','.join(map(str, sorted(isr)))}"
             if partition.moving:
                 move = {"adding": partition.adding, "removing": partition.removing}
         self._set(f"partition {key}", shown)
-        self._show_problems([key])
+        self._set(f"problems {key}", problems)
         self._set(f"move {key}", move)
         self._set(f"znode /topics/{key.topic}/partitions/{key.partition}/state", text)
+
+    def _role(self, broker: int, key: TopicPartition, cause: Cause | None, *, is_serving: bool) -> str:
+        """Return a broker's role in a partition whose outage has this cause, or an empty string if it has none."""
+        partition, shown = self._state.partitions[key], self.values.get(f"broker {broker}", {"away": True})
+        if shown.get("state") == "stale" and str(key) in self._state.broker(broker).led:
+            return "stale"
+        if broker == partition.leader:
+            is_handing_over = "is_stopping" in shown and cause is Cause.LEADER_GONE
+            return "lost" if cause in _WITHOUT_LEADER and not is_handing_over else "leader" if is_serving else "next"
+        if broker in partition.isr:
+            return "stuck" if shown["away"] else "sync"
+        return "" if broker not in partition.replicas else "down" if shown["away"] else "behind"
 
     def _is_served_without_takeover(self, key: TopicPartition, partition: Partition) -> bool:
         """Return True if the leader is drawn as serving, although no event shows its takeover in this leader epoch."""
@@ -246,9 +268,9 @@ def page_ms(t_ns: int) -> float:
     return round(t_ns / NS_PER_MS, 3)
 
 
-def _problems_of(state: State, key: TopicPartition, partition: Partition) -> Values | None:
+def _problems_of(state: State, key: TopicPartition, partition: Partition, cause: Cause | None) -> Values | None:
     """Return the value `problems` of a partition, or None if it is healthy."""
-    cause, min_isr = cause_of(state, key, partition), state.settings.min_isr(key, partition)
+    min_isr = state.settings.min_isr(key, partition)
     if cause is Cause.TAKING_OVER:
         cause = None  # `serving` shows that
     is_led = bool(partition.isr) and has_leader(state, partition)
@@ -262,7 +284,11 @@ def _problems_of(state: State, key: TopicPartition, partition: Partition) -> Val
     counts = [name for name, is_counted in metrics.items() if is_counted]
     if cause is None:
         return {"outage": None, "why": "", "counts": counts} if counts else None
-    return {"outage": cause.effect, "why": why(cause, min_isr), "counts": counts}
+    return {
+        "outage": cause.effect,
+        "why": why(cause, min_isr, has_one_replica=len(partition.replicas) == 1),
+        "counts": counts,
+    }
 
 
 def _state_of(broker: Broker) -> str:

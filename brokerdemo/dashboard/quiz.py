@@ -3,14 +3,17 @@
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from brokerdemo.dashboard.replay import Start
+from brokerdemo.dashboard.traffic import has_writers
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.fault_kinds import POWER_CUT
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import measurements
-from brokerdemo.observe.statements.types import NoLoss, ProducerGap, RecordsChecked, RecordsLost
+from brokerdemo.observe.statements.answers import gaps, loss
+from brokerdemo.observe.statements.types import NoLoss, RecordsChecked, RecordsLost
 
 _DETECTED: Final = {
     "certificate": "the operating system",
@@ -23,26 +26,19 @@ _DETECTED: Final = {
 _FEW: Final = 100
 
 
-class Clients(NamedTuple):
-    """What a fault has meant for the users' producers. A field is None while it is not known."""
-
-    gap: ProducerGap | None
-    loss: RecordsLost | NoLoss | None
-
-
-def questions(reports: Sequence[FaultReport], before: State, clients: Clients | None) -> list[dict[str, Any]]:
+def questions(reports: Sequence[FaultReport], start: Start) -> list[dict[str, Any]]:
     """Return multiple-choice questions for a class to answer before a fault is replayed.
 
     Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
-    the actual outcome `was`. `before` is the state before the fault. Without `clients`, they are about the prober.
+    the actual outcome `was`. They are about the prober unless a user's producer was writing at the `start`.
     """
     # Of the faults of one command, ask about one that has caused a failover.
     report = next((report for report in reports if report["detected_by"]), reports[0])
-    quiz = [_who_leads(report, before) or _who_notices(report)]
-    if clients:
-        gap_ms = clients.gap.ms if clients.gap and not clients.gap.is_ongoing else None
+    quiz = [_who_leads(report, start.state) or _who_notices(report)]
+    if has_writers(start.sampled.values):
+        gap_ms = next((None if gap.is_ongoing else gap.ms for gap in gaps(reports)), None)
         quiz.append(_how_long("How long does a producer wait for an acknowledgement, at most?", report, gap_ms))
-        quiz.append(_how_many_acknowledged(clients.loss))
+        quiz.append(_how_many_acknowledged(loss(reports)))
     else:
         wait = measurements.longest_wait(reports)
         wait_ms = wait.ms if wait and not wait.is_waiting else None
@@ -87,11 +83,11 @@ def _how_long(ask: str, report: FaultReport, ms: float | None) -> dict[str, Any]
     return _question(ask, answers, bisect_right(limits, ms / 1000), readable_ms(ms))
 
 
-def _how_many_acknowledged(loss: RecordsLost | NoLoss | None) -> dict[str, Any]:
+def _how_many_acknowledged(lost: RecordsLost | NoLoss | None) -> dict[str, Any]:
     ask = "How many of the producers' acknowledged records are lost?"
-    if isinstance(loss, RecordsLost):
-        return _how_many(ask, loss.records, "" if loss.is_exact else " at most")
-    return _how_many(ask, 0 if loss is NoLoss.FINAL else None)
+    if isinstance(lost, RecordsLost):
+        return _how_many(ask, lost.records, "" if lost.is_exact else " at most")
+    return _how_many(ask, 0 if lost in (NoLoss.FINAL, NoLoss.ONLY_LATER) else None)
 
 
 def _how_many_lost(check: RecordsChecked | None) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
 from brokerdemo.dashboard.page_state import Values, differences, store
-from brokerdemo.dashboard.restarts import Restarts, restart_values, restarts_after
+from brokerdemo.dashboard.restarts import Restarts, is_move, restart_values, restarts_after
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
@@ -88,7 +88,7 @@ class Reactions:
             return {}
         before, at_ms = self._values_of_brokers(), event["t_ns"] / NS_PER_MS
         self.restarts = restarts_after(self.restarts, self._state, event, changes)
-        if is_a(event, ev.FaultInjected | ev.StopBegan):
+        if is_a(event, ev.FaultInjected | ev.StopBegan) and not is_move(event):
             self._forget_notifications()
         for change in changes:
             if isinstance(change, BrokerChange):
@@ -153,7 +153,7 @@ class _MoveArrows:
 
     def apply(self, event: BaseEvent, changes: Sequence[Change]) -> Values:
         self._changed = {}
-        if is_a(event, ev.FaultInjected | ev.StopBegan):
+        if is_a(event, ev.FaultInjected | ev.StopBegan) and not is_move(event):
             self._changed, self.values = dict.fromkeys(self.values), {}
         elif is_a(event, ev.AssignmentPlanned) and event["moves"]:
             brokers = event.get("brokers", ())

@@ -9,11 +9,10 @@ old owner has read already. Both are None unless the samples prove them.
 """
 
 from collections.abc import Iterator
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 from brokerdemo.client.group_member import SESSION_TIMEOUT_MS as DEMO_TIMEOUT_MS
 from brokerdemo.dashboard.page_state import Values, named
-from brokerdemo.observe.samples import DemoClientState
 from brokerdemo.observe.statements import types as t
 
 KEPT_MS: Final = 120_000
@@ -38,12 +37,6 @@ class _SilentConsumer(NamedTuple):
     state: str
     session: Values | None
     at_ms: float
-
-
-def state_of(member: Values, values: Values) -> Literal["live", "silent", "dead", "paused"]:
-    """Return `dead` or `paused` for a demo consumer that is, `silent` if heartbeats are overdue, and else `live`."""
-    state: DemoClientState = values.get(f"demo {member['client_id']}", {}).get("state", "live")
-    return "silent" if state == "live" and member.get("session") else state
 
 
 class Rebalances:
@@ -83,7 +76,7 @@ class Rebalances:
         return changes
 
     def _note_silence(self, group: str, member: Values, values: Values, now_ms: float) -> None:
-        letter, state = member["letter"], state_of(member, values)
+        letter, state = member["letter"], member["state"]
         if state == "live":
             self._consumers.pop(letter, None)
             return

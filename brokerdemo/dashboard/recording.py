@@ -1,4 +1,4 @@
-"""Accumulates a cluster's events into what the dashboard shows: the current state and a replay of each fault.
+"""Accumulates a cluster's events into what the dashboard shows: the current state and a replay of each command.
 
 The live page and the HTML reports are built from the same `Recording`. Events must be applied in the order of `seq`.
 """
@@ -7,163 +7,140 @@ import html
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from math import inf
 from pathlib import Path
 from typing import Any, Final, cast
 
-from brokerdemo.dashboard.answer_line import stop_summary
-from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
+from brokerdemo.dashboard.record import Record
 from brokerdemo.dashboard.replay import Frame, Start
-from brokerdemo.dashboard.restart_record import RestartRecord
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
-from brokerdemo.dashboard.traffic import update_delays
+from brokerdemo.dashboard.summaries import incident_summary, row_of
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import BaseEvent, FaultInjected, StopBegan, is_a
+from brokerdemo.observe.event_types import BaseEvent, BrokersSampled, FaultInjected, StopBegan, is_a, is_evidence
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.samples import ProducerSample
+from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.visible_text import visible_line
 
-FAULTS_MAX: Final = 200
+RECORDS_MAX: Final = 200
 
 
 class Recording:
-    """The dashboard's data for one cluster: its current state and the replays of its faults.
-
-    `values` has the keys of `page_state` and `reactions`, and a key `fault ID` with each fault's summary. The faults of
-    one command share a replay and a summary, which have the id of the first. A key `stop ID` has the summary of a
-    restart, or of a pause by another program. Only a restart has a replay.
-    """
+    """The dashboard's data for one cluster. `values` has the keys of `page_state`, `reactions` and `summaries`."""
 
     def __init__(self, events: Iterable[JSON] = (), letters: Letters | None = None, state: State | None = None) -> None:
         self.model = ClusterModel(state=state)
+        self.reactions = Reactions(self.model.state)
+        self.last_seq = self._polled_ns = 0
         self._sampled = SampleValues(letters)
-        self._reactions = Reactions(self.model.state)
-        self._records: dict[str, FaultRecord] = {}
-        self._latest: FaultRecord | None = None
-        self._restarts: dict[str, RestartRecord] = {}
-        self.last_seq = self._advanced_ns = 0
-        for event in events:
-            update, _ = self._apply(cast("BaseEvent", event))
-            self._reactions.apply(cast("BaseEvent", event), update.changes)
-        self._page = PageState(self.model.state)
-        self._summaries: Values = {f"fault {name}": record.summary() for name, record in self._records.items()}
-        self._show_stops(self.model.stops.values(), self.model.now_ns, {})
+        self._polled: Mapping[str, ProducerSample] = {}
+        """The producers in a live sample, unless a recorded one is newer."""
+        self._records: dict[str, Record] = {}
+        """By the id of their first member, oldest first."""
+        self._open: list[Record] = []
+        """Those that are not followed yet. An event goes only to these and to the one that it names."""
+        self._outdated: set[Record] = set()
+        self._summaries: Values = {}
+        for event in cast("Iterable[BaseEvent]", events):
+            self.reactions.apply(event, self._apply(event).changes)
+        self.page = PageState(self.model.state)
 
     @property
     def values(self) -> Values:
-        return self._page.values | self._reactions.values | self._summaries
+        return self.page.values | self.reactions.values | self.summaries()
 
     def apply(self, event: JSON) -> Values:
-        """Update the recording with an event, and return the changed values."""
-        update, changed = self._apply(cast("BaseEvent", event))
-        changes = self._page.update(update.changes) | self._show_stops(update.stops, self.model.now_ns, {})
-        changes |= self._reactions.apply(cast("BaseEvent", event), update.changes)
-        for name in changed:
-            key = f"fault {name}"
-            if name in self._records:
-                changes[key] = self._summaries[key] = self._records[name].summary()
-            elif self._summaries.pop(key, None) is not None:
-                changes[key] = None
-        return changes
+        """Update the recording with an event, and return the changed values, apart from the `summaries`."""
+        changes = self._apply(cast("BaseEvent", event)).changes
+        return self.page.update(changes) | self.reactions.apply(cast("BaseEvent", event), changes)
 
-    def _show_stops(self, stops: Iterable[Stop], now_ns: int, producers: Mapping[str, ProducerSample]) -> Values:
-        """Update the summaries of these stops, and return those that have changed."""
-        changes: Values = {}
-        for stop in stops:
-            report = self.model.stop_report(stop, now_ns)
-            if "users" in report:
-                update_delays(report["users"], stop.id, producers)
-            summary = stop_summary(report)
-            summary["complete"] = stop.id in self._restarts and self._restarts[stop.id].is_complete
-            if summary != self._summaries.get(key := f"stop {stop.id}"):
-                changes[key] = self._summaries[key] = summary
-        return changes
-
-    def _apply(self, event: BaseEvent) -> tuple[Update, set[str]]:
-        """Apply an event. Return what it has changed in the model, and the ids of the summaries that are outdated."""
+    def _apply(self, event: BaseEvent) -> Update:
         model, self.last_seq = self.model, event.get("seq", self.last_seq)
-        before = None
-        if is_a(event, FaultInjected) and event["fault"] == _record_id(event):
-            # A replay begins with the state before its command. A deleted znode becomes a fault only after its first
-            # effects, which must be undone.
-            before = model.state_before(event["t_ns"]) if is_znode_deletion(event) else model.state.copy()
-        self._follow_restart(event)
+        beginning = self._beginning(event)
         update = model.apply(event)
         self._sampled.apply(event)
-        changed = {_record_id(fault.injected) for fault in update.touched.values()}
-        # An event belongs to the latest fault, or to the one that it names. So the work for an event does not grow.
-        for record in {self._latest, self._find(event.get("fault", ""))}:
-            if record is not None and record.feed(event):
-                changed.add(record.id)
-        if before is not None and event["fault"] in model.faults:
-            self._records[event["fault"]] = self._latest = FaultRecord(model, model.latest, self._start(before, event))
-            if len(self._records) > FAULTS_MAX:
-                changed.add(self._records.pop(next(iter(self._records))).id)
-        return update, changed
+        if is_a(event, BrokersSampled):
+            self._polled = {}
+        self._outdated |= {record for record in {*self._open, *self._find(event.get("fault"))} if record.feed(event)}
+        self._open = [record for record in self._open if not record.is_followed]
+        if beginning:
+            members = [model.stop(event["stop"])] if is_a(event, StopBegan) else model.latest
+            record = self._records[members[0].id] = Record(model, members, *beginning)
+            self._open.append(record)
+            if len(self._records) > RECORDS_MAX:
+                del self._records[next(iter(self._records))]
+        self._outdated.update(self._find(*update.touched, *(stop.id for stop in update.stops)))
+        return update
 
-    def _follow_restart(self, event: BaseEvent) -> None:
-        """Add an event to the record of the latest restart, or begin a record, before the model applies the event."""
-        if self._restarts:
-            next(reversed(self._restarts.values())).feed(event)
-        if is_a(event, StopBegan) and event["action"] == "restart" and event["stop"] not in self._restarts:
-            self._restarts[event["stop"]] = RestartRecord(event, self._start(self.model.state.copy(), event))
-            if len(self._restarts) > FAULTS_MAX:
-                del self._restarts[next(iter(self._restarts))]
+    def _beginning(self, event: BaseEvent) -> tuple[list[BaseEvent], Start] | None:
+        """Return the first events of a replay and the cluster before them, if an event begins a command.
 
-    def _start(self, state: State, event: BaseEvent) -> Start:
-        return Start(state, self._sampled.at_fault(event["t_ns"]), self._reactions.restarts)
+        A move and the deletion of a znode are recognised only after their first effects, which must be undone.
+        """
+        model, t_ns = self.model, event["t_ns"]
+        if not is_evidence(event) or model.state.phase in ("stopping", "stopped"):
+            return None
+        if is_a(event, FaultInjected) and event["fault"] == _record_id(event):
+            earlier: Iterable[BaseEvent] = event.get("earlier", ())
+            before = model.state_before(t_ns) if is_znode_deletion(event) else model.state.copy()
+        elif is_a(event, StopBegan) and event["stop"] not in model.stops:
+            earlier = {id(change.evidence): change.evidence for change in model.changes_since(t_ns)}.values()
+            before = model.state_before(t_ns)
+        else:
+            return None
+        return [event, *earlier], Start(before, self._sampled.at_fault(t_ns), self.reactions.restarts)
 
-    def _find(self, name: str) -> FaultRecord | None:
-        """Return the record that has the fault with this id, or None if it is unknown or was dropped."""
-        fault = self.model.faults.get(name)
-        return None if fault is None else self._records.get(_record_id(fault.injected))
+    def _find(self, *members: Any) -> list[Record]:
+        """Return the records of the faults and stops with these ids, unless they are unknown or were dropped."""
+        faults = self.model.faults
+        names = (_record_id(faults[name].injected) if name in faults else name for name in members)
+        return [self._records[name] for name in names if name in self._records]
 
-    def advance(self, now_ns: int, producers: Mapping[str, ProducerSample]) -> Values:
-        """Update the times "so far" of the latest fault and stops once a second, as they grow without an event."""
-        if now_ns - self._advanced_ns < NS_PER_S:
-            return {}
-        changes = self._show_stops((stop for stop in self.model.open_stops if stop.over_ns == inf), now_ns, producers)
-        if (record := self._latest) is not None and record.is_ongoing:
-            key = f"fault {record.id}"
-            changes[key] = self._summaries[key] = record.summary(now_ns, producers)
-        if changes:
-            self._advanced_ns = now_ns
-        return changes
+    def advance(self, now_ns: int, producers: Mapping[str, ProducerSample]) -> None:
+        """Apply a live sample. The times "so far" grow without an event, so they are updated once a second."""
+        if now_ns - self._polled_ns >= NS_PER_S:
+            self._polled_ns, self._polled = now_ns, producers
+            self._outdated.update(self._open)
 
-    def stopped(self) -> bool:
-        """Mark the cluster as stopped, which may happen without an event. Return False if that changes nothing."""
-        return self._page.stopped()
+    def summaries(self) -> Values:
+        """Return the rows and the incidents. They are derived on demand, and are the same object until one changes."""
+        if not self._outdated:
+            return self._summaries
+        known, outdated = self._summaries, self._outdated
+        self._summaries, self._outdated = {}, set()
+        for first, records in grouped((record.first.incident[0], record) for record in self._records.values()):
+            if outdated.isdisjoint(records) and f"incident {first.id}" in known:
+                keys = [f"incident {first.id}", *(f"fault {record.first.id}" for record in records)]
+                self._summaries |= {key: known[key] for key in keys}
+                continue
+            commands = {record: record.reports(self._polled_ns, self._polled) for record in records}
+            losses = self.model.state.losses.latest
+            found = (lost for t_ns, lost in losses if first.t0_ns <= t_ns < first.incident.next_ns)
+            self._summaries[f"incident {first.id}"] = incident_summary(commands, found)
+            self._summaries |= {f"fault {record.first.id}": row_of(record, own) for record, own in commands.items()}
+        return self._summaries
 
-    def keep_only(self, *faults: str) -> None:
-        """Drop all faults and stops except these. Call this only after the last event."""
-        kept = {record.id for record in map(self._find, faults) if record is not None}
-        self._records = {name: record for name, record in self._records.items() if name in kept}
-        self._restarts = {name: record for name, record in self._restarts.items() if name in faults}
-        keys = {f"fault {name}" for name in kept} | {f"stop {name}" for name in faults}
-        self._summaries = {key: summary for key, summary in self._summaries.items() if key in keys}
+    def keep_only(self, *members: str) -> None:
+        """Drop all but the incidents of these faults and stops. Call this only after the last event."""
+        kept = {record.first.incident[0] for record in self._find(*members)}
+        self._records = {name: record for name, record in self._records.items() if record.first.incident[0] in kept}
+        self._summaries, self._outdated = {}, set(self._records.values())
 
-    def replay(self, fault: str) -> dict[str, Any] | None:
-        """Return the replay of a fault or a restart as JSON for the page, or None if it is unknown."""
-        record = self._restarts.get(fault) or self._find(fault)
-        return None if record is None else record.replay()
+    def replay(self, member: str) -> dict[str, Any] | None:
+        """Return the replay of a fault or a stop as JSON for the page, or None if it is unknown."""
+        return next((record.replay() for record in self._find(member)), None)
 
-    def frames(self, fault: str) -> list[Frame]:
-        """Return the frames of a fault's replay, whose captions have their statements."""
-        return self._records[fault].frames()
+    def frames(self, name: str) -> list[Frame]:
+        """Return the frames of a replay, whose captions have their statements."""
+        return self._records[name].frames()
 
     def replays(self) -> Mapping[str, Any]:
-        """Return the replays of all faults by id, for a report."""
-        return {fault: self.replay(fault) for fault in self._records}
-
-    def restart_replays(self) -> Mapping[str, Any]:
-        """Return the replays of the complete restarts by id, for a report."""
-        return {name: record.replay() for name, record in self._restarts.items() if record.is_complete}
+        """Return all replays by id, for a report."""
+        return {name: record.replay() for name, record in self._records.items()}
 
 
 def _record_id(injected: FaultInjected) -> str:
@@ -203,12 +180,10 @@ def page_with(
         prefix = f"{run}-" if len(recordings) > 1 else ""
         for key, value in recording.values.items():
             kind, _, name = key.partition(" ")
-            if prefix and kind in ("fault", "stop"):
-                values[f"{kind} {prefix}{name}"] = {**value, "run": runs[run - 1] if runs else run}
-            else:
-                values[key] = value
-        by_id = {**recording.replays(), **recording.restart_replays()}
-        replays |= {prefix + name: replay for name, replay in by_id.items()}
+            if prefix and kind == "fault":
+                value = value | {"run": runs[run - 1] if runs else run, "incident": prefix + value["incident"]}
+            values[f"{kind} {prefix}{name}" if kind in ("fault", "incident") else key] = value
+        replays |= {prefix + name: replay for name, replay in recording.replays().items()}
     # The page expects every field, even if it is empty.
     recorded = {"title": title, "values": values, "replays": replays, "fault": fault, "external": external}
     outcome = {"status": status, "message": message, "thresholds": thresholds, "comparison": comparison}

@@ -1,4 +1,4 @@
-"""Builds the replay of the faults of one command: their events in causal order, and their captions.
+"""Builds the replay of one command: its events in causal order, and their captions.
 
 The page plays the steps about a hundred times slower than real time. `at_s` is a step's time in the playback: a caption
 stays long enough to be read, a wait for a session to expire is played in real time, and a longer wait is skipped.
@@ -10,24 +10,23 @@ effects. An event without a caption only updates the displayed state.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, title_of
+from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, is_restart, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
-from brokerdemo.dashboard.restarts import Restarts, restart_values
+from brokerdemo.dashboard.restarts import RestartProgress, Restarts, Step, progress_of, restart_values
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic, has_writers
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.observe.events import partition_of
-from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.types import ReplicaStep
+from brokerdemo.observe.statements.measurements import Reports
 from brokerdemo.observe.statements.wording import explain
 from brokerdemo.topic_partition import TopicPartition
 
@@ -42,6 +41,8 @@ SKIP_S: Final = 0.7
 """The playback time of a long wait in which nothing happens. The page says that it skips it."""
 FAST_FORWARD_S: Final = 0.2
 """The playback time of a long wait between two samples."""
+REPEATED_S: Final = 0.8
+"""How long the replay of a restart pauses at a step that it has shown for an earlier broker."""
 _KEY_MOMENTS: Final[Mapping[object, str]] = {
     t.AckedOnlyOn: "acked",
     t.AwaitingAck: "waiting",
@@ -57,6 +58,7 @@ class Frame(NamedTuple):
     event: BaseEvent
     changes: Values
     is_expiring: bool
+    restart: RestartProgress | None
     caption: Caption | None = None
 
 
@@ -83,50 +85,58 @@ class Start(NamedTuple):
         return PageState(self.state).values | self.sampled.values | restart_values(self.restarts)
 
 
-class Applied(NamedTuple):
-    """A frame without a caption for each event, and what the captions are selected from."""
-
-    frames: list[Frame]
-    history: list[Entry]
-    conditions: list[_Sampled]
-    state: State
-
-
-def applied(start: Start, ordered: Iterable[tuple[int, BaseEvent]]) -> Applied:
-    """Apply events to copies of the state and the sample, and note what each changes on the page."""
+def frames_of(faults: Sequence[Fault], reports: Reports, start: Start, events: Iterable[BaseEvent]) -> Iterator[Frame]:
+    """Yield the frames of a command's replay. Its events are applied to copies of the state and the sample."""
     state, sampled, traffic = start.state.copy(), start.sampled.copy(), Traffic()
     page, outages, reactions = PageState(state), Outages(state), Reactions(state, start.restarts)
-    result = Applied([], [], [], state)
-    for t_ns, event in ordered:
+    frames: list[Frame] = []
+    history: list[Entry] = []
+    conditions: list[_Sampled] = []
+    for t_ns, event in _in_order(events, reports[0]["t_ns"], faults):
         is_expiring = any(broker.silence for broker in state.brokers.values())
         changed = apply_event(state, event)
         if is_evidence(event):
-            result.history.extend(entries_of(event, changed, outages.apply(event, changed)))
+            history.extend(entries_of(event, changed, outages.apply(event, changed)))
         changes = page.update(changed) | reactions.apply(event, changed) | sampled.apply(event)
         if is_a(event, ev.BrokersSampled):
             changes |= traffic.observe(page.values | sampled.values, t_ns)
-            result.conditions.extend(_Sampled(event, condition) for condition in traffic.conditions)
-        if result.frames and is_a(event, ev.FaultInjected) and t_ns == result.frames[0].t_ns:
-            result.frames[0].changes.update(changes)  # the opening caption is about all processes
-        result.frames.append(Frame(t_ns, event, changes, is_expiring))
-    return result
+            conditions.extend(_Sampled(event, condition) for condition in traffic.conditions)
+        if frames and is_a(event, ev.FaultInjected) and t_ns == frames[0].t_ns:
+            frames[0].changes.update(changes)  # the opening caption is about all processes
+        frames.append(Frame(t_ns, event, changes, is_expiring, progress_of(reactions.restarts)))
 
-
-def frames_of(
-    faults: Sequence[Fault], reports: Sequence[FaultReport], start: Start, events: Iterable[BaseEvent]
-) -> Iterator[Frame]:
-    """Yield the frames of the replay of some faults, given the events since them."""
-    frames, history, conditions, state = applied(start, in_order(events, faults[0].t0_ns, faults))
     has_had_writers = has_writers(start.sampled.values)
     captions = captions_of(reports, [frame.event for frame in frames], history, state, has_had_writers)
-    for event_id, caption in _key_moments(conditions).items():
+    added = _restart_steps(frames) if is_restart(reports) else _key_moments(conditions)
+    for event_id, caption in added.items():
         captions.setdefault(event_id, []).insert(0, caption)
+    while is_restart(reports) and frames and id(frames[-1].event) not in captions:
+        frames.pop()  # what follows its last step belongs to another member
     # An event gets a frame for each of its captions, and none if it neither has one nor changes anything.
     for frame in frames:
         if id(frame.event) in captions:
             yield from (frame._replace(caption=caption) for caption in captions[id(frame.event)])
         elif frame.changes:
             yield frame
+
+
+def _restart_steps(frames: Sequence[Frame]) -> dict[int, Caption]:
+    """Return a caption for each step of each broker of a restart, by the `id` of its event."""
+    captions: dict[int, Caption] = {}
+    shown: list[RestartProgress] = []
+    for _, event, changes, _, progress, _ in frames:
+        if progress is None:
+            continue
+        if not shown or progress.step is not shown[-1].step:
+            if shown and progress.step is Step.DONE:  # without the brokers of earlier turns
+                progress = progress._replace(brokers=shown[-1].brokers)
+            label = f"broker {progress.brokers[0]}" if progress.step is Step.STOPPING else ""
+            stands_s = REPEATED_S if any(earlier.step is progress.step for earlier in shown) else READING_S
+            captions[id(event)] = Caption(progress, progress.title, progress.detail, label, stands_s)
+            shown.append(progress)
+        elif progress.step is Step.HANDOVER and any(key.startswith("partition ") for key in changes):
+            captions[id(event)] = captions.popitem()[1]  # the replay pauses once all new leaders serve
+    return captions
 
 
 def _key_moments(conditions: Sequence[_Sampled]) -> dict[int, Caption]:
@@ -141,13 +151,13 @@ def _key_moments(conditions: Sequence[_Sampled]) -> dict[int, Caption]:
     return captions
 
 
-def steps(t0_ns: int, frames: Iterable[Frame], faults: Sequence[Fault] = ()) -> list[dict[str, Any]]:
+def steps(t0_ns: int, frames: Iterable[Frame], faults: Sequence[Fault]) -> list[dict[str, Any]]:
     """Return the frames as JSON for the page, each with its time in the playback."""
     failover_end_ns = max((t_ns or 0 for fault in faults for t_ns in fault.failover.stages), default=0)
     at_s = last_ms = 0.0
     waited_s = 0.0  # the time in slow motion since the last caption
     replay: list[dict[str, Any]] = []
-    for t_ns, event, changes, is_expiring, caption in frames:
+    for t_ns, event, changes, is_expiring, _, caption in frames:
         ms = round((t_ns - t0_ns) / NS_PER_MS, 3)
         wait_ms, skipped_ms = ms - last_ms, 0.0
         if wait_ms < LONG_WAIT_MS:  # slow motion, until the limit between two captions is used up
@@ -174,7 +184,6 @@ def steps(t0_ns: int, frames: Iterable[Frame], faults: Sequence[Fault] = ()) -> 
                 "detail": detail,
                 "label": label,
                 "is_loss": caption is not None and isinstance(caption.statement, t.RecordsLost),
-                "is_move": _is_move(caption),
                 "event": event["event"],
                 "changes": changes,
             }
@@ -183,13 +192,7 @@ def steps(t0_ns: int, frames: Iterable[Frame], faults: Sequence[Fault] = ()) -> 
     return replay
 
 
-def _is_move(caption: Caption | None) -> bool:
-    """Return True if a caption says that a broker gets or loses a replica."""
-    statement = caption and caption.statement
-    return isinstance(statement, t.ReplicaChanged) and statement.step in (ReplicaStep.ADDED, ReplicaStep.REMOVED)
-
-
-def in_order(events: Iterable[BaseEvent], t0_ns: int, faults: Sequence[Fault] = ()) -> Iterator[tuple[int, BaseEvent]]:
+def _in_order(events: Iterable[BaseEvent], t0_ns: int, faults: Sequence[Fault]) -> Iterator[tuple[int, BaseEvent]]:
     """Yield the events since `t0_ns` in causal order, each with its time.
 
     A controller's write is dated no later than the first broker that acted on it. As in the fault's report, the
@@ -223,7 +226,13 @@ def in_order(events: Iterable[BaseEvent], t0_ns: int, faults: Sequence[Fault] = 
         return t_ns
 
     # At equal times, a write comes before its effects.
-    rank = {"fault_injected": -2, "assignment_written": -1, "first_ack": 1, "replica_moves_scheduled": 2}
+    rank = {
+        "fault_injected": -2,
+        "stop_began": -2,
+        "assignment_written": -1,
+        "first_ack": 1,
+        "replica_moves_scheduled": 2,
+    }
     dated = [(max(happened_ns(event), t0_ns), event) for event in known]
     return iter(sorted(dated, key=lambda entry: (entry[0], rank.get(entry[1]["event"], 0))))
 

@@ -6,9 +6,9 @@ new process exits, it is drawn like any other broker again.
 
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from brokerdemo.dashboard.page_state import Values, named
+from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a
@@ -54,6 +54,7 @@ Restarts = Mapping[int, BrokerRestart]
 class RestartProgress(NamedTuple):
     """The brokers that are restarting, and the step of the slowest. When none is, those that are done."""
 
+    stop: str
     brokers: tuple[int, ...]
     step: Step
     at_ms: float
@@ -67,18 +68,21 @@ class RestartProgress(NamedTuple):
         return _WORDS[self.step][1]
 
 
+def is_move(event: BaseEvent) -> bool:
+    """Return True for the beginning of a stop in which no broker stops. It follows the first step of that move."""
+    return is_a(event, ev.StopBegan) and event["action"] in ("drain", "reassign", "elect")
+
+
 def restart_values(restarts: Restarts) -> Values:
     return {f"restart {broker}": restart._asdict() for broker, restart in restarts.items()}
 
 
-def progress_of(values: Mapping[str, Any]) -> RestartProgress | None:
-    """Return the progress of the restart in the page's values, or None if they have none."""
-    restarts = {int(broker): BrokerRestart(**value) for broker, value in named(values, "restart").items()}
+def progress_of(restarts: Restarts) -> RestartProgress | None:
     shown = {broker: restart for broker, restart in restarts.items() if restart.step != Step.DONE} or restarts
     if not shown:
         return None
-    step = min((restart.step for restart in shown.values()), key=list(Step).index)
-    return RestartProgress(tuple(sorted(shown)), step, max(restart.at_ms for restart in shown.values()))
+    slowest = min(shown.values(), key=lambda restart: (list(Step).index(restart.step), -restart.at_ms))
+    return RestartProgress(slowest.stop, tuple(sorted(shown)), slowest.step, slowest.at_ms)
 
 
 def restarts_after(before: Restarts, state: State, event: BaseEvent, changes: Sequence[Change]) -> Restarts:
@@ -111,7 +115,7 @@ def _is_outdated(broker: int, restart: BrokerRestart, event: BaseEvent) -> bool:
     """Return True if an event interrupts a broker's restart, or begins another command after the restart is done."""
     if is_a(event, ev.FaultInjected):
         is_interrupted = event["target"] == broker and not kind_of(event).affects_link_or_disk
-    elif is_a(event, ev.StopBegan):
+    elif is_a(event, ev.StopBegan) and not is_move(event):
         is_interrupted = broker in event["brokers"]
     else:
         return is_a(event, ev.ClusterStopping)

@@ -7,8 +7,9 @@
     writes TOPIC/P N      {waiting, acked, only_here}            of its records above the high watermark: how many wait
                                                                  for their acknowledgement, how many have it, and how
                                                                  many of the latter no other replica has
-    group ID              a `GroupSample`                        each member has a `letter`, which it keeps
-    producer ID           a `ProducerSample`
+    group ID              a `GroupSample`                        each member has a `letter`, which it keeps, and a
+                                                                 `state`: live, silent, dead or paused
+    producer ID           a `ProducerSample`                     it `is_writing` also while a fault holds it up
     demo ID               a `DemoClient`
 
 An offset that was not observed has no value.
@@ -20,13 +21,13 @@ from itertools import count, product
 from string import ascii_uppercase
 from typing import Final, NamedTuple, Self
 
-from brokerdemo.dashboard.page_state import Values, differences, named
+from brokerdemo.dashboard.page_state import Values, differences
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.observe.events import partition_of
-from brokerdemo.observe.samples import BrokerLogs, DemoClient, GroupSample, LogSample, Sample
+from brokerdemo.observe.samples import BrokerLogs, DemoClient, GroupSample, LogSample, ProducerSample, Sample
 
 CURRENT_NS: Final = NS_PER_S
 """A replay starts from the latest sample only if that was taken at most this long before the fault."""
@@ -81,9 +82,6 @@ class SampleValues:
         other = self.copy()
         for replica in self._truncated_ns:
             del other.values[f"truncated {replica}"], other._truncated_ns[replica]
-        for name, producer in named(self.values, "producer").items():
-            other.values[f"producer {name}"] = without_waits = {**producer, "longest_gap": None}
-            without_waits.pop("delays", None)
         return other
 
     def copy(self) -> Self:
@@ -115,12 +113,14 @@ class SampleValues:
             new |= {f"lagging {name} {logs['broker']}": ids for name, ids in logs.get("lagging", {}).items()}
         new |= _writes_of(sample["logs"])
         self._keep_exact_values(new, sample, t_ns)
-        new |= {f"group {name}": self._with_letters(name, group) for name, group in sorted(sample["groups"].items())}
-        new |= {f"producer {name}": producer for name, producer in sample["producers"].items()}
+        new |= {f"producer {name}": _producer_value(producer) for name, producer in sample["producers"].items()}
         if demo_clients:
             # The supervisor forgets a dead consumer when it adds another, but the group keeps it as a member.
             new |= self._demo_members_as_dead(sample)
             new |= {f"demo {name}": client for name, client in demo_clients.items()}
+        new |= {
+            f"group {name}": self._group_value(name, group, new) for name, group in sorted(sample["groups"].items())
+        }
         self._brokers = [logs["broker"] for logs in sample["logs"]]
         old, self.values, self._sampled_ns = self.values, new, t_ns
         return differences(old, new)
@@ -188,10 +188,22 @@ class SampleValues:
         keys = (f"writes {partition} {broker}" for broker in outdated)
         return changes | {key: None for key in keys if self.values.pop(key, None) is not None}
 
-    def _with_letters(self, name: str, group: GroupSample) -> Values:
-        members = sorted(group["members"], key=lambda member: member["client_id"])
-        lettered = [{**member, "letter": self._letters.of(name, member["member_id"])} for member in members]
-        return {**group, "members": lettered}
+    def _group_value(self, name: str, group: GroupSample, values: Values) -> Values:
+        members = []
+        for member in sorted(group["members"], key=lambda member: member["client_id"]):
+            # Only a member that misses its heartbeats has a `session`. Of a demo consumer, the cause is known.
+            state = values.get(f"demo {member['client_id']}", {}).get("state", "live")
+            state = "silent" if state == "live" and member.get("session") else state
+            members.append({**member, "letter": self._letters.of(name, member["member_id"]), "state": state})
+        return {**group, "members": members}
+
+
+def _producer_value(producer: ProducerSample) -> Values:
+    # A record may be waiting before any partition counts as silent.
+    longest = producer["longest_gap"]
+    waiting = {longest["partition"]: longest["ms"]} if longest and longest.get("is_ongoing") else {}
+    gaps = producer.get("ongoing_gaps", waiting)
+    return {**producer, "ongoing_gaps": gaps, "is_writing": bool(gaps) or producer["records_per_s"] != 0}
 
 
 def _writes_of(brokers: Sequence[BrokerLogs]) -> Iterator[tuple[str, Values]]:

@@ -144,6 +144,8 @@ class _Routes:
                 name, arguments = COMMANDS[verb]
                 await self._feed.client.call(name, targets=target, **arguments)
         except ClusterError as error:
+            if not await self._feed.is_up():  # the error would only name the control socket
+                return _error(409, "the cluster is not running", "brokerdemo up")
             return _error(409, error.what, error.do)
         return JSONResponse({})
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from brokerdemo.dashboard.page_state import Values, differences, named
-from brokerdemo.dashboard.rebalances import Rebalances, state_of
+from brokerdemo.dashboard.rebalances import Rebalances
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.fault_report import UsersReport
 from brokerdemo.observe.samples import ProducerSample, delays_of
@@ -23,12 +23,7 @@ Dated = tuple[int, t.Statement]
 
 def has_writers(values: Mapping[str, Any]) -> bool:
     """Return True if a user's producer is writing, or was until a fault that still holds it up."""
-    return any(map(_is_writing, named(values, "producer").values()))
-
-
-def _is_writing(producer: Values) -> bool:
-    is_held_up = producer.get("ongoing_gaps") or (producer["longest_gap"] or {}).get("is_ongoing")
-    return bool(is_held_up) or producer["records_per_s"] != 0
+    return any(producer["is_writing"] for producer in named(values, "producer").values())
 
 
 def update_delays(users: UsersReport, name: str, producers: Mapping[str, ProducerSample]) -> None:
@@ -116,13 +111,13 @@ def _silent_members(groups: Values, leaders: Values, values: Values) -> Iterator
     """Yield the members that miss their heartbeats, and the demo consumers that are known to be dead or paused."""
     for name, group in groups.items():
         for member in group["members"]:
-            if (state := state_of(member, values)) == "live":
+            if member["state"] == "live":
                 continue
             owned, offsets = member["partitions"], group["offsets"]
             lag = None
             if all(partition in leaders and partition in offsets for partition in owned):
                 lag = sum(max(0, leaders[partition][HIGH_WATERMARK] - offsets[partition]) for partition in owned)
-            yield t.MemberSilent(member["letter"], name, state, lag)
+            yield t.MemberSilent(member["letter"], name, member["state"], lag)
 
 
 def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedOnlyOn | t.AwaitingAck]:

@@ -10,9 +10,7 @@ class Arrows {
 
   /** Draw `arrows`, each as {kind, label, from, to}. They are replaced only if they differ, so each grows only once. */
   draw(arrows) {
-    if (this.drawn === JSON.stringify(arrows)) return;
-    this.drawn = JSON.stringify(arrows);
-    this.box.replaceChildren(...arrows.flatMap((arrow) => this.create(arrow) ?? []));
+    if (hasChanged(this, arrows)) this.box.replaceChildren(...arrows.flatMap((arrow) => this.create(arrow) ?? []));
   }
 
   create({ kind, label, from, to }) {

@@ -71,15 +71,15 @@ class Brokers {
     const writers = writersByTopic(values);
     const has = { producer: writers.size > 0, group: keysOf(values, "group ").length > 0 && Boolean(groupOf) };
     groupOf ??= () => undefined;
-    const columns = `${brokers} ${has.producer} ${has.group}`;
-    if (columns !== this.columns) this.build(brokers, has);
-    Object.assign(this, { columns, has, values, writers, groupOf, selected, lostSinceMs, arrowsSinceMs, moves });
+    if (hasChanged(this.table, brokers, has)) this.build(brokers, has);
+    values = { ...values }; // scrolling draws further rows later, when a partition may have been deleted
+    Object.assign(this, { has, values, writers, groupOf, selected, lostSinceMs, arrowsSinceMs, moves });
     this.drawWatchEvents();
     this.enlarged.draw(selected, values, {
       consumed: selected && values[`group ${groupOf(topicOf(selected))}`]?.offsets[selected],
       lostFrom: losses?.get(selected) ?? lostSince(lostSinceMs, selected, values)[0]?.from,
     });
-    this.producers = keysOf(values, "producer ").map((name) => values[`producer ${name}`]);
+    this.producers = valuesOf(values, "producer ");
     this.gaps = ongoingGaps(this.producers);
     const names = this.rowNames();
     // `start` is the number of the first row in the window, or null if the rows must be created again.
@@ -135,15 +135,10 @@ class Brokers {
   projectedRowNames(topics) {
     const [topic, shown] = this.topics.projected(topics, this.values, this);
     const choices = [...this.byName.keys()].sort(naturally);
-    if (this.chooser.dataset.drawn !== `${choices} ${topic?.name}`)
-      this.chooser.replaceChildren(
-        ...choices.map((name) => element("option", { selected: name === topic.name }, name)),
-      );
-    this.chooser.dataset.drawn = `${choices} ${topic?.name}`;
-    setText(
-      this.corner,
-      topic?.partitions.length > shown.length ? `${shown.length} of ${topic.partitions.length} partitions` : "",
-    );
+    const option = (name) => element("option", { selected: name === topic.name }, name);
+    if (hasChanged(this.chooser, choices, topic?.name)) this.chooser.replaceChildren(...choices.map(option));
+    const total = topic?.partitions.length;
+    setText(this.corner, total > shown.length ? `${shown.length} of ${total} partitions` : "");
     return shown;
   }
 
@@ -185,7 +180,6 @@ class Brokers {
   /** Put the rows around the visible ones into the table. Two empty rows stand in for those above and below them. */
   moveWindow() {
     const known = new Map(this.rows.map((row) => [row.name, row]));
-    const focused = document.activeElement;
     this.start = this.windowStart();
     const names = this.names.slice(this.start, this.start + WINDOW_ROWS);
     // The first row is out of sight, so it can be the heading that sticks to the top.
@@ -194,14 +188,13 @@ class Brokers {
     this.rows = names.map((name) => known.get(name) ?? this.createRow(name));
     const counts = [this.start, this.names.length - this.start - this.rows.length];
     const [above, below] = counts.map((count) => (count ? [element("tr", { "aria-hidden": "true" })] : []));
-    // Replacing the rows loses the scroll position and the focus.
+    // Replacing the rows loses the scroll position.
     const { scrollTop } = this.table.parentNode;
-    this.table.tBodies[0].replaceChildren(...above, ...this.rows.map((row) => row.line), ...below);
+    replaceKeepingFocus(this.table.tBodies[0], [...above, ...this.rows.map((row) => row.line), ...below]);
     [above, below].forEach(([filler], side) => {
       if (filler) filler.style.height = `${counts[side] * this.rowHeight()}px`;
     });
     this.table.parentNode.scrollTop = scrollTop;
-    if (this.table.contains(focused)) focused.focus({ preventScroll: true });
   }
 
   /** Draw what changes with each record: the logs and the clients. */
@@ -241,12 +234,12 @@ class Brokers {
 
   /** Draw the head of the producers' column. A producer that has stopped is named only if no other is writing. */
   drawProducers(known) {
-    const writing = known.filter((name) => isWriting(this.values[`producer ${name}`]));
+    const writing = known.filter((name) => this.values[`producer ${name}`].is_writing);
     const names = writing.length ? writing : known;
     const producers = names.map((name) => this.values[`producer ${name}`]);
     const acks = [...new Set(producers.map((producer) => producer.acks))].filter(Boolean).sort();
     const rates = producers.map((producer) => producer.records_per_s);
-    const rate = rates.length > 0 && !rates.includes(null) && Math.round(rates.reduce((sum, one) => sum + one));
+    const rate = rates.length > 0 && !rates.includes(null) && Math.round(sum(rates));
     setText(this.producer.name, names.length > 1 ? `${names.length} producers` : (names[0] ?? ""));
     setText(this.producer.acks, acks.length ? `acks=${acks.join(", ")}` : "");
     setText(this.producer.rate, rate === false ? "" : `${compact.format(rate)} records/s`);

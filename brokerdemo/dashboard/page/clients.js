@@ -55,7 +55,7 @@ class Clients {
       const names = readers.get(topic) ?? [];
       const withMembers = names.filter((name) => values[`group ${name}`].members.length);
       const withSilent = withMembers.filter((name) =>
-        ownedBySilent(values[`group ${name}`], values).some((partition) => topicOf(partition) === topic),
+        ownedBySilent(values[`group ${name}`]).some((partition) => topicOf(partition) === topic),
       );
       const best = [withSilent, withMembers].find((candidates) => candidates.length) ?? names;
       const kept = best.find((name) => name === this.shown.get(topic));
@@ -64,8 +64,8 @@ class Clients {
     };
   }
 
-  /** Draw the clients. The buttons act on the `present` values. `faultName(id)` names the fault before a gap. */
-  draw(values, present, faultName) {
+  /** Draw the clients. The buttons act on the `present` values. `waits` has a sentence for each producer. */
+  draw(values, present, waits = {}) {
     const shown = new Set(this.shown.values());
     this.present = present;
     const [groups, demos] = [keysOf(values, "group "), keysOf(values, "demo ")];
@@ -74,8 +74,8 @@ class Clients {
     this.section.hidden = !this.act && !producers.length && !groups.length;
     this.empty.hidden = producers.length + groups.length + demos.length > 0;
     this.section.classList.toggle("unused", !this.empty.hidden);
-    if (this.act) this.drawTraffic(keysOf(present, "demo ").length > 0);
-    fill(this.producers, producers, (row, name) => this.drawProducer(row, name, values, faultName));
+    if (this.act) this.drawTraffic(valuesOf(present, "demo "));
+    fill(this.producers, producers, (row, name) => this.drawProducer(row, name, values, Object.hasOwn(waits, name) ? waits[name] : ""));
     const rows = new Map(); // by the key of each row: the function that draws it
     const outsiders = new Set(demos.filter((name) => !isProducer(name))); // the demo consumers that are in no group
     for (const name of groups) {
@@ -86,12 +86,15 @@ class Clients {
         outsiders.delete(member.client_id);
       }
     }
-    for (const name of outsiders) rows.set(`demo ${name}`, (row) => this.drawClient(row, name, "", values));
+    for (const name of outsiders) rows.set(`demo ${name}`, (row) => this.drawClient(row, name, [], values));
     fill(this.groups, [...rows.keys()], (row, key) => rows.get(key)(row));
   }
 
   /** Draw the buttons of the demo clients. They are hidden if there is no topic `demo` to write to. */
-  drawTraffic(isRunning) {
+  drawTraffic(demos) {
+    const [isRunning, acks] = [demos.length > 0, demos.find((demo) => demo.acks !== null)?.acks];
+    if (hasChanged(this.acks, acks) && acks) this.acks.value = acks; // until the user chooses for the next producer
+    if (!isRunning && document.activeElement === this.stop) this.start.focus();
     this.start.parentNode.hidden = !isRunning && !canStartTraffic(this.present);
     setText(this.start, isRunning ? "Restart producer" : "Start traffic");
     this.start.classList.toggle("main", !isRunning);
@@ -99,17 +102,14 @@ class Clients {
   }
 
   /** Draw a producer's setting, rate, longest wait and errors. A demo producer may not have been sampled yet. */
-  drawProducer(row, name, values, faultName) {
-    const { records_per_s: rate = null, errors = {}, delays = {} } = values[`producer ${name}`] ?? {};
-    const gap = Object.values(delays).at(-1)?.wait;
+  drawProducer(row, name, values, wait) {
+    const { records_per_s: rate = null, errors = {} } = values[`producer ${name}`] ?? {};
     const acks = values[`demo ${name}`]?.acks ?? values[`producer ${name}`].acks;
     const facts = [acks && `acks=${acks}`, rate !== null && `${Math.round(rate)} records/s`];
-    this.drawClient(row, name, facts.filter(Boolean).join(", "), values);
+    this.drawClient(row, name, facts, values);
     if (!row.gap)
       row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
-    const length = gap && `${duration(gap.ms)}${gap.is_ongoing || gap.may_grow ? " so far" : ""}`;
-    const noun = gap?.counts_from === "estimate" ? "gap" : "wait";
-    setText(row.gap, gap ? `longest ${noun} after ${faultName(gap.fault)}: ${length} on ${gap.partition}` : "");
+    setText(row.gap, wait);
     const counts = Object.entries(errors).map(([error, count]) => `${count} × ${error}`);
     setText(row.errors, counts.length ? `errors in total: ${counts.join(", ")}` : "");
   }
@@ -124,7 +124,7 @@ class Clients {
     if (!row.facts) row.append(button({ class: "name", onclick: choose }, name), (row.facts = element("span")));
     row.firstChild.setAttribute("aria-pressed", isChosen);
     const lags = Object.keys(group.offsets).map((partition) => lagOf(group, partition, values));
-    const lag = lags.length && !lags.includes(undefined) && `lag ${lags.reduce((sum, one) => sum + one)}`;
+    const lag = lags.length && !lags.includes(undefined) && `lag ${sum(lags)}`;
     setText(row.facts, [group.protocol, stateOfGroup(group, values), lag].filter(Boolean).join(", "));
   }
 
@@ -132,11 +132,9 @@ class Clients {
   drawMember(row, member, members, values) {
     const isAmbiguous = members.filter((other) => other.client_id === member.client_id).length > 1;
     const id = isAmbiguous && `…${member.member_id.slice(-6)}`;
-    // Only a member that misses its heartbeats has a `session`. A demo client that is dead or paused says that instead.
-    const isOverdue = member.session && (values[`demo ${member.client_id}`]?.state ?? "live") === "live";
-    const facts = [id, isOverdue && "silent", plural(member.partitions.length, "partition")].filter(Boolean).join(", ");
+    const facts = [id, member.state === "silent" && "silent", plural(member.partitions.length, "partition")];
     if (!row.firstChild) row.append(element("span"));
-    drawLetter(row.firstChild, member, values);
+    drawLetter(row.firstChild, member);
     this.drawClient(row, member.client_id, facts, values);
   }
 
@@ -144,29 +142,18 @@ class Clients {
   drawClient(row, name, facts, values) {
     const [shown, state] = [values, this.present].map((one) => one[`demo ${name}`]?.state);
     if (!row.facts) {
-      [row.facts, row.buttons] = [element("span"), element("span", { class: "client-buttons" })];
+      [row.facts, row.buttons] = [element("span"), element("span", { class: "signals" })];
       row.append(element("b", { class: "name" }, name), row.facts, row.buttons);
     }
-    setText(row.facts, [shown !== "live" && shown, facts].filter(Boolean).join(", "));
-    if (!this.act || row.dataset.state === `${state}`) return;
+    setText(row.facts, [shown !== "live" && shown, ...facts].filter(Boolean).join(", "));
+    if (!this.act) return;
     row.dataset.state = state;
-    const choice = (verb, text) =>
-      button({ class: verb, "aria-label": `${text} ${name}`, onclick: () => this.act(`traffic ${verb}`, name) }, text);
-    const process = state === "paused" ? choice("resume", "Resume") : choice("pause", "Pause");
-    row.buttons.replaceChildren(...(["live", "paused"].includes(state) ? [choice("kill", "Kill"), process] : []));
+    const verbs = ["live", "paused"].includes(state) ? signalsFor(state) : [];
+    drawButtons(row.buttons, name, verbs, (verb) => this.act(`traffic ${verb}`, name));
   }
 }
 
 const canStartTraffic = (values) => "partition demo/0" in values;
-
-/** Give a list one item for each key, and call `draw(item, key)`. Items are kept, so their buttons stay clickable. */
-function fill(list, keys, draw) {
-  const known = new Map([...list.children].map((item) => [item.key, item]));
-  const items = keys.map((key) => known.get(key) ?? Object.assign(element("li"), { key }));
-  const isSame = items.length === known.size && items.every((item, index) => item === list.children[index]);
-  if (!isSame) list.replaceChildren(...items);
-  for (const item of items) draw(item, item.key);
-}
 
 /** Return how many readable records of a partition a group has not committed, or undefined if that is unknown. */
 function lagOf(group, name, values) {
@@ -184,20 +171,9 @@ function writersByTopic(values) {
   return writers;
 }
 
-/** Return whether a producer gets acknowledgements, or waits for one. */
-const isWriting = (producer) =>
-  producer.records_per_s !== 0 || Boolean(producer.ongoing_gaps ?? producer.longest_gap?.is_ongoing);
-
 /** Return the longest silence that has not ended, in ms, of each partition that has one. */
-function ongoingGaps(producers) {
-  const gaps = new Map();
-  for (const { longest_gap: longest, ongoing_gaps: all } of producers) {
-    // A record may be waiting before any partition counts as silent.
-    const own = all ?? (longest?.is_ongoing ? { [longest.partition]: longest.ms } : {});
-    for (const [name, ms] of Object.entries(own)) gaps.set(name, Math.max(ms, gaps.get(name) ?? 0));
-  }
-  return gaps;
-}
+const ongoingGaps = (producers) =>
+  new Map(producers.flatMap((one) => Object.entries(one.ongoing_gaps)).sort(([, a], [, b]) => a - b));
 
 /** The name and the state of a group, above its column in the grid. */
 class GroupLabel {
@@ -216,24 +192,15 @@ class GroupLabel {
   }
 }
 
-/** Return whether a member misses its heartbeats, or is a demo client that is dead or paused. */
-const isSilent = ({ session, client_id }, values) =>
-  session || ["dead", "paused"].includes(values[`demo ${client_id}`]?.state);
+/** Return the partitions of a group's members that are silent, dead or paused. */
+const ownedBySilent = (group) => group.members.flatMap((member) => (member.state === "live" ? [] : member.partitions));
 
-/** Return the partitions of a group's silent members. */
-const ownedBySilent = (group, values) =>
-  group.members.filter((member) => isSilent(member, values)).flatMap((member) => member.partitions);
-
-/** Return a group's state. Its last sample is outdated if its coordinator is not live. */
-function stateOfGroup(group, values) {
-  const coordinator = values[`broker ${group.coordinator}`];
-  return coordinator?.state === "live" ? group.state : "no coordinator";
-}
+/** Return a group's state. Its last sample is outdated if its coordinator does not serve. */
+const stateOfGroup = (group, values) => (values.coordinators?.includes(group.coordinator) ? group.state : "no coordinator");
 
 /** Draw a member's letter. In the grid, each letter keeps to one of the `LANES`. */
-function drawLetter(node, member, values) {
-  const { letter } = member;
+function drawLetter(node, { letter, state }) {
   const place = (letter.charCodeAt(letter.length - 1) - "A".charCodeAt(0)) % LANES;
-  node.className = `letter letter-${place}${isSilent(member, values) ? " silent" : ""}`;
+  node.className = `letter letter-${place}${state === "live" ? "" : " silent"}`;
   setText(node, letter);
 }

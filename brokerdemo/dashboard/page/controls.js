@@ -1,11 +1,23 @@
-// The buttons under the brokers. They always act on the present state, also while a replay is shown.
+// The buttons of the processes. They always act on the present state, also while a replay is shown.
 "use strict";
+
+/** Give a `box` a button for each of the `verbs` of the process `name`. They call `act(verb)`. */
+function drawButtons(box, name, verbs, act, isEnabled = true) {
+  if (!hasChanged(box, verbs, isEnabled)) return;
+  const buttons = verbs.map((verb) => {
+    const label = `${capitalized(verb)} ${verb === "more" ? "for " : ""}${name}`;
+    return button({ class: verb, disabled: !isEnabled, "aria-label": label, onclick: () => act(verb) }, capitalized(verb));
+  });
+  replaceKeepingFocus(box, buttons, buttons.at(-1)); // never focus "Kill": a repeated key press must be harmless
+}
+
+const signalsFor = (state) => ["kill", state === "paused" ? "resume" : "pause"];
 
 class BrokerControls {
   /** The buttons call `act(verb, target)`. */
   constructor(section, act) {
     this.act = act;
-    this.row = element("div", { class: "buttons" });
+    this.row = element("ul", { class: "buttons" });
     section.querySelector(".scroll").append(this.row);
     section.append(this.buildMore());
   }
@@ -13,34 +25,17 @@ class BrokerControls {
   /** Draw the buttons for the table's columns, which are the brokers `ids`. */
   draw(ids, values) {
     this.kinds = values.fault_kinds;
-    if (`${ids}` !== this.ids)
-      this.row.replaceChildren(...ids.map((id) => element("div", { "data-broker": `Broker ${id}` })));
-    this.ids = `${ids}`;
-    ids.forEach((id, column) => {
-      const [buttons, broker] = [this.row.children[column], values[`broker ${id}`]];
-      const isRestarted = broker?.state === "dead" && `restart ${id}` in values; // the command will start it
-      if (broker && !values.remote.includes(id))
-        return this.drawButtons(buttons, id, broker, values.cluster?.state === "up" && !isRestarted);
-      buttons.dataset.drawn = "";
-      setText(buttons, broker ? "on another host" : "removed");
+    fill(this.row, ids, (box, id) => {
+      const broker = values[`broker ${id}`];
+      box.dataset.broker = `Broker ${id}`;
+      if (!broker || values.remote.includes(id))
+        return hasChanged(box, !broker) && setText(box, broker ? "on another host" : "removed");
+      const heal = Object.keys(broker.faults).length ? ["heal"] : [];
+      const verbs = broker.state === "dead" ? [...heal, "restart"] : [...signalsFor(broker.state), heal[0] ?? "more"];
+      const isRestarted = broker.state === "dead" && `restart ${id}` in values; // the command will start it
+      const act = (verb) => (verb === "more" ? this.openMore(id) : this.act(verb, id));
+      drawButtons(box, `broker ${id}`, verbs, act, values.cluster?.state === "up" && !isRestarted);
     });
-  }
-
-  /** Draw the buttons that apply to a broker's state. They are replaced only when that changes, so no click is lost. */
-  drawButtons(buttons, id, broker, isEnabled) {
-    const now = `${broker.state} ${isEnabled} ${Object.keys(broker.faults)}`;
-    if (buttons.dataset.drawn === now) return;
-    buttons.dataset.drawn = now;
-    const choice = (verb, text, label = `${text} broker ${id}`, onclick = () => this.act(verb, id)) =>
-      button({ class: verb, disabled: !isEnabled, "aria-label": label, onclick }, text);
-    const hadFocus = buttons.contains(document.activeElement);
-    const more = choice("more", "More", `More for broker ${id}`, () => this.openMore(id));
-    const heal = Object.keys(broker.faults).length ? choice("heal", "Heal") : null;
-    const process = broker.state === "paused" ? choice("resume", "Resume") : choice("pause", "Pause");
-    const choices =
-      broker.state === "dead" ? [heal, choice("restart", "Restart")] : [choice("kill", "Kill"), process, heal ?? more];
-    buttons.replaceChildren(...choices.filter(Boolean));
-    if (hadFocus) buttons.lastChild.focus(); // never focus "Kill": a repeated key press must be harmless
   }
 
   /** Build the dialog for the less common faults. A <select> would inject each fault that an arrow key passes. */

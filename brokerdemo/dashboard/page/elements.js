@@ -38,20 +38,45 @@ function setFittedText(node, text) {
   fit(node);
 }
 
-/** Reduce the font size of an element's child until it fits, so that a long text moves nothing and is not cut. */
-function fit(node) {
-  for (let percent = 100; node.firstChild && percent >= 35; percent -= 5) {
-    node.firstChild.style.fontSize = `${percent}%`;
-    if (node.firstChild.offsetHeight <= node.clientHeight + 1) return;
-  }
+/** Make an element's child fit, so that a long text moves nothing and is not cut. The `spare` parts of the child are
+ * hidden one by one, and only then is its font size reduced. */
+function fit(node, spare = []) {
+  const overflows = () => node.firstChild?.offsetHeight > node.clientHeight + 1;
+  node.firstChild?.style.removeProperty("font-size");
+  for (const part of spare) part.hidden = false;
+  for (const part of spare) part.hidden = overflows();
+  for (let percent = 95; overflows() && percent >= 35; percent -= 5) node.firstChild.style.fontSize = `${percent}%`;
+}
+
+/** Return true unless the last call for this `owner` had the same `state`. Redrawing would lose a click or a focus. */
+function hasChanged(owner, ...state) {
+  const before = owner.drawn;
+  owner.drawn = JSON.stringify(state);
+  return owner.drawn !== before;
+}
+
+/** Replace an element's children. A focus that this would lose goes to the `heir`, or else to the enclosing panel. */
+function replaceKeepingFocus(node, children, heir) {
+  const focused = node.contains(document.activeElement) && document.activeElement;
+  node.replaceChildren(...children);
+  const candidates = focused ? [focused, heir, node.closest("[tabindex]")] : [];
+  candidates.find((one) => one?.isConnected && !one.disabled)?.focus({ preventScroll: true });
+}
+
+/** Give a list one item for each key, and call `draw(item, key)`. Items are kept, so their buttons stay clickable. */
+function fill(list, keys, draw) {
+  const known = new Map([...list.children].map((item) => [item.key, item]));
+  const items = keys.map((key) => known.get(key) ?? Object.assign(element("li"), { key }));
+  if (hasChanged(list, keys)) replaceKeepingFocus(list, items);
+  for (const item of items) draw(item, item.key);
 }
 
 /** Store a setting in the browser if a `value` is given, and return the stored one, or null. */
-function stored(name, value) {
+function stored(name, value, storage = "localStorage") {
   try {
     // a page that was opened from a file may have no storage
-    if (value !== undefined) localStorage.setItem(name, value);
-    return localStorage.getItem(name);
+    if (value !== undefined) window[storage].setItem(name, value);
+    return window[storage].getItem(name);
   } catch {
     return null;
   }
@@ -63,11 +88,8 @@ function duration(ms) {
   return `${ms < 99.95 ? ms.toFixed(1) : Math.round(ms)} ms`;
 }
 
-/** Return the display name of a fault's target, such as "broker 3" or "coordination server". */
-function targetName(target) {
-  return typeof target === "number" ? `broker ${target}` : `${target}`.replace("coordination", "coordination server");
-}
-
+const sum = (numbers) => numbers.reduce((total, one) => total + one, 0);
+const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 const plural = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
 
 const still = matchMedia("(prefers-reduced-motion: reduce)");
@@ -79,6 +101,9 @@ function keysOf(values, prefix) {
   const keys = Object.keys(values).filter((key) => key.startsWith(prefix));
   return keys.map((key) => key.slice(prefix.length)).sort(naturally);
 }
+
+/** Return the values whose keys start with `prefix`, in the order of `keysOf`. */
+const valuesOf = (values, prefix) => keysOf(values, prefix).map((name) => values[prefix + name]);
 
 const naturally = new Intl.Collator("en", { numeric: true }).compare; // `localeCompare` would create one for each call
 

@@ -19,9 +19,7 @@ class Ensemble {
     this.box.hidden = servers.length < 2;
     const links = keysOf(values, "link coordination:")
       .map((ends) => [`coordination:${ends}`.split(" "), values[`link coordination:${ends}`].delay_ms]);
-    const now = JSON.stringify([servers.map((name) => values[`server ${name}`]), links]);
-    if (this.box.hidden || now === this.drawn) return;
-    this.drawn = now;
+    if (this.box.hidden || !hasChanged(this, valuesOf(values, "server "), links)) return;
     const members = servers.map((name, index) => {
       const angle = (2 * Math.PI * index) / servers.length - Math.PI / 2;
       const at = { x: WIDE / 2 + Math.cos(angle) * 150, y: HIGH / 2 + Math.sin(angle) * 74 };

@@ -5,48 +5,29 @@ const PROMPT_MS = 5000;
 const VERBS = {
   k: () => "kill",
   r: () => "restart",
-  p: (id) => (present.values[`broker ${id}`]?.state === "paused" ? "resume" : "pause"),
+  p: (id) => (id ? signalsFor(present.values[`broker ${id}`]?.state)[1] : "pause or resume"),
 };
 
-/** A command that is being typed, such as `k 1 2`. Its states are:
- *
- *   IDLE       `k`, `r` or `p` leads to VERB, also from the other states.
- *   VERB       A digit sends the command, or leads to PROMPTING if the id of another broker begins with it.
- *   PROMPTING  The headline asks for Enter, which sends the command, or for another digit, which is handled as above.
- *
- * Any other key leads to IDLE, and so does a sent command. */
-class TypedCommand {
-  state = { name: "IDLE" };
-
-  type(event) {
-    const { name, verb, digits, prompt } = this.state;
-    this.state = VERBS[event.key] ? { name: "VERB", verb: VERBS[event.key], digits: "" } : { name: "IDLE" };
-    if (name === "IDLE") return;
-    if (name === "PROMPTING") {
-      if (notice !== prompt) return; // the prompt has timed out or was replaced, so the user no longer sees it
-      announce(null);
-    }
-    if (name === "PROMPTING" && event.key === "Enter") {
-      event.preventDefault();
-      act(verb(digits), Number(digits));
-    } else if (/^\d$/.test(event.key)) {
-      event.preventDefault();
-      this.sendOrPrompt(verb, digits + event.key);
-    }
-  }
-
-  /** Send the command for the broker `digits`, unless another id begins with them, as 12 does with 1. */
-  sendOrPrompt(verb, digits) {
-    const isPrefix = keysOf(present.values, "broker ").some((id) => id !== digits && id.startsWith(digits));
-    if (!isPrefix) return act(verb(digits), Number(digits));
-    const prompt = { title: `Press Enter to ${verb(digits)} broker ${digits}, or type another digit.` };
-    this.state = { name: "PROMPTING", verb, digits, prompt };
-    scheduler.interrupt();
-    announce(prompt, PROMPT_MS);
-  }
+/** Handle a key of a command such as `k 1 2`. What has been typed is a part of its prompt, and ends with that. */
+function typeCommand(event) {
+  const { key, digits } = notice?.typed ?? {};
+  if (Object.hasOwn(VERBS, event.key)) return promptFor(event.key, "");
+  if (!key) return;
+  announce(null);
+  const id = /^\d$/.test(event.key) ? digits + event.key : event.key === "Enter" && digits;
+  if (!id) return;
+  event.preventDefault();
+  // Another id may begin with these digits, as 12 does with 1.
+  const isPrefix = keysOf(present.values, "broker ").some((other) => other !== id && other.startsWith(id));
+  if (isPrefix && event.key !== "Enter") promptFor(key, id);
+  else act(VERBS[key](id), Number(id));
 }
 
-const typedCommand = new TypedCommand();
+function promptFor(key, digits) {
+  const verb = VERBS[key](digits);
+  const title = digits ? `Press Enter to ${verb} broker ${digits}, or type another digit.` : `Type the broker to ${verb}.`;
+  announce({ title, detail: "Any other key cancels.", typed: { key, digits } }, PROMPT_MS);
+}
 
 /** Return true for the space bar during a replay. It then presses no button; Enter still does. */
 const isPauseKey = (event) => event.key === " " && player.open && !document.querySelector("dialog[open]");
@@ -59,7 +40,7 @@ document.addEventListener("click", (event) => event.detail > 0 && event.target.c
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
   if (event.target.closest("select") && !isPauseKey(event)) return;
-  if (command && event.key !== "Shift") typedCommand.type(event);
+  if (command && event.key !== "Shift") typeCommand(event);
   if (event.key === "?") at("help").showModal();
   else if (event.key === "f") at("projector").click();
   else if (event.key === "e") selectNext();

@@ -10,23 +10,23 @@ class Live {
   constructor({ heard, connected }) {
     this.heard = heard;
     this.connected = connected;
-    // The token arrives in the link that `brokerdemo dashboard` prints. Remove it from the address bar.
-    const link = new URLSearchParams(location.hash.slice(1));
-    if (link.has("t") || link.has("once")) history.replaceState(null, "", location.pathname);
-    if (link.get("t")) sessionStorage.setItem("token", link.get("t"));
-    if (link.get("once")) this.redeem(link.get("once"));
+    this.takeToken();
     this.token = sessionStorage.getItem("token");
+    addEventListener("hashchange", () => this.takeToken()); // a link that is pasted into an open tab loads nothing
     document.addEventListener("visibilitychange", () => this.open());
     this.open();
   }
 
-  /** Exchange the ticket of a link that works only once for the token, and load the page again with its buttons. */
-  async redeem(ticket) {
-    const request = { method: "POST", headers: { "X-Brokerdemo-Ticket": ticket } };
-    const answer = await fetch("token", request).catch(() => null);
-    if (!answer?.ok) return;
-    sessionStorage.setItem("token", (await answer.json()).token);
-    location.reload();
+  /** Store the token of the link in the address bar, and remove it from there. A link that works only once has a ticket
+   * for it instead. A page that has started with another token, or with none, is loaded again. */
+  async takeToken() {
+    const link = new URLSearchParams(location.hash.slice(1));
+    if (!link.has("t") && !link.has("once")) return;
+    history.replaceState(null, "", location.pathname);
+    const redeeming = { method: "POST", headers: { "X-Brokerdemo-Ticket": link.get("once") } };
+    const token = link.get("t") ?? (await request("token", redeeming))?.token;
+    if (token) sessionStorage.setItem("token", token);
+    if (token && this.token !== undefined && this.token !== token) location.reload();
   }
 
   /** Open the stream, unless the tab is hidden: all tabs share the browser's six connections to the server. */
@@ -58,26 +58,22 @@ class Live {
     this.timer = setTimeout(() => this.open(), AGAIN_AFTER_MS);
   }
 
-  /** Fetch the replay of a fault. Return null if the server does not respond. */
-  async replay(fault) {
-    const answer = await fetch(`replays/${fault}`, { signal: AbortSignal.timeout(3 * SILENT_AFTER_MS) }).catch(
-      () => null,
-    );
-    return answer?.ok ? answer.json() : null;
+  /** Fetch the replay of a fault or a stop. Return null if that fails. */
+  replay(id) {
+    return request(`replays/${id}`, { signal: AbortSignal.timeout(3 * SILENT_AFTER_MS) });
   }
 
-  /** Send a command that was given at `nowMs` on the server's clock. Return its error as {what, do}, or null. */
+  /** Send a command that was given at `nowMs` on the server's clock. Return its error as {what, do}, if it fails. */
   async command(verb, target, nowMs) {
     // Without a free connection, the browser would queue the command. A command itself may take long, so test first.
     const signal = AbortSignal.timeout(COMMAND_WITHIN_MS);
     if (!(await fetch(".", { method: "HEAD", signal }).catch(() => null)))
       return { what: "Nothing was done: the dashboard does not answer", do: "close its other windows" };
-    const answer = await fetch("commands", {
-      method: "POST",
-      headers: { "X-Brokerdemo-Token": this.token },
-      body: JSON.stringify({ verb, target, by_ms: nowMs + 2 * COMMAND_WITHIN_MS }),
-    }).catch(() => null);
-    if (answer?.ok) return null;
-    return answer ? (await answer.json()).error : { what: "The dashboard does not answer", do: "" };
+    const body = JSON.stringify({ verb, target, by_ms: nowMs + 2 * COMMAND_WITHIN_MS });
+    const answer = await request("commands", { method: "POST", headers: { "X-Brokerdemo-Token": this.token }, body });
+    return answer ? answer.error : { what: "the dashboard does not answer" };
   }
 }
+
+/** Return the JSON of the server's response, or null if none arrives whole. */
+const request = (path, options) => fetch(path, options).then((response) => response.json()).catch(() => null);

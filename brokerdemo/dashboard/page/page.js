@@ -7,10 +7,12 @@ const at = (id) => document.getElementById(id);
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
 // The keys of the values that are polled. They change all the time, but never the roles in the table.
-const SAMPLED = /^(log|truncated|stable|writes|group|consumer|taken|producer|demo|headline|recent|has_writers|remote)/;
+const SAMPLED = /^(log|truncated|stable|writes|group|consumer|taken|producer|demo|headline|recent|remote)/;
+
+const NOTICE_MS = 8000;
 
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0, isConnected: false };
-let notice = null; // a {title, detail} that replaces the headline for a few seconds
+let notice = null; // a reply to the user, as {title, detail}, that replaces the headline for a few seconds
 let selected = null; // the name of the partition that the user has enlarged
 let undrawn = null; // what has changed since the last redraw, as {state, sampled, acks, causes}; null if none is due
 
@@ -19,27 +21,36 @@ const command = live?.token ? act : null; // without a token the page is read-on
 const brokers = new Brokers(at("brokers"), (name) => select(name === brokers.selected ? null : name), redraw);
 const controls = command && new BrokerControls(at("brokers"), command);
 const clients = new Clients(at("clients"), command, redraw);
-const answers = new Answers(brokers.answers, at("harm"), redraw);
+const answers = new Answers(brokers.answers, at("stop"), at("harm"), redraw);
 const znodes = new Znodes(at("znodes"), command);
 const writes = new Writes(at("writes"));
 const waterfall = new Waterfall(at("faults"), (id) => scheduler.watch(id));
 const player = new Player(at("track"), at("controls"), {
   show: drawMoment,
   leave: live && (() => scheduler.leave()),
-  save: live && "report.html",
   ended: () => scheduler.finish(),
 });
 const predict = new Predict();
-const scheduler = new ReplayScheduler(player, predict, {
-  load: (id) => (recording ? recording.replays[id] : live.replay(id)),
-  announce,
-  showLive,
-});
+const scheduler = new ReplayScheduler(player, predict, { load: loadReplay, showLive });
 
 /** Return the current time on the clock that events use. */
 const nowMs = () => performance.now() + present.clockMs;
-/** Return the summary of a fault, or of a stop such as a restart. */
-const faultOf = (id) => present.values[`fault ${id}`] ?? present.values[`stop ${id}`];
+/** Return the row of a fault or of a stop, and its incident. summaries.py explains them. */
+const faultOf = (id) => present.values[`fault ${id}`];
+const incidentOf = (id) => present.values[`incident ${faultOf(id)?.incident}`];
+const lostBy = (id) => incidentOf(id).lost_by[faultOf(id).faults[0]];
+const faultsInOrder = () => keysOf(present.values, "fault ").sort((a, b) => faultOf(a).t_ms - faultOf(b).t_ms);
+// A sequel, such as the return of a leader, only adds to the incident of the user's last command.
+const commandsInOrder = () => faultsInOrder().filter((id) => !faultOf(id).is_sequel);
+const currentFault = () => commandsInOrder().at(-1);
+const lastReplay = () => commandsInOrder().findLast((id) => faultOf(id).complete);
+const hasWriters = (values) => valuesOf(values, "producer ").some((producer) => producer.is_writing);
+
+/** Return the incident whose outcome is shown. Nothing tells how a replay ends before its last caption does. */
+function shownIncident() {
+  if (player.open) return player.isAtLastCaption ? incidentOf(player.replay.id) : undefined;
+  return scheduler.isReplayDue && predict.isOn ? undefined : incidentOf(currentFault());
+}
 
 /** Draw the brokers, the partitions and the clients. If `onlySampled`, nothing but logs and clients has changed. */
 function drawCluster(values, atMs, { moves, losses, onlySampled } = {}) {
@@ -51,10 +62,8 @@ function drawCluster(values, atMs, { moves, losses, onlySampled } = {}) {
   const arrowsSinceMs = player.open ? -Infinity : scheduler.newsSinceMs(atMs);
   brokers.draw(values, atMs, { groupOf, selected: enlarged, lostSinceMs, arrowsSinceMs, moves, losses, onlySampled });
   controls?.draw([...brokers.heads.keys()], present.values);
-  const nameOf = (id) => (present.values[`stop ${id}`] ?? faultOf(player.open ? player.replay.fault : id))?.name ?? id;
-  clients.draw(values, present.values, nameOf);
-  const isWriting = (name) => values[`producer ${name}`].records_per_s !== 0;
-  document.body.classList.toggle("with-clients", values.has_writers ?? keysOf(values, "producer ").some(isWriting));
+  clients.draw(values, present.values, shownIncident()?.waits);
+  document.body.classList.toggle("with-clients", hasWriters(values));
 }
 
 /** Enlarge a partition, or none. This replaces the choice that a replay has made. */
@@ -84,17 +93,13 @@ function heard(message) {
   brokers.topics.noteTraffic(present.values, message.changes ?? {});
   apply(present.values, message.changes ?? {});
   if (message.acks) present.acks = message.acks;
-  scheduler.noteEarlierFaults(idsIn(present.values));
+  scheduler.noteEarlier(keysOf(present.values, "fault "));
   const now = present.values.cluster;
   const isNewCluster = before && now?.started_ms !== before.started_ms;
-  if (isNewCluster) scheduler.forgetFaults();
+  if (isNewCluster) scheduler.forget();
   else if (before && now.state !== before.state) scheduler.interrupt();
-  for (const id of keysOf({ ...message.values, ...message.changes }, "fault ").filter(faultOf)) {
-    if (notice?.fault === id) Object.assign(notice, faultOf(id).verdict); // it has changed since the announcement
-    scheduler.heardOf(id);
-  }
-  for (const id of keysOf({ ...message.values, ...message.changes }, "stop ")) scheduler.heardOfStop(id);
-  scheduler.yieldToOutage();
+  for (const id of keysOf({ ...message.values, ...message.changes }, "fault ").filter(faultOf)) scheduler.heardOf(id);
+  scheduler.yieldToHarm();
   drawSoon(message);
 }
 
@@ -138,56 +143,49 @@ function drawPresent(causes) {
   if (live) drawName(name);
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
-  // The banner would give away the end of a replay that is about to begin, and the line what a class is to predict.
-  const faults = faultsAndStopsInOrder().map(faultOf);
-  drawStop(at("stop"), faults.at(-1));
-  answers.drawBanner(scheduler.isReplayDue ? [] : faults);
-  answers.drawLine(latestOutcome());
+  const incidents = valuesOf(values, "incident ").sort((a, b) => a.t_ms - b.t_ms);
+  answers.drawBanner(incidents, shownIncident());
+  if (scheduler.isReplayDue) at("harm").hidden = true; // it would give away the end of the replay
+  answers.draw(shownIncident());
   drawCluster(values, nowMs());
   znodes.draw(values, values, causes);
-  waterfall.draw(values, null);
+  waterfall.draw(null, currentFault());
   at("time").hidden = true;
   drawNow();
   at("watch").hidden = !lastReplay();
   if (live) drawConnection(present.isConnected);
 }
 
-/** Return the summary of the latest fault or stop, unless a class is about to predict it. */
-const latestOutcome = () => (scheduler.isReplayDue && predict.isOn ? undefined : faultOf(faultsAndStopsInOrder().at(-1)));
-
-/** Return a `headline`. If the `fault` has lost records, that is the title instead, and the rest moves down a line. */
-function belowLoss(fault, headline) {
-  const [loss, { title, detail, more = [] }] = [answers.lossOf(fault), headline];
-  if (!loss || title === loss) return { ...headline, isLoss: Boolean(loss) };
-  return { title: loss, detail: title, more: [detail, ...more].filter(Boolean), isLoss: true };
+/** Return a `headline`. If there is a `loss` of records, that is the title instead, and the rest moves down a line. */
+function belowLoss(loss, headline) {
+  const { title, detail, more = [] } = headline;
+  if (!loss || title === loss) return { ...headline, is_loss: Boolean(loss) };
+  return { title: loss, detail: title, more: [detail, ...more].filter(Boolean), is_loss: true };
 }
 
 /** Draw the live headline, and the latest changes beside it. */
 function drawNow() {
-  const { headline = {}, recent = [] } = present.values;
-  const usual = notice ?? { ...headline, detail: headline.detail || suggestion() };
-  const isReplyToUser = notice && !notice.fault;
-  drawHeadline(isReplyToUser || present.values.cluster?.state !== "up" ? usual : belowLoss(latestOutcome(), usual));
-  const list = at("recent").firstChild;
+  const { cluster, headline = {}, recent = [] } = present.values;
+  const usual = scheduler.verdict ?? { ...headline, detail: headline.detail || suggestion() };
+  drawHeadline(notice ?? belowLoss(cluster?.state === "up" && answers.loss, usual));
   const rows = recent.map(([atMs, text]) => [`${Math.max(0, Math.round((nowMs() - atMs) / 1000))} s ago`, text]);
-  const isDrawn = at("recent").hidden === !rows.length && list.textContent === rows.flat().join("");
-  if (isDrawn) return;
-  at("recent").hidden = !rows.length;
-  list.replaceChildren(...rows.map((row) => element("li", {}, ...row.map((text) => element("span", {}, text)))));
+  if (!hasChanged(at("recent"), rows)) return;
+  const items = rows.map((row) => element("li", {}, ...row.map((text) => element("span", {}, text))));
+  at("recent").firstChild.replaceChildren(...items);
   fitHeadline();
 }
 
 /** Return what a new user could do next. */
 function suggestion() {
   const { values } = present;
-  if (!command || values.cluster?.state !== "up" || lastFault() || !brokers.names.length) return "";
-  if (values.has_writers) return "Kill a broker or a consumer.";
+  if (!command || values.cluster?.state !== "up" || currentFault() || !brokers.names.length) return "";
+  if (hasWriters(values)) return "Kill a broker or a consumer.";
   return `${canStartTraffic(values) ? "Press Start traffic" : "Start a producer"} to fill the logs. Then kill a broker.`;
 }
 
 /** Draw the title, the line below it, and the `more` problems that did not fit into that line. */
-function drawHeadline({ title = "", detail = "", more = [], isLoss = false }) {
-  at("title").classList.toggle("loss", isLoss);
+function drawHeadline({ title = "", detail = "", more = [], is_loss = false }) {
+  at("title").classList.toggle("loss", is_loss);
   // A screen reader must not repeat the title at each step of a countdown.
   const [before, now] = [at("title").textContent, title].map((text) => text.replace(/[\d.]+ s\b/, ""));
   if (at("title").textContent !== title) at("title").setAttribute("aria-live", before === now ? "off" : "polite");
@@ -200,13 +198,11 @@ function drawHeadline({ title = "", detail = "", more = [], isLoss = false }) {
   fitHeadline();
 }
 
-/** Fit the texts above the table into their boxes. The oldest changes give way before the font shrinks. */
+/** Fit the texts around the table into their boxes. The oldest changes give way before the font shrinks. */
 function fitHeadline() {
-  const list = at("recent").firstChild;
-  for (const row of list.children) row.hidden = false;
-  list.style.fontSize = "";
-  for (const row of [...list.children].slice(0, -2)) row.hidden = list.offsetHeight > at("recent").clientHeight + 1;
-  [...["recent", "title", "detail", "answers"].map(at), answers.text].forEach(fit);
+  fit(at("recent"), [...at("recent").firstChild.children].slice(0, -2));
+  for (const id of ["title", "detail"]) fit(at(id));
+  answers.fit();
   for (const problem of at("more").children) {
     problem.style.fontSize = "";
     problem.style.fontSize = `${Math.min(100, (96 * at("more").clientWidth) / problem.offsetWidth)}%`;
@@ -221,12 +217,6 @@ function drawName(name = "default") {
 function drawWrites() {
   writes.drawLive(present.acks, nowMs());
 }
-
-const idsIn = (values) => [...keysOf(values, "fault "), ...keysOf(values, "stop ")];
-const faultsAndStopsInOrder = () => idsIn(present.values).sort((a, b) => faultOf(a).t_ms - faultOf(b).t_ms);
-const faultsInOrder = () => faultsAndStopsInOrder().filter((id) => `fault ${id}` in present.values);
-const lastFault = () => faultsInOrder().findLast((id) => faultOf(id).complete);
-const lastReplay = () => faultsAndStopsInOrder().findLast((id) => faultOf(id).complete);
 
 /** Show whether the server answers. If it does not, the headline says how to start it. A replay is not disturbed. */
 function drawConnection(isConnected) {
@@ -245,44 +235,43 @@ function drawConnection(isConnected) {
 
 /** Send the command of a button or a key, return to the live view for its effects, and show its error. */
 async function act(verb, target) {
+  notice = null;
   scheduler.interrupt();
   const error = await live.command(verb, target, nowMs());
-  if (!error) return;
-  scheduler.interrupt();
-  announce({ title: `${error.what}.`, detail: error.do && `Try: ${error.do}` }, 8000);
+  const advice = error?.do ? ` Try: ${error.do}` : "";
+  if (error) announce({ title: "The command has failed.", detail: `${capitalized(error.what)}.${advice}` });
 }
 
-/** Replace the headline with `text` for `forMs` milliseconds. Null ends an announcement early. */
-function announce(text, forMs) {
-  if (text === notice) return;
+/** Replace the headline with `text` for `forMs` milliseconds, also in a replay. Null ends an announcement early. */
+function announce(text, forMs = NOTICE_MS) {
   notice = text;
-  if (!player.open) drawPresent();
+  redraw();
   if (text) setTimeout(() => notice === text && announce(null), forMs);
 }
 
 // ---- replays --------------------------------------------------------------------------------------------------------
 
-/** Return the summary of the replayed fault at the last caption. Nothing tells how it ends before the replay does. */
-function replayedOutcome() {
-  const { replay, index, captioned } = player;
-  return index >= replay.steps.indexOf(captioned.at(-1)) ? faultOf(replay.fault) : undefined;
+/** Return the replay of a row, or null after telling the user that it cannot be loaded. */
+async function loadReplay(id) {
+  const replay = recording ? recording.replays[id] : await live.replay(id);
+  if (!replay) announce({ title: "The replay could not be loaded.", detail: "Try again with Slow motion." });
+  return replay;
 }
 
 /** Draw the cluster as of the player's current step. */
 function drawReplayed(causes) {
   const { values, replay, moved, losses, index } = player;
   answers.drawBanner([]);
-  drawStop(at("stop"), replayedOutcome());
-  answers.drawLine(replayedOutcome());
+  answers.draw(shownIncident());
   drawCluster(values, replay.t0_ms + player.msAt(index), { moves: moved, losses });
   znodes.draw(values, present.values, causes);
-  waterfall.draw(present.values, replay.fault);
+  waterfall.draw(replay.id);
 }
 
 /** Draw one frame of a replay, `ms` after its fault. `causes` is null if the step is that of the previous frame. */
 function drawMoment({ causes, step, ms, pace }) {
-  const { replay, endMs } = player;
-  const target = faultOf(replay.fault)?.target;
+  const { replay, endMs, isAtLastCaption } = player;
+  const { target, awaits_moves } = faultOf(replay.id) ?? {};
   document.body.dataset.mode = "replay";
   document.body.classList.toggle("about-servers", typeof target === "string" && target.includes(":"));
   document.body.classList.remove("no-cluster", "stopped", "lost");
@@ -290,12 +279,12 @@ function drawMoment({ causes, step, ms, pace }) {
   brokers.tick(replay.t0_ms + ms);
   writes.drawFault(replay, ms, endMs);
   at("time").hidden = false;
-  at("recent").hidden = true;
   at("watch").hidden = true;
   setText(at("connection"), "slow motion");
   setText(at("clock"), duration(ms));
-  setText(at("pace"), pace);
-  drawHeadline(step.is_loss ? { ...step, isLoss: true } : belowLoss(replayedOutcome(), step));
+  setText(at("pace"), live && isAtLastCaption && awaits_moves ? "more follows" : pace);
+  const loss = isAtLastCaption ? player.captioned.findLast((one) => one.is_loss) : step.is_loss && step;
+  drawHeadline(notice ?? belowLoss(loss?.title, step));
 }
 
 // ---- the buttons of the page ----------------------------------------------------------------------------------------
@@ -313,20 +302,29 @@ at("theme").onclick = () => {
   stored("theme", next);
   setTheme(next);
 };
-at("predict-first").onclick = () => {
-  predict.isOn = !predict.isOn;
-  at("predict-first").setAttribute("aria-pressed", predict.isOn);
-};
-/** Toggle the projector view: only the brokers, the relevant partitions, the caption and the clock, at full size. */
-at("projector").onclick = () => {
-  const isOn = document.body.classList.toggle("projector");
-  at("projector").setAttribute("aria-pressed", isOn);
+
+/** Make a button toggle a mode of this tab, which a reload keeps. `apply(isOn)` follows each change. */
+function addMode(id, apply) {
+  const key = `${id} ${location.pathname}`;
+  at(id).onclick = () => {
+    const isOn = at(id).ariaPressed !== "true";
+    at(id).ariaPressed = isOn;
+    stored(key, isOn, "sessionStorage");
+    apply(isOn);
+  };
+  if (stored(key, undefined, "sessionStorage") === "true") at(id).click();
+}
+
+addMode("predict-first", (isOn) => (predict.isOn = isOn));
+// The projector view has only the brokers, the relevant partitions, the caption and the clock, at full size.
+addMode("projector", (isOn) => {
+  document.body.classList.toggle("projector", isOn);
   setText(at("projector"), isOn ? "Exit" : "Projector");
   at("projector").title = isOn ? "Leave the projector view" : "";
-  fitHeadline();
   [brokers.isProjected, brokers.topics.isHeld] = [isOn, false];
   redraw();
-};
+  fitHeadline();
+});
 at("help-button").onclick = () => at("help").showModal();
 at("watch").onclick = () => scheduler.watch(lastReplay());
 
@@ -337,6 +335,7 @@ if (recording) {
   drawReport(recording);
 } else {
   at("read-only").hidden = Boolean(command);
+  Object.assign(at("save"), { href: "report.html", hidden: false });
   drawConnection(false);
   const tick = () => {
     if (!player.open && present.isConnected) brokers.tick(nowMs());
@@ -346,7 +345,7 @@ if (recording) {
   tick();
 }
 
-/** Draw a report: its verdict, and the replay of its last fault. */
+/** Draw a report: its verdict, and the replay of the given `fault`, or else the last. */
 function drawReport({ title, status, message, thresholds, fault, comparison, external }) {
   at("znodes").hidden = Boolean(external); // an external cluster has no znodes to show
   document.body.classList.toggle("external", Boolean(external));
@@ -362,8 +361,8 @@ function drawReport({ title, status, message, thresholds, fault, comparison, ext
       ...(comparison ? [element("pre", { class: "comparison" }, comparison)] : []),
     );
   }
-  const first = replayWith(fault) ?? lastFault();
-  if (first && recording.replays[first]) scheduler.watch(first);
+  const first = replayWith(fault) ?? lastReplay();
+  if (faultOf(first)?.complete) scheduler.watch(first);
   else showLive();
 }
 

@@ -46,7 +46,7 @@ class EnlargedPartition {
     const runs = bounds.slice(1).map((to, index) => [bounds[index], to]);
     const rows = partition.replicas.flatMap((id) => {
       const log = logs.replicas.get(id);
-      const own = replicaRow(id, roleOf(id, name, values), recordCells(log, logs, runs, isAloneOn(id, name, values)));
+      const own = replicaRow(id, partition.roles[id], recordCells(log, logs, runs, isAloneOn(id, name, values)));
       return log?.truncated ? [own, truncatedRow(log, logs, runs)] : [own];
     });
     const lines = marks.filter(([, , offset]) => bounds.includes(offset)).map((mark) => markLine(mark, bounds));

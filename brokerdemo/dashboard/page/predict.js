@@ -36,26 +36,17 @@ class Predict {
   /** Show the actual outcome above each prediction, and call `then` once that is closed or if nothing was predicted. */
   compare(id, questions, then) {
     const chosen = this.answers.get(id) ?? [];
-    const answered = questions.filter(({ truth }, number) => truth !== null && chosen[number] !== undefined);
-    if (!answered.length) return then();
-    this.answers.set(id, []); // compare only once
-    this.open(
-      "Was it so?",
-      "Close",
-      answered.map((question) => {
-        const { ask, answers, truth, was } = question;
-        const index = chosen[questions.indexOf(question)];
-        const isRight = index === truth;
-        return element(
-          "p",
-          { class: isRight ? "passed" : "failed" },
-          element("span", {}, ask),
-          element("strong", {}, was === answers[truth] ? was : `${answers[truth]}: ${was}`),
-          element("small", {}, element("b", {}, isRight ? "✓" : "✗"), ` You predicted: ${answers[index]}`),
-        );
-      }),
-      then,
-    );
+    const outcomes = questions.flatMap(({ ask, answers, truth, was }, number) => {
+      if (chosen[number] === undefined) return [];
+      const [kind, mark] = truth === null ? ["", "?"] : chosen[number] === truth ? ["passed", "✓"] : ["failed", "✗"];
+      const outcome = truth === null ? "not known yet" : was === answers[truth] ? was : `${answers[truth]}: ${was}`;
+      const prediction = element("small", {}, element("b", {}, mark), ` You predicted: ${answers[chosen[number]]}`);
+      return element("p", { class: kind }, element("span", {}, ask), element("strong", {}, outcome), prediction);
+    });
+    if (!outcomes.length) return then();
+    // Only the predictions that are still open are compared again, after the next replay.
+    this.answers.set(id, chosen.map((index, number) => (questions[number].truth === null ? index : undefined)));
+    this.open("Was it so?", "Close", outcomes, then);
   }
 
   /** Close the dialog without continuing, because what it asks about is outdated. */

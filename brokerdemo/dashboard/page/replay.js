@@ -1,4 +1,4 @@
-// Plays the replay of one fault about a hundred times slower than real time, and can pause at each event.
+// Plays the replay of one command about a hundred times slower than real time, and can pause at each event.
 //
 // The player is closed, `playing`, stopped by the user, or `isFinished`: it has played to the end, and was left there.
 // Times that end in S count seconds of the playback, and those in Ms real milliseconds since the fault.
@@ -12,7 +12,7 @@ const SOON_S = 0.001; // tolerance for the slider's rounding
 class Player {
   /** `show({causes, step, ms, pace})` draws a moment; `causes` has the event behind each new change, or is null.
    * `ended()` is called at the end of the replay, and `leave()` to return to the live view. */
-  constructor(track, controls, { show, leave, save, ended }) {
+  constructor(track, controls, { show, leave, ended }) {
     this.parts = [track, controls];
     this.show = show;
     this.ended = ended;
@@ -34,7 +34,6 @@ class Player {
       this.playButton,
       control("▶▶", "One event forward", () => this.step(1)),
       this.speed,
-      ...(save ? [element("a", { class: "button", href: save, download: "report.html" }, "Save")] : []),
       ...(leave ? [control("Back to live", "Back to the present", leave)] : []),
     );
   }
@@ -43,8 +42,13 @@ class Player {
     return !this.parts[0].hidden;
   }
 
-  /** Load a replay and play it from `atS`, unless the user prefers reduced motion. */
-  load(replay, atS = 0) {
+  /** True if no further caption follows. */
+  get isAtLastCaption() {
+    return this.caption === this.captioned.at(-1);
+  }
+
+  /** Load a replay at `atS`. It `plays` from there, unless the user prefers reduced motion. */
+  load(replay, atS = 0, plays = true) {
     this.replay = replay;
     this.isFinished = false;
     const last = replay.steps.at(-1);
@@ -60,16 +64,17 @@ class Player {
     this.drawMarks();
     for (const part of this.parts) part.hidden = false;
     this.redraw(atS);
-    if (still.matches) this.stop();
+    if (still.matches || !plays) this.stop();
     else this.play();
   }
 
-  /** Replace the replay with a longer one of the same fault, and go on from the same moment, as it was played. */
+  /** Replace the replay with a longer one of the same command. A user who has waited at its end sees it go on. */
   extend(replay) {
-    const wasStepped = !this.isFinished;
-    const reached = replay.steps.findLast((step) => step.ms <= this.replay.steps.at(-1).ms);
-    this.load(replay, reached.at_s + reached.stands_s);
-    if (wasStepped) this.step(1);
+    const { caption, atS, captioned } = this;
+    if (replay.steps.findLast((step) => step.title).ms <= captioned.at(-1).ms) return;
+    const reached = replay.steps.filter((step) => step.ms <= caption.ms);
+    const same = reached.findLast((step) => step.title === caption.title) ?? reached.at(-1);
+    this.load(replay, same.at_s + atS - caption.at_s, this.playing || this.isAtLastCaption);
   }
 
   /** Draw a mark on the time axis for each caption. A label that is too close to the previous one is `crowded`. */
@@ -165,15 +170,15 @@ class Player {
     const { steps } = this.replay;
     const index = steps.findLastIndex((step) => step.at_s <= this.atS + SOON_S);
     const causes = index === this.index ? null : this.go(index);
-    const captioned = steps.slice(0, index + 1).findLast((step) => step.title) ?? steps[0];
+    this.caption = steps.slice(0, index + 1).findLast((step) => step.title) ?? steps[0];
     this.captioned.forEach((step, number) => {
       const mark = this.marks.children[number];
       mark.classList.toggle("passed", step.at_s <= this.atS + SOON_S);
-      mark.classList.toggle("here", step === captioned);
+      mark.classList.toggle("here", step === this.caption);
     });
     const ms = this.msAt(index);
-    this.slider.setAttribute("aria-valuetext", `${duration(ms)}: ${captioned.title}`);
-    this.show({ causes, step: captioned, ms, pace: this.paceAt(index) });
+    this.slider.setAttribute("aria-valuetext", `${duration(ms)}: ${this.caption.title}`);
+    this.show({ causes, step: this.caption, ms, pace: this.paceAt(index) });
   }
 
   /** Update `values` to the state at step `index`. Return the event behind each change. */

@@ -44,11 +44,10 @@ class PartitionRow {
 
   /** Draw the roles of the replicas. */
   drawRoles(values, isMoving, isSelected) {
-    if (!values[`partition ${this.name}`]) return;
     const { adding = [], removing = [] } = values[`move ${this.name}`] ?? {};
     for (const [id, cell] of this.cells) {
       cell.dataset.move = adding.includes(id) ? "new" : removing.includes(id) ? "leaves" : "";
-      const role = roleOf(id, this.name, values);
+      const role = values[`partition ${this.name}`].roles[id] ?? "";
       if (cell.dataset.role === role) continue;
       cell.dataset.role = role;
       if (role && !this.logs.has(id)) this.logs.set(id, new Log());
@@ -87,7 +86,6 @@ class PartitionRow {
 
   /** Draw the logs, and the partition's consumer in `group`, if there is such a group. It may just have `taken` it. */
   drawLogs(values, group, taken) {
-    if (!values[`partition ${this.name}`]) return; // it was deleted, and the table has yet to be rebuilt
     const logs = logsOf(this.name, values);
     const [scale, { leader }] = [scaleOf(logs), values[`partition ${this.name}`]];
     const reread = taken?.again ? [taken.offset, taken.offset + taken.again] : [];
@@ -109,7 +107,7 @@ class PartitionRow {
     setText(this.former, hasMoved ? taken.from : "");
     setText(this.resumption, hasMoved ? resumptionOf(taken) : "");
     const isRead = group && (this.name in group.offsets || group.topics.includes(topicOf(this.name)));
-    if (owner) drawLetter(this.owner, owner, values);
+    if (owner) drawLetter(this.owner, owner);
     else {
       this.owner.className = isRead ? "unowned" : "";
       setText(this.owner, isRead ? "nobody" : "");
@@ -121,7 +119,6 @@ class PartitionRow {
   /** Draw what has become of the producers' latest records, or else a gap that has lasted for `gapMs` so far, or else
    * an arrow if the partition `isWritten`. `backlog` is the demo producer's count of its waiting records. */
   drawProducer(values, { isWritten, gapMs, backlog, lostSinceMs }) {
-    if (!values[`partition ${this.name}`]) return;
     const usual = [isWritten && !this.outage ? "flowing" : "", "", ""];
     const gap = gapMs === undefined ? null : ["gap", "no ack", `for ${duration(gapMs)}`];
     const [kind, text, note] = fateOfWrites(this.name, values, backlog, lostSinceMs) ?? gap ?? usual;
@@ -155,7 +152,7 @@ function isAloneOn(id, name, values) {
 /** Return the worst that has happened to a partition's latest records, as [kind, text, note], or null if nothing. */
 function fateOfWrites(name, values, backlog, lostSinceMs) {
   const lost = lostSince(lostSinceMs, name, values);
-  const count = lost.reduce((sum, { from, to }) => sum + to - from, 0);
+  const count = sum(lost.map(({ from, to }) => to - from));
   if (count) return ["lost", `${lost.every((range) => range.is_exact) ? "" : "≤ "}${count} lost`, "although acked"];
   const { leader, replicas } = values[`partition ${name}`];
   const alone = replicas.find((id) => isAloneOn(id, name, values));
@@ -166,18 +163,4 @@ function fateOfWrites(name, values, backlog, lostSinceMs) {
   if (backlog && backlog >= waiting) return ["waiting", `${backlog} waiting`, "in the producer"];
   if (waiting) return ["waiting", `${waiting} waiting`, "at the broker"];
   return acked ? ["acked", `${acked} acked`, "above the HW"] : null;
-}
-
-/** Return a broker's role in a partition as a key of ROLES, if it has one. */
-function roleOf(id, name, values) {
-  const { away: gone, state, led } = values[`broker ${id}`] ?? { away: true };
-  const partition = values[`partition ${name}`];
-  if (state === "stale" && led.includes(name)) return "stale";
-  if (partition.leader === id) {
-    if (gone || state === "fenced") return "lost"; // a fenced follower still copies, but a fenced leader does not serve
-    return partition.serving ? "leader" : "next";
-  }
-  if (partition.isr.includes(id)) return gone ? "stuck" : "sync";
-  if (partition.replicas.includes(id)) return gone ? "down" : "behind";
-  return "";
 }

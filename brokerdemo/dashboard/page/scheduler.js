@@ -4,7 +4,7 @@
 //   ANNOUNCED   A failover is over, and the headline shows its verdict. After VERDICT_MS, `watch` follows.
 //   POSTPONED   It would follow, but there is an outage or a restart. Unless that ends soon, LIVE follows instead.
 //   ASKING      "Predict first" shows its questions. When they are closed, `watch` follows.
-//   INCOMPLETE  The fault is still under way. When its replay is complete, `watch` follows.
+//   INCOMPLETE  The command is still under way. When its replay is complete, `watch` follows.
 //   LOADING     The replay has been requested from the server. SHOWN follows.
 //   SHOWN       The player has the replay, and plays it or is stopped. `leave` leads to LIVE.
 //
@@ -28,18 +28,14 @@ const needsLiveView = () =>
     ([key, one]) => (key.startsWith("problems ") && one.outage) || (key.startsWith("restart ") && one.step !== "done"),
   );
 
-/** Return the first `ms` of a replay. */
-const until = (ms, replay) => ({ ...replay, steps: replay.steps.filter((step) => step.ms <= ms) });
-
 class ReplayScheduler {
-  /** `load(id)` returns a replay, or null. `announce(notice, forMs)` replaces the headline, and `showLive()` draws the
-   * live view. */
-  constructor(player, predict, { load, announce, showLive }) {
-    Object.assign(this, { player, predict, load, announce, showLive });
+  /** `load(id)` returns a replay, or null. `showLive()` draws the live view. */
+  constructor(player, predict, { load, showLive }) {
+    Object.assign(this, { player, predict, load, showLive });
     // Each transition creates a new object, so a timer or a request can tell whether its state still holds.
-    // `id` is the fault. `endsAtLoss` is true for an automatic replay that was announced before any loss.
+    // `id` is the row. `endsAtLoss` is true for an automatic replay that was announced before any loss.
     this.state = { name: LIVE };
-    this.wasPlayed = null; // by known fault: true once its replay must no longer start by itself
+    this.seen = null; // by known row: {isComplete, wasPlayed}. Once it was played, it no longer starts by itself.
     this.hidden = null; // when the latest replay has covered the live view, as {fromMs, untilMs}
   }
 
@@ -48,58 +44,52 @@ class ReplayScheduler {
     return [ANNOUNCED, ASKING, LOADING].includes(this.state.name);
   }
 
+  /** The headline before an automatic replay, if it has one. A restart has its last step instead. */
+  get verdict() {
+    return this.isReplayDue && this.state.isAutomatic ? faultOf(this.state.id).verdict : undefined;
+  }
+
   /** Return since when the live view draws moves at `nowMs`. Those that a replay has hidden get their time after it. */
   newsSinceMs(nowMs) {
     const { fromMs, untilMs } = this.hidden ?? {};
     return (nowMs - untilMs < NEWS_FOR_MS ? fromMs : nowMs) - NEWS_FOR_MS;
   }
 
-  /** Note the faults that the page finds when it opens. Those that are complete are not played by themselves. */
-  noteEarlierFaults(ids) {
-    this.wasPlayed ??= new Map(ids.map((id) => [id, faultOf(id).complete]));
+  /** Note the rows that the page finds when it opens. Those that are complete are not played by themselves. */
+  noteEarlier(ids) {
+    this.seen ??= new Map(ids.map((id) => [id, { isComplete: faultOf(id).complete, wasPlayed: faultOf(id).complete }]));
   }
 
-  /** Forget all faults, because a new cluster numbers its own from the start. */
-  forgetFaults() {
-    this.wasPlayed.clear();
+  /** Forget all rows, because a new cluster numbers its own from the start. */
+  forget() {
+    this.seen.clear();
     this.predict.answers.clear();
     this.interrupt();
   }
 
-  /** Handle an update of a fault. Once its failover is over, play that, and only once. Later changes are shown live. */
+  /** Handle an update of a row. It is shown live, and then played once. Each turn of a restart begins that again. */
   heardOf(id) {
-    const { complete, failover_ms, lost } = faultOf(id);
-    if (!this.wasPlayed.has(id)) {
-      this.wasPlayed.set(id, false);
+    const { complete, automatic_ms, moved_ms, questions, is_sequel } = faultOf(id);
+    if (is_sequel) return;
+    if (!this.seen.has(id) || (this.seen.get(id).isComplete && !complete)) {
+      this.seen.set(id, {});
       this.interrupt();
-      if (this.predict.isOn) this.watch(id);
+      if (this.predict.isOn && questions) this.watch(id);
     }
+    this.seen.get(id).isComplete = complete;
     if (this.state.id === id && this.state.name === INCOMPLETE && complete) this.watch(id);
-    // A loss of records matters more than the rest of the replay, unless the user has stopped that to look at it.
-    const isStopped = this.player.open && !this.player.playing;
-    if (this.state.id === id && lost && this.state.endsAtLoss && !isStopped) this.interrupt();
-    if (failover_ms && !this.wasPlayed.get(id)) this.playFailover(id);
+    if (this.state.id === id && this.state.name === SHOWN && moved_ms > this.state.movedMs) this.show(this.state);
+    if (automatic_ms && !this.seen.get(id).wasPlayed) this.playByItself(id);
   }
 
-  /** Handle an update of a stop. A restart is shown live, and then played. Each further broker begins that again. */
-  heardOfStop(id) {
-    const { complete } = faultOf(id);
-    if (complete && !this.wasPlayed.get(id)) return this.playFailover(id);
-    if (complete || this.wasPlayed.get(id) === false) return;
-    this.wasPlayed.set(id, false);
-    this.interrupt();
-  }
-
-  /** Show a fault's verdict and then its failover, unless the user is busy with another replay. */
-  playFailover(id) {
-    this.wasPlayed.set(id, true);
-    if (still.matches || this.player.open || id !== faultsAndStopsInOrder().at(-1)) return;
-    const { verdict, lost } = faultOf(id);
+  /** Show a row's verdict and then its failover, unless the user is busy with another replay. */
+  playByItself(id) {
+    this.seen.get(id).wasPlayed = true;
+    if (still.matches || this.player.open || id !== currentFault()) return;
     // Without fencing, a loss does not end the replay, because only the replay shows the two leaders.
-    const automatic = { isAutomatic: true, endsAtLoss: !lost && !present.values.cluster?.unsafe };
+    const automatic = { isAutomatic: true, endsAtLoss: !lostBy(id) && !present.values.cluster?.unsafe };
     const state = (this.state = { name: ANNOUNCED, id, ...automatic });
-    if (verdict) this.announce({ ...verdict, fault: id }, VERDICT_MS); // a restart has its last step as the headline
-    const play = () => this.watch(id, (faultOf(id).failover_ms ?? Infinity) + OUTCOME_MS, automatic);
+    const play = () => this.watch(id, automatic);
     setTimeout(() => this.state === state && (needsLiveView() ? this.postpone(play) : play()), VERDICT_MS);
   }
 
@@ -110,43 +100,47 @@ class ReplayScheduler {
     this.showLive();
   }
 
-  /** End an automatic replay that hides an outage, unless the user has stopped it. Start one that has waited. */
-  yieldToOutage() {
+  /** End an automatic replay that hides an outage or a loss, unless the user has stopped it. Start one that waits. */
+  yieldToHarm() {
     if (this.state.name === POSTPONED && !needsLiveView()) this.state.play();
+    if (this.state.endsAtLoss && lostBy(this.state.id) && (this.player.playing || !this.player.open)) this.interrupt();
     const isHiding = this.state.isAutomatic && this.player.playing && needsLiveView();
     this.hidesSinceMs = isHiding ? (this.hidesSinceMs ?? performance.now()) : null;
     if (isHiding && performance.now() - this.hidesSinceMs >= OUTAGE_MS) this.interrupt();
   }
 
-  /** Play the replay of a fault, or only its first `untilMs`. */
-  async watch(id, untilMs = Infinity, automatic = {}) {
-    this.wasPlayed?.set(id, true);
+  /** Play the replay of a row. */
+  watch(id, automatic = {}) {
     const { happened, questions, complete } = faultOf(id);
+    this.seen?.set(id, { isComplete: complete, wasPlayed: true });
     const enter = (name) => (this.state = { name, id, ...automatic });
     if (this.predict.isOn && questions && !this.predict.answers.has(id)) {
       enter(ASKING);
-      return this.predict.ask(id, happened, questions, () => this.watch(id));
-    }
-    if (!complete) return void enter(INCOMPLETE);
-    const state = enter(LOADING);
-    const replay = await this.load(id);
-    if (this.state !== state) return; // the user or a newer fault has interrupted
-    if (!replay) return void (this.state = { name: this.player.open ? SHOWN : LIVE });
-    enter(SHOWN);
-    if (!this.player.open) this.hidden = { fromMs: nowMs() };
-    // A stock producer may need a second or two to find the new leader, and its gap belongs to the failover.
-    this.player.load(until(Math.max(untilMs, replay.gap_ms), replay));
+      this.predict.ask(id, happened, questions, () => this.watch(id));
+    } else if (complete) this.show(enter(LOADING));
+    else enter(INCOMPLETE);
   }
 
-  /** Handle the end of a replay. It goes on if replicas have moved since its last step, which it has then hidden. */
-  async finish() {
-    const { player, state } = this;
-    const { replay: shown, atS } = player;
-    const replay = await this.load(shown.fault);
-    if (this.state !== state || player.replay !== shown || player.atS !== atS) return; // the user has acted meanwhile
-    const lastMove = replay?.steps.findLast((step) => step.is_move);
-    if (lastMove?.ms > shown.steps.at(-1).ms) return player.extend(until(lastMove.ms + OUTCOME_MS, replay));
-    this.predict.compare(shown.fault, faultOf(shown.fault).questions ?? [], () => live && this.leaveSoon());
+  /** Give the player the replay of a state. If that is SHOWN already, replicas have moved, and the replay grows. */
+  async show({ name, id, isAutomatic }) {
+    const { automatic_ms, moved_ms = 0 } = faultOf(id);
+    const state = (this.state = { ...this.state, movedMs: moved_ms });
+    const replay = await this.load(id);
+    if (this.state !== state) return; // the user or a newer command has interrupted
+    if (!replay) return void (name === LOADING && this.interrupt());
+    // A stock producer may need a second or two to find the new leader, and its gap belongs to the failover.
+    const untilMs = isAutomatic ? Math.max(automatic_ms + OUTCOME_MS, moved_ms + OUTCOME_MS, replay.gap_ms) : Infinity;
+    const shown = { ...replay, id, steps: replay.steps.filter((step) => step.ms <= untilMs) };
+    this.state = { ...state, name: SHOWN };
+    if (!this.player.open) this.hidden = { fromMs: nowMs() };
+    if (name === SHOWN) this.player.extend(shown);
+    else this.player.load(shown);
+  }
+
+  /** Handle the end of a replay. */
+  finish() {
+    const { id } = this.player.replay;
+    this.predict.compare(id, faultOf(id).questions ?? [], () => live && this.leaveSoon());
   }
 
   /** Return to the live view in a few seconds, if the replay has played to its end and the user leaves it there. */
@@ -166,8 +160,8 @@ class ReplayScheduler {
   /** Return to the live view and cancel what was about to be shown, because something newer has happened. */
   interrupt() {
     this.state = { name: LIVE };
-    this.announce(null);
     this.predict.dismiss();
     if (this.player.open) this.leave();
+    else this.showLive();
   }
 }

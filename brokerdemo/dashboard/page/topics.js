@@ -28,13 +28,10 @@ class Topics {
 
   /** Return the topics in order, as {name, partitions, isOpen}. A replay passes the partitions that it `moves`. */
   arrange(values, moves) {
-    const [all, topics] = [keysOf(values, "partition "), new Map()];
-    for (const partition of all) {
-      if (!topics.has(topicOf(partition))) topics.set(topicOf(partition), []);
-      topics.get(topicOf(partition)).push(partition);
-    }
+    const all = keysOf(values, "partition ");
+    const topics = Map.groupBy(all, topicOf);
     if (!this.isHeld) {
-      const owned = keysOf(values, "group ").flatMap((name) => ownedBySilent(values[`group ${name}`], values));
+      const owned = valuesOf(values, "group ").flatMap(ownedBySilent);
       this.silent = new Set(owned.map(topicOf)); // the topics that have a silent consumer
       this.weights = new Map([...topics].map(([name, own]) => [name, this.weigh(name, own, values, moves)]));
       // The weight from which a topic is open. A long table opens those with a problem or more, or else the heaviest.
@@ -57,7 +54,7 @@ class Topics {
       silent: this.silent.has(topic),
       records: partitions.some((name) => logsOf(name, values).highWatermark > 0),
     };
-    return Object.keys(has).reduce((sum, key) => sum + has[key] * WEIGHTS[key], 0);
+    return sum(Object.keys(has).map((key) => has[key] * WEIGHTS[key]));
   }
 
   /** Return the projector's topic, and its partitions. If not all fit, those that move, or have a problem or

@@ -1,10 +1,10 @@
-// Draws all recoveries on one time axis, so that a crash can be compared with a hang. Their replays have the stages.
+// Lists the faults and the stops. All recoveries have one time axis, so that a crash can be compared with a hang.
 "use strict";
 
 const PHASES = { detected: "detection", recovered: "recovery" };
 
 class Waterfall {
-  /** `choose(id)` is called when the user selects a fault to replay. */
+  /** `choose(id)` is called when the user selects a row to replay. */
   constructor(section, choose) {
     this.choose = choose;
     this.list = element("ol");
@@ -19,42 +19,39 @@ class Waterfall {
     section.append(element("h2", { id: "faults-title" }, "Time to recover", this.legend), this.moments, rows);
   }
 
-  /** Draw the faults, newest first, and the moments of the one whose replay is `chosen`, or else of the newest. */
-  draw(values, chosen) {
-    const faults = keysOf(values, "fault ").map((id) => ({ id, ...values[`fault ${id}`] }));
-    const now = JSON.stringify([faults, chosen]);
-    if (now === this.drawn) return;
-    this.drawn = now;
-    this.section.hidden = !faults.length;
-    this.legend.hidden = !faults.some((fault) => fault.stages.length);
-    const longestMs = Math.max(1, ...faults.map((fault) => fault.total_ms));
-    faults.sort((a, b) => b.t_ms - a.t_ms);
-    const { moments = [] } = faults.find((fault) => fault.id === chosen) ?? faults[0] ?? {};
+  /** Draw the rows, newest first, and the moments of the one whose replay is `chosen`, or else of the `current` one. */
+  draw(chosen, current) {
+    const rows = faultsInOrder().map(faultOf);
+    if (!hasChanged(this, rows, chosen, faultsInOrder().map(lostBy))) return;
+    this.section.hidden = !rows.length;
+    this.legend.hidden = !rows.some((row) => row.recovered_ms);
+    const longestMs = Math.max(1, ...rows.map((row) => row.recovered_ms ?? 0));
+    const { moments = [] } = faultOf(chosen ?? current) ?? {};
     this.section.style.setProperty("--moments", moments.length);
-    this.section.style.setProperty("--rows", faults.length);
+    this.section.style.setProperty("--rows", rows.length);
     this.moments.replaceChildren(
       ...moments.map(([name, when]) => element("span", {}, `${name}: `, element("b", {}, when))),
     );
-    this.list.replaceChildren(...faults.map((fault) => this.row(fault, fault.id === chosen, longestMs)));
+    const ids = [];
+    let place = 0; // a sequel stands below the command that it follows
+    for (const id of faultsInOrder()) ids.splice((place = faultOf(id).is_sequel ? place + 1 : 0), 0, id);
+    fill(this.list, ids, (item, id) => this.drawRow(item, id, id === chosen, longestMs));
   }
 
-  /** Create a fault's row. That of the open replay does not give its loss away. */
-  row(fault, isChosen, longestMs) {
-    const lost = fault.lost && !isChosen ? `${fault.is_loss_exact ? "" : "up to "}${fault.lost} lost` : "";
-    const name = `${fault.run ? `run ${fault.run}: ` : ""}${fault.name}`;
-    const bar = fault.stages.map((stage) => {
-      const part = element("i", { class: `stage ${stage.name === "detected" ? "detected" : "recovered"}` });
-      part.style.width = `${((stage.to_ms - stage.from_ms) / longestMs) * 100}%`;
+  /** Draw a row. That of the open replay does not give its loss away. */
+  drawRow(item, id, isChosen, longestMs) {
+    const { name, run, faults, outcome, complete, detected_ms = 0, recovered_ms = 0 } = faultOf(id);
+    const [title, lost] = [`${run ? `run ${run}: ` : ""}${name}`, (!isChosen && lostBy(id)) || ""];
+    const phases = Object.entries({ detected: detected_ms, recovered: recovered_ms - detected_ms });
+    const bar = phases.map(([phase, ms]) => {
+      const part = element("i", { class: `stage ${phase}`, hidden: !ms });
+      part.style.width = `${(ms / longestMs) * 100}%`;
       return part;
     });
-    const attributes = {
-      "aria-current": isChosen && "true",
-      "aria-label": `${name}, ${fault.outcome}${lost && `, ${lost}`}: slow motion`,
-      disabled: !fault.complete,
-      onclick: () => this.choose(fault.id),
-    };
-    const cells = { name: `${name} (${fault.faults[0]})`, took: fault.outcome, bar, lost };
-    const parts = Object.entries(cells).map(([kind, content]) => element("span", { class: `row-${kind}` }, content));
-    return element("li", {}, button(attributes, ...parts));
+    const cells = { name: `${title} (${faults[0]})`, took: outcome, bar, lost };
+    const row = item.firstChild ?? item.appendChild(button({ onclick: () => this.choose(id) }));
+    const ariaLabel = `${title}, ${outcome}${lost && `, ${lost}`}: slow motion`;
+    Object.assign(row, { ariaLabel, ariaCurrent: isChosen ? "true" : null, disabled: !complete });
+    row.replaceChildren(...Object.entries(cells).map(([kind, cell]) => element("span", { class: `row-${kind}` }, cell)));
   }
 }

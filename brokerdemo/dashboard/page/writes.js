@@ -25,7 +25,7 @@ class Writes {
   /** Draw the last seconds of a running cluster. The chart scrolls left until the next call. */
   drawLive({ topic, partitions, since_ms: startMs }, nowMs) {
     const counted = partitions.flat().filter(([, acked]) => startMs + acked > nowMs - 3000);
-    setText(this.rate, `${Math.round(counted.reduce((sum, [, , records]) => sum + records, 0) / 3)} per second`);
+    setText(this.rate, `${Math.round(sum(counted.map(([, , records]) => records)) / 3)} per second`);
     // Scale the threshold to this machine's usual latency. An entry with 0 records is a pending write.
     const waits = partitions.flat().flatMap(([due, acked, records]) => (records ? [acked - due] : []));
     const usualMs = waits.sort((a, b) => a - b)[waits.length >> 2] ?? 0; // the lower quartile
@@ -101,7 +101,6 @@ class Writes {
   drawNames(topic, rows) {
     const every = Math.ceil((LABEL_HEIGHT * rows) / (this.drawing.clientHeight || 1));
     const names = Array.from({ length: rows }, (_, row) => (row % every ? "" : `${topic}/${row}`));
-    if (`${names}` !== this.shownNames) this.names.replaceChildren(...names.map((name) => element("span", {}, name)));
-    this.shownNames = `${names}`;
+    if (hasChanged(this.names, names)) this.names.replaceChildren(...names.map((name) => element("span", {}, name)));
   }
 }

@@ -8,7 +8,7 @@ const WORKERS_WITH_ADDRESS_MAX = 8;
 class Znodes {
   constructor(section, act) {
     this.act = act;
-    this.servers = element("div", { class: "servers" });
+    this.servers = element("ul", { class: "servers", tabindex: -1 });
     this.tree = element("div", { class: "tree scroll", tabindex: 0, role: "group", "aria-label": "Znodes" });
     this.cause = element("span", { class: "cause" });
     this.title = element("span");
@@ -27,28 +27,21 @@ class Znodes {
     // Keep the row of a deleted ephemeral znode, so that its absence is visible.
     const expected = ["/master", "/master_epoch", ...keysOf(values, "broker ").map((id) => `/workers/${id}`)];
     const paths = [...new Set([...expected, ...keysOf(values, "znode /config/").map((name) => `/config/${name}`)])];
-    if (`${paths}` !== `${[...this.rows.keys()]}`) this.build(paths);
-    let cause = null;
-    for (const path of paths) {
-      const row = this.rows.get(path);
-      const value = values[`znode ${path}`];
-      row.line.classList.toggle("gone", value === undefined);
-      row.changed = false;
-      if (row.value === value) continue;
-      const isNew = row.value === null;
-      row.value = value;
-      setText(row.text, value ?? "gone");
-      row.changed = !isNew && `znode ${path}` in causes;
-      if (!row.changed) continue;
-      cause ??= causes[`znode ${path}`];
+    if (hasChanged(this, paths)) this.build(paths);
+    const changed = [];
+    for (const [path, line] of this.rows) {
+      const [value, before] = [values[`znode ${path}`], line.lastChild.textContent];
+      line.classList.toggle("gone", value === undefined);
+      setText(line.lastChild, value ?? "gone");
+      if (before && before !== line.lastChild.textContent && `znode ${path}` in causes) changed.push(path);
     }
-    if (!cause) return;
-    if (still.matches) for (const row of this.rows.values()) row.line.classList.toggle("lit", row.changed);
-    setText(this.cause, cause.replaceAll("_", " "));
-    light([this.cause, ...[...this.rows.values()].filter((row) => row.changed).map((row) => row.line)]);
+    if (!changed.length) return;
+    if (still.matches) for (const line of this.rows.values()) line.classList.remove("lit");
+    setText(this.cause, causes[`znode ${changed[0]}`].replaceAll("_", " "));
+    light([this.cause, ...changed.map((path) => this.rows.get(path))]);
   }
 
-  /** Create a row for each path, under a heading for its parent. A row's `value` is null until it is first drawn. */
+  /** Create a row for each path, under a heading for its parent. */
   build(paths) {
     this.rows.clear();
     const lines = [];
@@ -57,50 +50,31 @@ class Znodes {
       const [parent, name] = split(path);
       if (parent !== group && parent) lines.push(element("p", { class: "parent" }, parent));
       group = parent;
-      const row = { text: element("span", { class: "value" }), value: null };
-      row.line = element(
-        "p",
-        { class: parent.startsWith("/config") ? "child wide" : parent && "child" },
-        element("span", { class: "path" }, name),
-        row.text,
-      );
-      this.rows.set(path, row);
-      lines.push(row.line);
+      const parts = [element("span", { class: "path" }, name), element("span", { class: "value" })];
+      lines.push(element("p", { class: parent.startsWith("/config") ? "child wide" : parent && "child" }, parts));
+      this.rows.set(path, lines.at(-1));
     }
     this.tree.replaceChildren(...lines);
     const isCompact = paths.filter((path) => path.startsWith("/workers/")).length > WORKERS_WITH_ADDRESS_MAX;
     this.tree.classList.toggle("compact", isCompact);
     const share = (line) => (isCompact && line.matches(".child") ? 0 : 0.5); // short lines share a row
     const heights = lines.map((line) => (line.matches(".parent, .wide") ? 1 : share(line)));
-    this.tree.parentNode.style.setProperty("--rows", Math.ceil(heights.reduce((sum, height) => sum + height)));
+    this.tree.parentNode.style.setProperty("--rows", Math.ceil(sum(heights)));
   }
 
   /** Draw each server's state in `values`, and its buttons, which act on the `present` state. */
   drawServers(values, present) {
     const names = keysOf(values, "server ");
-    const isUp = present.cluster?.state === "up";
     setText(this.title, names.length > 1 ? "Coordination servers" : "Coordination server");
-    const states = names.map((name) => [name, stateOf(values[`server ${name}`]), present[`server ${name}`]?.state]);
-    const now = JSON.stringify([isUp, states]);
-    if (this.drawnServers === now) return;
-    this.drawnServers = now;
-    this.servers.replaceChildren(
-      ...names.map((name) => {
-        const state = present[`server ${name}`]?.state ?? "dead";
-        const choice = (verb, text) => {
-          const [disabled, onclick] = [state === "dead" || !isUp, () => this.act(verb, name)];
-          return button({ class: verb, disabled, "aria-label": `${text} ${targetName(name)}`, onclick }, text);
-        };
-        const number = names.length > 1 ? `${name.split(":")[1]}: ` : "";
-        const process = state === "paused" ? choice("resume", "Resume") : choice("pause", "Pause");
-        return element(
-          "div",
-          { class: `server ${values[`server ${name}`].state}` },
-          element("span", { class: "state" }, number, stateOf(values[`server ${name}`])),
-          this.act && [choice("kill", "Kill"), process],
-        );
-      }),
-    );
+    fill(this.servers, names, (row, name) => {
+      const [shown, { state = "dead" } = {}] = [values[`server ${name}`], present[`server ${name}`]];
+      if (!row.firstChild) row.append(element("span", { class: "state" }), element("span", { class: "signals" }));
+      row.className = `server ${shown.state}`;
+      setText(row.firstChild, `${names.length > 1 ? `${name.split(":")[1]}: ` : ""}${stateOf(shown)}`);
+      const label = name.replace("coordination", "coordination server");
+      const isEnabled = state !== "dead" && present.cluster?.state === "up";
+      if (this.act) drawButtons(row.lastChild, label, signalsFor(state), (verb) => this.act(verb, name), isEnabled);
+    });
   }
 }
 

@@ -56,7 +56,7 @@ def page(browser: Any) -> Iterator[Any]:
 
 
 def ours(url: str) -> bool:
-    return urlsplit(url).hostname == "127.0.0.1" or url.startswith(("file:", "data:"))
+    return urlsplit(url).hostname in ("127.0.0.1", "127.0.0.2") or url.startswith(("file:", "data:"))
 
 
 @contextmanager

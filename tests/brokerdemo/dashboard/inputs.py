@@ -47,3 +47,40 @@ def golden(name: str) -> list[dict[str, Any]]:
 def truncation(ms):
     fields = {"topic": "t", "partition": 0, "from_offset": 5, "to_offset": 9, "high_watermark": 5}
     return {"event": "log_truncated", "t_ns": t_ns(ms), "broker": 1, **fields}
+
+
+def dead_broker(log):
+    log.inject(0, "kill", 1)
+    log.lose(1_400, 1, "session_timeout")
+    log.elect(1_410, 2, [2, 3])
+    log.add(1_430, "replica_moves_scheduled", 4, broker=1, in_ms=10_000, reason="broker_lost")
+    log.check(1_500)
+
+
+def move_replica(log):
+    plan = {"controller_epoch": 1, "partitions": ["t/0"]}
+    log.add(11_430, "assignment_planned", 4, moves=1, lower_bound=1, brokers=[1], reason="broker_lost", **plan)
+    log.add(11_440, "assignment_written", 4, replicas=[["t", 0, [4, 2, 3, 1]]], **plan)
+
+
+def exit_broker(log, ms, broker):
+    pid = log.model.state.broker(broker).pid
+    log.add(ms, "process_exited", process=f"broker {broker}", broker=broker, pid=pid, certainty="proven")
+
+
+def restart(log, ms, broker, successor):
+    """Restart the leader of t/0 as part of `s1`. Yield the time after each of its steps."""
+    log.add(ms, "stop_began", stop="s1", action="restart", brokers=[broker], counts_acks=True)
+    log.add(ms + 1, "broker_stopping", broker)
+    yield ms + 1
+    log.elect(ms + 20, successor, sorted({1, 2, 3} - {broker}))
+    yield ms + 30
+    log.lose(ms + 300, broker, "goodbye")
+    log.add(ms + 301, "replica_moves_scheduled", 4, broker=broker, in_ms=10_000, reason="broker_lost")
+    exit_broker(log, ms + 310, broker)
+    yield ms + 310
+    log.start(ms + 400, broker)
+    yield ms + 401
+    log.set_isr(ms + 480, [1, 2, 3])
+    log.add(ms + 490, "broker_in_sync", broker=broker)
+    yield ms + 490

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.recording import PAGE, Recording, page_with
+from brokerdemo.dashboard.sample_values import SampleValues
 from tests.brokerdemo.dashboard.inputs import status
 from tests.brokerdemo.observe.recorded import START_MS, Log, t_ns
 
@@ -15,6 +16,12 @@ ARROWS = """() => [...document.querySelectorAll(".arrow")].map((arrow) => {
   const brokerAt = (x) => [...brokers.heads.values()].find(({ head }) => x < head.getBoundingClientRect().right).id;
   return [arrow.textContent, ...(arrow.matches(".rightwards") ? [left, right] : [right, left]).map(brokerAt)];
 })"""
+HEAR = """(message) => {
+  clearTimeout(live.timer);
+  drawConnection(true);
+  heard(JSON.parse(message));
+  if (!player.open) showLive();
+}"""
 
 
 def seek(page, ms):
@@ -31,8 +38,8 @@ class LivePage(Log):
     The test stands in for the server: `show` sends what the feed would, and `commands` has those of the buttons.
     """
 
-    def __init__(self, page: Any) -> None:
-        super().__init__()
+    def __init__(self, page: Any, **cluster: Any) -> None:
+        super().__init__(**cluster)
         self.page, self.commands = page, []
         self.view = LiveView(self.events)
         self.view.status = status()
@@ -42,7 +49,6 @@ class LivePage(Log):
         page.add_init_script("window.EventSource = class { close() {} }")
         page.route("http://127.0.0.1/**", self._respond)
         page.goto("http://127.0.0.1/#t=token")
-        page.evaluate("clearTimeout(live.timer); drawConnection(true)")
         page.keyboard.press("f")
         self.show(-100)
 
@@ -63,7 +69,7 @@ class LivePage(Log):
         if polled is not None:
             self.view.add_sample({"demo_clients": {}} | polled, t_ns(ms), t_ns(ms))
         message = {"values": self.view.values | self.view.summary(t_ns(ms)), "now_ms": START_MS + ms}
-        self.page.evaluate("(message) => (heard(JSON.parse(message)), player.open || showLive())", json.dumps(message))
+        self.page.evaluate(HEAR, json.dumps(message))
         return self.page.locator("#title").inner_text()
 
     def violations(self) -> list[str]:
@@ -93,7 +99,7 @@ def draw(page: Any, log: Log, folder: Path) -> None:
     page.evaluate("player.seek(player.endS)")
 
 
-def draw_shop(page: Any, folder: Path, **producer: Any) -> None:
+def draw_shop(page: Any, folder: Path, **fields: Any) -> None:
     """Open the live view of an invented cluster. `shop` writes to t/0 and u/0, and has lost 4 records of u/0."""
     log = Log()
     written = {"partitions": ["u/0"], "replicas": [["u", 0, [4]]], "changes": [["u", 0, 4, 0]]}
@@ -105,9 +111,15 @@ def draw_shop(page: Any, folder: Path, **producer: Any) -> None:
     log.elect(1_510, 1, [1, 2])
     (folder / "report.html").write_text(page_with("", [Recording(log.events)]))
     page.goto((folder / "report.html").as_uri())
-    shop = {"records_per_s": 5, "errors": {"NOT_ENOUGH_REPLICAS": 3}, "acks": "1", "partitions": ["t/0", "u/0"]}
     page.evaluate("scheduler.interrupt()")
-    send(page, {"producer shop": shop | producer, "log t/0 1": [0, 5, 5, []], "log u/0 4": [0, 5, 5, []]})
+    send(page, producer("shop", **fields) | {"log t/0 1": [0, 5, 5, []], "log u/0 4": [0, 5, 5, []]})
+
+
+def producer(name: str, **fields: Any) -> dict[str, Any]:
+    """Return the page's value for a producer that writes to t/0 and u/0."""
+    usual = {"records_per_s": 5, "errors": {"NOT_ENOUGH_REPLICAS": 3}, "acks": "1", "partitions": ["t/0", "u/0"]}
+    producers = {name: usual | {"longest_gap": None} | fields}
+    return SampleValues().replace({"logs": [], "groups": {}, "producers": producers}, 0)
 
 
 def send(page: Any, changes: dict[str, Any]) -> None:

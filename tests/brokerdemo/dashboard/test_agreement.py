@@ -81,8 +81,10 @@ def assert_last_fault_agrees(page):
     others = [json.loads(brokerdemo(f"timeline {name} --json")[0]) for name in last.get("injected_with", ())]
     reports = others or [last]
     report, check, wait = reports[0], measurements.records(reports), measurements.longest_wait(reports)
-    assert page.evaluate("faultsInOrder().at(-1)") == report["fault"]  # one row for the whole command
-    row = page.locator("#faults li").first.inner_text()
+    assert (
+        page.evaluate("faultsInOrder().findLast((id) => id.startsWith('f'))") == report["fault"]
+    )  # one row for the whole command
+    row = page.locator("#faults li", has_text=f"({report['fault']})").inner_text()
     assert report.get("damage", "").replace("power-cut", "power cut").replace("lose-disk", "lost disk") in row
     if (recovered_ms := measurements.recovery(reports).ms) is None:
         assert re.search("not recovered|slow writes", row)

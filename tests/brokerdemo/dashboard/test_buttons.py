@@ -7,6 +7,7 @@ import pytest
 import trio
 from starlette.requests import Request
 
+from brokerdemo.dashboard.feed import Feed
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.server import COMMANDS, _Routes
 from tests.brokerdemo.observe.recorded import Log
@@ -34,13 +35,17 @@ def post(**command):
     async def call(verb, **arguments):
         calls.append((verb, arguments) if isinstance(verb, str) else (verb.verb, verb.arguments))
 
+    feed = SimpleNamespace(client=SimpleNamespace(call=call), view=LiveView(log.events))
+    return respond(feed, **command).status_code, calls
+
+
+def respond(feed, **command):
     async def receive():
         return {"type": "http.request", "body": json.dumps(command).encode()}
 
-    routes = _Routes(SimpleNamespace(client=SimpleNamespace(call=call), view=LiveView(log.events)), "token")
     headers = [(b"host", b"127.0.0.1"), (b"x-brokerdemo-token", b"token")]
     request = Request({"type": "http", "path": "/commands", "server": ("127.0.0.1", 80), "headers": headers}, receive)
-    return trio.run(routes.command, request).status_code, calls
+    return trio.run(_Routes(feed, "token").command, request)
 
 
 @pytest.mark.parametrize("verb", sorted({*COMMANDS, *FAULTS}))
@@ -60,3 +65,9 @@ def test_traffic_has_its_action_and_its_target(action, target):
 
 def test_a_command_that_arrives_late_does_nothing():
     assert post(verb="kill", target=1, by_ms=1) == (409, [])
+
+
+def test_a_command_for_a_stopped_cluster_does_not_name_its_socket(tmp_path, monkeypatch):
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
+    response = respond(Feed("default"), verb="kill", target=1)
+    assert json.loads(response.body)["error"] == {"what": "the cluster is not running", "do": "brokerdemo up"}

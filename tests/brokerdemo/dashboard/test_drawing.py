@@ -8,7 +8,7 @@ import pytest
 from brokerdemo.dashboard.recording import Recording, page_with
 from tests.brokerdemo.dashboard.conftest import cut_texts
 from tests.brokerdemo.dashboard.inputs import golden
-from tests.brokerdemo.dashboard.pages import draw, draw_shop, send
+from tests.brokerdemo.dashboard.pages import draw, draw_shop, producer, send, texts
 from tests.brokerdemo.observe.recorded import Log, waited
 
 
@@ -86,16 +86,15 @@ def test_a_partition_whose_gap_goes_on_has_no_arrow(page: Any, tmp_path: Path) -
     cell = page.locator("tr", has_text="t/0").locator("td.producer")
     draw_shop(page, tmp_path, **waited(GAP | {"is_ongoing": True}))
     assert cell.inner_text().split() == ["no", "ack", "for", "3.68", "s"]
-    shop = page.evaluate("present.values['producer shop']")
-    send(page, {"producer shop": shop | waited(GAP)})
+    send(page, producer("shop", **waited(GAP)))
     assert cell.get_attribute("data-writes") == "flowing"
-    send(page, {"producer shop": shop | waited(GAP | {"partition": "u/0"}) | {"ongoing_gaps": {"t/0": 900}}})
+    send(page, producer("shop", **waited(GAP | {"partition": "u/0"}), ongoing_gaps={"t/0": 900}))
     assert "for 900 ms" in cell.inner_text()
 
 
 def test_a_producer_that_has_stopped_does_not_label_the_column_of_one_that_writes(page: Any, tmp_path: Path) -> None:
     draw_shop(page, tmp_path)
-    send(page, {"producer old": {"records_per_s": 0, "errors": {}, "acks": "all", "partitions": ["t/0", "u/0"]}})
+    send(page, producer("old", records_per_s=0, acks="all"))
     assert page.locator("th.producer").inner_text().split() == ["shop", "acks=1", "5", "records/s"]
 
 
@@ -196,7 +195,7 @@ def test_a_restart_has_its_answers_and_a_row_for_each_broker(page: Any, tmp_path
         recording.apply(event)
     (tmp_path / "report.html").write_text(page_with("", [recording]))
     page.goto((tmp_path / "report.html").as_uri())
-    assert page.locator("#stop td").all_inner_texts() == ["1", "300 ms", "400 ms", "not seen", "t offline for 30.0 ms"]
+    assert texts(page, "#stop td") == ["1", "restart", "300 ms", "400 ms", "not seen", "t offline for 30.0 ms"]
     assert page.locator("#stop > div").evaluate("box => box.scrollWidth <= box.clientWidth")
     assert "After restart broker 1 (s1): 2 acknowledged records" in page.locator("#answers").inner_text()
     assert page.locator("#harm").is_visible()

@@ -134,7 +134,7 @@ def test_the_replay_continues_with_the_reassignment(start):
     ]
     # The new leader and the controller act concurrently.
     assert set(titles[-2:]) == {f"Broker {new} leads t/0.", f"Reassignment: broker {old} loses its replica of t/0."}
-    assert recording.values["fault f1"]["failover_ms"] < replay["steps"][-1]["ms"]
+    assert recording.values["fault f1"]["automatic_ms"] < replay["steps"][-1]["ms"]
 
     # The new replica may start before the controller hears that its write has succeeded.
     with cluster.client.request("events", since=0) as lines:
@@ -157,7 +157,7 @@ def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
     titles = titles_of(recording.replay("f1"))
     assert f"t/0 has two leaders, {leader} and {fault['target']}." in titles
     assert titles[-1] == f"{loss}."
-    assert recording.values["fault f1"]["harm"] == loss
+    assert recording.values["incident f1"]["harm"] == loss
 
 
 @pytest.mark.long
@@ -174,10 +174,10 @@ def test_a_power_cut_of_all_brokers_is_one_fault_that_is_not_called_proven(start
     cluster.call("restart", targets="dead")
     checks = [wait_for(cluster, "records_checked", fault=fault, waiting_ms=None) for fault in ("f1", "f2")]
     recording = recording_of(cluster)
-    (summary,) = (value for key, value in recording.values.items() if key.startswith("fault "))
+    (summary,) = (value for key, value in recording.values.items() if key.startswith("fault f"))
     assert summary["name"] == "power cut of brokers 1,2"
     assert summary["faults"] == ["f1", "f2"]
-    assert summary["lost"] == max(check["lost"] for check in checks) > 0
+    assert recording.values["incident f1"]["lost_by"] == {"f1": f"{max(check['lost'] for check in checks)} lost"}
     assert "in this simulation" in summary["questions"][0]["ask"]
     titles = titles_of(recording.replay("f2"))
     assert titles[0] == "Brokers 1,2 lose power."

@@ -97,11 +97,11 @@ def test_acknowledged_records_are_followed_until_they_are_lost():
     assert page.view.values["lost t/0"] == [{"from": 5, "to": 9, "is_exact": True, "at_ms": START_MS + 1_700}]
     heal_and_truncate(page)
     assert page.title(4_200).startswith("Broker 1 truncates 4 ")
-    summary = page.view.values["fault f1"]
+    summary = page.view.values["incident f1"]
     assert summary["harm"] == "4 acknowledged records of t/0 are lost (acks=1)"
     assert summary["answers"][0] == (f"{summary['harm']}.", "bad")
     assert summary["lost"] == 4
-    assert summary["questions"][-1]["was"] == "4"
+    assert page.view.values["fault f1"]["questions"][-1]["was"] == "4"
 
 
 def test_records_are_not_said_to_be_only_on_the_leader_if_a_replica_is_not_sampled():
@@ -115,12 +115,12 @@ def test_a_truncation_of_unacknowledged_records_raises_no_alarm():
     assert "4 records of t/0 wait at the leader for an acknowledgement." in page.captions()
     heal_and_truncate(page)
     assert "truncates" not in page.title(4_200)
-    summary = page.view.values["fault f1"]
+    summary = page.view.values["incident f1"]
     assert summary["harm"] == ""
-    assert summary["lost"] is None
+    assert summary["lost_by"] == {}
     assert [role for _, role in summary["answers"]] == ["good", ""]
     assert summary["answers"][1][0].startswith("t/0 took no writes")
-    assert summary["questions"][-1]["was"] == "0"
+    assert page.view.values["fault f1"]["questions"][-1]["was"] == "0"
 
 
 def test_records_of_the_prober_that_were_not_read_back_raise_no_alarm():
@@ -145,7 +145,7 @@ def test_an_outage_that_lasts_keeps_growing_without_events():
     page.inject(0, "cut", 1, peers=["clients"], counts_acks=True)
     for seconds in (2, 300):
         page.title(seconds * 1_000)
-        assert f"{readable_ms(seconds * 1_000)} so far" in page.view.values["fault f1"]["answers"][1][0]
+        assert f"{readable_ms(seconds * 1_000)} so far" in page.view.values["incident f1"]["answers"][1][0]
 
 
 def test_a_gap_that_grows_names_the_other_stalled_partitions():

@@ -129,6 +129,21 @@ def test_until_down_ends_the_dashboard_with_its_cluster(tmp_path: Path, monkeypa
 # --- in the browser
 
 
+@pytest.mark.long
+@pytest.mark.skipif(not SHARED_HOST, reason="there is no second loopback address")
+def test_the_shared_view_is_live_and_has_no_button_for_a_command(page: Any, dashboard: Dashboard) -> None:
+    page.goto(f"http://{SHARED_HOST}:{urlsplit(dashboard.url).port}/")
+    page.get_by_role("rowheader", name="demo/0").wait_for()
+    assert page.get_by_text("Read-only").is_visible()
+    assert page.get_by_role("button", name=re.compile("Kill|Pause|traffic")).count() == 0
+    (fault,) = dashboard.cluster.call("slow", targets=1, peers=2, delay_ms=5)["faults"]
+    page.locator(".link.slow").wait_for()
+    dashboard.cluster.call("heal")
+    page.get_by_role("button", name="slow broker 1").click()
+    page.locator("#faults [aria-current]", has_text=fault["fault"]).wait_for()
+    assert serious(page, "light") == []
+
+
 def test_each_button_gives_its_command(page: Any, dashboard: Dashboard) -> None:
     page.route("**/commands", lambda route: route.fulfill(json={}))
     page.goto(dashboard.url)

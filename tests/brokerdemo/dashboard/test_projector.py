@@ -4,23 +4,9 @@ import pytest
 
 from brokerdemo.dashboard.recording import Recording
 from tests.brokerdemo.dashboard.conftest import cut_texts
-from tests.brokerdemo.dashboard.inputs import heal_and_truncate, sample
-from tests.brokerdemo.dashboard.pages import ARROWS, LivePage, draw, draw_shop, seek, send, serious, texts
+from tests.brokerdemo.dashboard.inputs import dead_broker, heal_and_truncate, move_replica, sample
+from tests.brokerdemo.dashboard.pages import ARROWS, LivePage, draw, draw_shop, producer, seek, send, serious, texts
 from tests.brokerdemo.observe.recorded import Log
-
-
-def dead_broker(log):
-    log.inject(0, "kill", 1)
-    log.lose(1_400, 1, "session_timeout")
-    log.elect(1_410, 2, [2, 3])
-    log.add(1_430, "replica_moves_scheduled", 4, broker=1, in_ms=10_000, reason="broker_lost")
-    log.check(1_500)
-
-
-def move_replica(log):
-    plan = {"controller_epoch": 1, "partitions": ["t/0"]}
-    log.add(11_430, "assignment_planned", 4, moves=1, lower_bound=1, brokers=[1], reason="broker_lost", **plan)
-    log.add(11_440, "assignment_written", 4, replicas=[["t", 0, [4, 2, 3, 1]]], **plan)
 
 
 def lost_broker():
@@ -124,7 +110,7 @@ def test_waiting_records_are_said_to_be_at_the_broker_unless_the_producer_counts
     draw_shop(page, tmp_path)
     send(page, {"writes t/0 1": {"waiting": 1, "acked": 0, "only_here": 0}})
     assert cell.inner_text() == "1 waiting\nat the broker"
-    send(page, {"producer shop": page.evaluate("present.values['producer shop']") | {"backlog": {"t/0": 90}}})
+    send(page, producer("shop", backlog={"t/0": 90}))
     assert cell.inner_text() == "90 waiting\nin the producer"
 
 
@@ -141,7 +127,7 @@ def test_the_space_bar_controls_a_replay_and_enter_presses_the_focused_button(pa
 
 def test_an_automatic_replay_gives_way_to_an_outage(page, tmp_path):
     def replays_by_itself():
-        page.evaluate("scheduler.interrupt(); scheduler.playFailover('f1')")
+        page.evaluate("scheduler.interrupt(); scheduler.playByItself('f1')")
         page.clock.fast_forward(2_500)
         return page.evaluate("player.open")
 
@@ -220,5 +206,6 @@ def test_a_loss_is_the_headline_before_the_replay_at_its_end_and_until_its_banne
 def test_the_high_watermark_is_not_that_of_a_replica_that_is_behind(partition, logs, note, page):
     LivePage(page)
     state = {"leader": 2, "epoch": 1, "serving": True, "isr": [2], "replicas": [1, 2, 3]} | partition
+    state["roles"] = {1: "behind", 2: "leader", 3: "behind"}
     send(page, {"partition t/0": state} | {f"log t/0 {broker}": log for broker, log in logs.items()})
     assert texts(page, "tbody .note") == [note]

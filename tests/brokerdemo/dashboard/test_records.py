@@ -281,7 +281,7 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     assert lesson.row()["producer"].startswith(f"{lost} lost")
     producers = page.locator(".producers").inner_text()
     assert "<u>orders</u>" in producers
-    assert re.search(rf"longest wait after cut broker {old_leader}: .* on demo/", producers)
+    assert re.search("longest wait of <u>orders</u>: .* on demo/", producers)
     page.get_by_role("button", name="demo/0").click()
     assert {"epoch 0", "epoch 1"} <= set(page.locator(".offsets .record small").all_inner_texts())
     page.keyboard.press("f")

@@ -149,7 +149,7 @@ def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
     """The replay of a pause continues with the return of a broker that was replaced while it was paused."""
     events = golden("pause_controller")
     recorded = Recording(events)
-    failover_ms = recorded.values["fault f5"]["failover_ms"]
+    automatic_ms = recorded.values["fault f5"]["automatic_ms"]
     names = ("fault_healed", "broker_fenced", "session_expired", "broker_registered")
     seen = []
     for number, name in enumerate(names):
@@ -157,7 +157,7 @@ def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
         recorded.apply({"event": name, "t_ns": events[0]["t_ns"] + 3_000_000_000 + number, **fields})
         seen.append(recorded.values["broker 5"]["state"])
     assert seen == ["stale", "fenced", "fenced", "live"]
-    assert recorded.values["fault f5"]["failover_ms"] == failover_ms < 3_000
+    assert recorded.values["fault f5"]["automatic_ms"] == automatic_ms < 3_000
     replay = recorded.replay("f5")
     assert [step["title"] for step in replay["steps"] if step["title"]][-4:] == [
         "Broker 5 resumes.",
@@ -171,10 +171,10 @@ def page_of(log: Log) -> dict[str, Any]:
     """Return the values of a page that was open from the start, after checking that a new page has the same."""
     live, values = Recording(), {}
     for event in log.events:
-        values |= live.apply(event)
+        values |= live.apply(event) | live.summaries()
     new, now_ns = Recording(log.events), log.events[-1]["t_ns"]
-    values |= live.advance(now_ns, {})  # as with each sample of an open page
-    shown = new.values
+    live.advance(now_ns, {})  # as with each sample of an open page
+    shown, values = new.values, values | live.summaries()
     assert {key: value for key, value in values.items() if value is not None} == shown
     return shown
 
@@ -183,7 +183,7 @@ def test_a_session_runs_down_while_its_broker_is_silent() -> None:
     log = Log()
     log.inject(2_000, "pause", 3)
     session = {"until_ms": t_ns(3_500) / 1e6, "timeout_ms": 1500}
-    assert page_of(log)["broker 3"] == {"state": "paused", "port": 3, "session": session, "faults": {}, "away": True}
+    assert page_of(log)["broker 3"] == {"state": "paused", "session": session, "faults": {}, "away": True}
     log.lose(3_400, 3, "session_timeout")
     assert page_of(log)["broker 3"]["session"] is None
     assert "znode /workers/3" not in page_of(log)
@@ -239,7 +239,7 @@ def test_a_loss_that_a_later_check_finds_reaches_the_summary_and_the_replay() ->
     recorded = Recording([{**injected, "damage": "power-cut"}, *events, *checks])
     summary = recorded.values["fault f1"]
     assert summary["name"] == "power cut of broker 1"
-    assert summary["harm"] == "4 of 9 acknowledged records lost (the prober's)"
+    assert recorded.values["incident f1"]["harm"] == "4 of 9 acknowledged records lost (the prober's)"
     titles = [step["title"] for step in recorded.replay("f1")["steps"] if step["event"] == "records_checked"]
     assert titles == [f"{lost} of 9 acknowledged records lost (the prober's)." for lost in (0, 4)]
 
@@ -248,8 +248,8 @@ def test_a_pause_that_was_healed_in_time_is_not_listed_as_unrecovered() -> None:
     paused = {"event": "fault_injected", "t_ns": 0, "fault": "f1", "kind": "pause", "signal": "STOP", "target": 1}
     healed = {"event": "fault_healed", "t_ns": 10**9, "fault": "f1", "kind": "pause", "target": 1}
     recorded = Recording([{**paused, "session_timeout_ms": 1500}, healed])
-    changes = recorded.apply({"event": "fault_unnoticed", "t_ns": 2 * 10**9, "fault": "f1"})
-    assert changes["fault f1"]["outcome"] == "no failover"
+    recorded.apply({"event": "fault_unnoticed", "t_ns": 2 * 10**9, "fault": "f1"})
+    assert recorded.values["fault f1"]["outcome"] == "no failover"
 
 
 def test_an_observer_does_not_become_a_voter_by_losing_its_leader_or_its_process() -> None:

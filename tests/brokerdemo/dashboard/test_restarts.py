@@ -4,34 +4,11 @@ import pytest
 
 from brokerdemo.dashboard.recording import Recording, page_with
 from tests.brokerdemo.dashboard.conftest import cut_texts
-from tests.brokerdemo.dashboard.inputs import status
+from tests.brokerdemo.dashboard.inputs import exit_broker, restart, status
 from tests.brokerdemo.dashboard.pages import ARROWS, LivePage, serious, texts
 from tests.brokerdemo.observe.recorded import Log
 
 STEPS = ["asked to stop", "handing over leaders", "away", "back, and catching up", "in sync again"]
-
-
-def exit_broker(log, ms, broker):
-    pid = log.model.state.broker(broker).pid
-    log.add(ms, "process_exited", process=f"broker {broker}", broker=broker, pid=pid, certainty="proven")
-
-
-def restart(log, ms, broker, successor):
-    """Restart the leader of t/0 as part of `s1`. Yield the time after each of its steps."""
-    log.add(ms, "stop_began", stop="s1", action="restart", brokers=[broker], counts_acks=True)
-    log.add(ms + 1, "broker_stopping", broker)
-    yield ms + 1
-    log.elect(ms + 20, successor, sorted({1, 2, 3} - {broker}))
-    yield ms + 30
-    log.lose(ms + 300, broker, "goodbye")
-    log.add(ms + 301, "replica_moves_scheduled", 4, broker=broker, in_ms=10_000, reason="broker_lost")
-    exit_broker(log, ms + 310, broker)
-    yield ms + 310
-    log.start(ms + 400, broker)
-    yield ms + 401
-    log.set_isr(ms + 480, [1, 2, 3])
-    log.add(ms + 490, "broker_in_sync", broker=broker)
-    yield ms + 490
 
 
 def head_of(page, broker):
@@ -43,6 +20,7 @@ def test_the_live_view_shows_each_step_and_nothing_of_a_crash(page):
     for ms in restart(live, 0, 1, successor=2):
         seen.append((live.show(ms), head_of(page, 1)))
         live.view.status = status(("suspect", "live", "live"))  # as polled just before the handover
+        live.view.status["brokers"][0]["changed_by"] = "restart"
         assert page.locator("th.dead").count() == 0
         assert "suspect" not in page.locator("#now").text_content()
     assert [title for title, _ in seen] == [f"Restart of broker 1: {step}." for step in STEPS]
@@ -116,7 +94,6 @@ def test_a_saved_restart_can_be_replayed_and_each_step_fits_and_is_accessible(pa
     page.set_viewport_size({"width": 1280, "height": 720})
     page.emulate_media(reduced_motion="reduce")
     page.goto((tmp_path / "report.html").as_uri())
-    page.get_by_role("button", name="Slow motion").click()
     page.keyboard.press("f")
     for step in STEPS:
         assert page.locator("#title").inner_text() == f"Restart of broker 1: {step}."

@@ -40,12 +40,11 @@ def test_a_sample_that_was_read_before_a_truncation_does_not_undo_it():
     assert values.replace(sample(60_000, {}), t_ns(60_000)) == {"log t/0 1": None, "truncated t/0 1": None}
 
 
-def test_a_replay_does_not_start_with_the_gap_and_the_truncation_of_an_earlier_fault():
+def test_a_replay_does_not_start_with_the_truncation_of_an_earlier_fault():
     values = SampleValues()
     values.apply(truncation(0))
-    values.replace({**sample(10, {1: 5}), "producers": {"p": {"longest_gap": {"fault": "f1"}}}}, t_ns(10))
+    values.replace(sample(10, {1: 5}), t_ns(10))
     before = values.at_fault(t_ns(20)).values
-    assert before["producer p"] == {"longest_gap": None}
     assert "truncated t/0 1" not in before
 
 

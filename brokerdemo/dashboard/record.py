@@ -1,0 +1,156 @@
+"""Collects the events that follow one command, and derives its replay. The command is a stop, or one or more faults.
+
+A record passes through these states:
+
+    under way   The failover, a check after it, or the end of a stop is still awaited.
+    complete    The replay can be played, and keeps growing. Only the next turn of a rolling restart undoes this.
+    over        The members have ended, and all replicas are in sync. Events are added for `OUTCOME_WITHIN_NS` more. If
+                a replica falls behind in that time, the record is no longer over.
+    followed    The report of a later member has taken over, or the cluster stops. This can happen in any state, and
+                completes the replay.
+
+The clients' checks of its faults are added in every state.
+"""
+
+from collections.abc import Mapping, Sequence
+from math import inf
+from typing import Any, Final
+
+from brokerdemo.dashboard.page_state import page_ms
+from brokerdemo.dashboard.replay import Frame, Start, frames_of, steps
+from brokerdemo.dashboard.traffic import update_delays
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.observe import event_types as ev
+from brokerdemo.observe.event_types import BaseEvent, is_a, is_prober_exit
+from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.observe.fault_report import MemberReport
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.stop import Stop
+from brokerdemo.observe.samples import ProducerSample
+from brokerdemo.observe.statements import answers, measurements
+from brokerdemo.observe.statements import types as t
+
+EVENTS_MAX: Final = 5_000
+OUTCOME_WITHIN_NS: Final = 2 * NS_PER_S
+"""For how long after the recovery a replay continues, so that it has a sample of the outcome."""
+
+
+class Record:
+    """The members of one command, the cluster as it was before them, and the events of their replay."""
+
+    def __init__(
+        self, model: ClusterModel, members: Sequence[Fault | Stop], events: list[BaseEvent], start: Start
+    ) -> None:
+        began = events[0]
+        self.first, self.members, self.start = members[0], members, start
+        self.is_followed = False
+        self.complete_ns: int | None = None
+        """Since when no failover and no check is awaited."""
+        self.client_check: t.RecordsChecked | None = None
+        """The latest check of a client other than the prober."""
+        self._model = model
+        self._events = events
+        self._over_ns: int | None = None
+        self._awaits_prober = self._awaits_check = False
+        if is_a(began, ev.FaultInjected):
+            # Only the fault of a broker has `probed`, and `conditions` is optional.
+            self._awaits_prober = "probed" in began or bool(began.get("conditions", {}).get("writes_per_s"))
+            self._awaits_check = bool(began.get("checks_partitions"))
+
+    @property
+    def _faults(self) -> list[Fault]:
+        return [member for member in self.members if isinstance(member, Fault)]
+
+    @property
+    def is_complete(self) -> bool:
+        """True if the replay can be played. No event says whether a rolling restart goes on with another broker."""
+        return self.is_followed or (self.complete_ns is not None and (bool(self._faults) or self.first.over_ns < inf))
+
+    def _is_own(self, event: BaseEvent) -> bool:
+        return any(member.id in (event.get("fault"), event.get("stop")) for member in self.members)
+
+    def feed(self, event: BaseEvent) -> bool:
+        """Add an event that the model has applied. Return True if it may have changed the summary."""
+        is_own, before = self._is_own(event), (self.complete_ns, self._over_ns, self.is_followed)
+        if not self.is_followed and (self.first.next_ns < inf or is_a(event, ev.ClusterStopping)):
+            self.is_followed = True
+            if is_a(event, ev.FaultInjected) and self._model.incident is self.first.incident:
+                self._events.append(event)  # the last caption names the fault that overlaps
+
+        is_late = self._over_ns is not None and event["t_ns"] > self._over_ns + OUTCOME_WITHIN_NS
+        is_growing = not self.is_followed and (not is_late or (is_own and is_a(event, ev.StopBegan)))
+        # A check can find a loss long after the failover, so it is added even to a replay that has ended or is full.
+        is_check = is_own and is_a(event, ev.RecordsChecked | ev.ClientChecked)
+        if is_check or (is_growing and len(self._events) < EVENTS_MAX):
+            self._events.append(event)
+        if is_growing:
+            self._advance(event)
+
+        if is_a(event, ev.ClientChecked) and is_own:
+            at_ms = self.first.ms(event["t_ns"])
+            self.client_check = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
+        return is_check or before != (self.complete_ns, self._over_ns, self.is_followed)
+
+    def _advance(self, event: BaseEvent) -> None:
+        """Note the checks that the replay waits for, and whether it is now complete or over."""
+        is_settled = self._is_settled()
+        # A check counts only after the failover, because an earlier one does not show its outcome.
+        is_final_check = is_a(event, ev.RecordsChecked) and is_settled and self._is_own(event)
+        if is_final_check or is_prober_exit(event):
+            self._awaits_prober = False
+        elif is_a(event, ev.PartitionsChecked) and is_settled:
+            self._awaits_check = False
+
+        is_writable = all(fault.moments.writable_ns is not None for fault in self._faults if fault.has_moments)
+        # The verdict must know whether clients can write. After a check, "not recovered yet" is a verdict too.
+        has_verdict = is_writable or not self._awaits_check
+        if self.complete_ns is None and is_settled and has_verdict and not self._awaits_prober:
+            self.complete_ns = self._model.now_ns
+
+        have_ended = self.complete_ns is not None and all(member.over_ns < inf for member in self.members)
+        if not have_ended or not self._model.outages.is_replicated:
+            self._over_ns = None
+        elif self._over_ns is None:
+            self._over_ns = self._model.now_ns
+
+    def _is_settled(self) -> bool:
+        """Return True if no failover is left to wait for.
+
+        A cut of several brokers may cost only some of them their session. Once one has failed over, the faults of links
+        and disks that nobody has detected are not waited for.
+        """
+        faults = self._faults
+        awaited = [fault for fault in faults if fault.detected_by or not kind_of(fault.injected).affects_link_or_disk]
+        return all(fault.settled for fault in awaited or faults)
+
+    def reports(self, now_ns: int = 0, producers: Mapping[str, ProducerSample] | None = None) -> list[MemberReport]:
+        """Return the members' reports as of the latest event, or of a later live sample at `now_ns`."""
+        model, now_ns = self._model, max(now_ns, self._model.now_ns)
+        reports: list[MemberReport] = [
+            model.report(member, now_ns) if isinstance(member, Fault) else model.stop_report(member, now_ns)
+            for member in self.members
+        ]
+        for users in answers.users_of(reports):
+            update_delays(users, self.first.id, producers or {})
+        return reports
+
+    def frames(self) -> list[Frame]:
+        return list(frames_of(self._faults, self.reports(), self.start, self._events))
+
+    def replay(self) -> dict[str, Any]:
+        """Return the replay as JSON for the page."""
+        checks = [event for event in self._events if is_a(event, ev.RecordsChecked) and self._is_own(event)]
+        frames, wait = self.frames(), measurements.longest_wait(self.reports())
+        gaps = (frame for frame in frames if frame.caption and isinstance(frame.caption.statement, t.ProducerGap))
+        return {
+            "t0_ms": page_ms(self.first.t0_ns),
+            "acks": next((check["acks"] for check in reversed(checks) if check.get("acks")), []),
+            "topic": checks[0].get("topic") if checks else PROBER_TOPIC,
+            "waited_ms": wait.ms if wait else None,
+            "before": self.start.values(),
+            # When the caption about a producer's gap is shown. An automatic replay goes on until then.
+            "gap_ms": next((round(self.first.ms(frame.t_ns), 1) for frame in gaps), 0.0),
+            "steps": steps(self.first.t0_ns, frames, self._faults),
+        }
