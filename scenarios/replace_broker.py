@@ -1,5 +1,7 @@
 """A broker is lost for good, and a new one takes its place."""
 
+import time
+
 from brokerdemo.scenario import Cluster, scenario
 
 
@@ -7,6 +9,7 @@ from brokerdemo.scenario import Cluster, scenario
     brokers=4,
     load="200/s",
     settings={"reassign.delay.ms": "500", "leader.imbalance.check.interval.seconds": "1"},
+    metrics={"copy_wait_ms": "ms"},
     thresholds={
         "balanced_ms": "max<60000",
         "replica_spread": "max<=1",
@@ -32,5 +35,10 @@ async def replace_broker(cluster: Cluster, megabytes: int = 24) -> None:
 
     await cluster.remove_broker(fault.target)
     await cluster.add_broker()
+    added_ns = time.monotonic_ns()
+    await cluster.steady(leaders=False)
+    writes = await cluster.last_check(added_ns, within_ms=10_000)
+    cluster.metric("copy_wait_ms", writes["unavailable_ms"])
+
     await cluster.steady()
     await cluster.check()
