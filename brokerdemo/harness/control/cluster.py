@@ -387,7 +387,7 @@ class Cluster(ClusterObserver):
         if self.external:  # its supervisor limits this wait, and may repeat a start after our timeout would have ended
             await look()
         # Repeat after every event, because the last signal may not have taken effect yet.
-        await self._waiter.view(look, since=self._since, within_ms=within_ms)
+        await self._wait(look, within, "replicas")
 
     @contextmanager
     def _cleaning_up(self) -> Iterator[None]:
@@ -436,6 +436,7 @@ class Cluster(ClusterObserver):
             over = await self._waiter.event(
                 lambda event: event.get("event") == "fault_recovered" and event.get("fault") == fault.id,
                 since=fault.seq, within_ms=within_ms, waited_for=f"{fault.kind} of {fault.target} to be over",
+                obstacles=self._obstacles("leaders"),
             )  # fmt: skip
             if over.get("checking"):
                 await self._waiter.event(

@@ -283,17 +283,15 @@ class ClusterObserver:
         return agenda["work"] or (await self.refresh()).not_steady(may_be_down=may_be_down)
 
     async def _wait(self, look: Look, within: str, goal: str, since: int | None = None) -> None:
-        """Wait until `look` finds nothing missing. Give up early if the `goal` of `verbs.obstacle` needs a repair."""
+        """Wait until `look` finds nothing missing, or until the `goal` turns out to need a repair."""
+        since = self._since if since is None else since
+        await self._waiter.view(look, since=since, within_ms=self._timeout_ms(within), obstacles=self._obstacles(goal))
 
-        async def find_obstacle(left_ms: float) -> str:
-            if not goal or self.external:
-                return ""
+    def _obstacles(self, goal: str) -> Obstacles | None:
+        """Return what finds the obstacles to a goal of `verbs.obstacle`. Only our supervisor knows them."""
+
+        async def find(left_ms: float) -> str:
             found = (await self._ask(verbs.obstacle(to=goal, within_ms=left_ms)))["obstacle"]
             return "" if found is None else str(Obstacle(*found))
 
-        await self._waiter.view(
-            look,
-            since=self._since if since is None else since,
-            within_ms=self._timeout_ms(within),
-            obstacles=Obstacles(find_obstacle, grace_ms=self._timeout_ms(WITHIN)),
-        )
+        return Obstacles(find, grace_ms=self._timeout_ms(WITHIN)) if goal and not self.external else None

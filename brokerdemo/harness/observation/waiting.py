@@ -7,6 +7,7 @@ things outside the cluster. Every wait has a timeout, whose error describes the 
 import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
+from math import inf
 from typing import Any, TypeVar, TypeVarTuple
 
 import trio
@@ -120,18 +121,25 @@ class Obstacles:
 
     def __init__(self, find: Callable[[float], Awaitable[str]], *, grace_ms: float) -> None:
         self._find, self._grace_s = find, grace_ms / 1000
-        self._asked_s = self._clear_s = trio.current_time()
-        self.latest = ""
+        self._began_s = self._asked_s = self._clear_s = trio.current_time()
+        self._latest = ""
 
     async def is_futile(self, deadline_s: float) -> bool:
         """Return True if an obstacle has outlasted its grace period."""
         now_s = trio.current_time()
         if now_s - self._asked_s >= OBSTACLES_EVERY_S:
             self._asked_s = now_s
-            self.latest = await self._find(max(0, deadline_s - now_s) * 1000)
-        if not self.latest:
+            self._latest = await self._find(max(0, deadline_s - now_s) * 1000)
+        if not self._latest:
             self._clear_s = now_s
         return now_s - self._clear_s >= self._grace_s
+
+    def error(self, waited_for: str, within_ms: float, events: list[Event]) -> NotInTime:
+        """Return the error for a wait that has timed out or given up."""
+        if not self._latest:
+            return NotInTime(waited_for, within_ms, events)
+        waited_ms = min(within_ms, round(trio.current_time() - self._began_s) * 1000)
+        return NotInTime(f"{waited_for}\n{self._latest}", waited_ms, events)
 
 
 class Waiter:
@@ -145,22 +153,34 @@ class Waiter:
         result = await self._client.call(verbs.events(since=_NEWEST))
         return int(result["last_seq"])
 
-    async def event(self, matches: Callable[[Event], bool], *, since: int, within_ms: float, waited_for: str) -> Event:
+    async def event(
+        self,
+        matches: Callable[[Event], bool],
+        *,
+        since: int,
+        within_ms: float,
+        waited_for: str,
+        obstacles: Obstacles | None = None,
+    ) -> Event:
         """Wait for the first matching event after sequence number `since`, and return it.
 
         Raise NotInTime on timeout.
         """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
-        with trio.move_on_after(within_ms / 1000):
-            async with self._client.request(verbs.events(follow=True, since=since)) as answers:
-                async for answer in answers:
-                    event: Event | None = answer.get("event")
-                    if event is None:
-                        continue
-                    seen.append(event)
-                    if matches(event):
-                        return event
-        raise NotInTime(waited_for, within_ms, list(seen))
+        with trio.move_on_after(within_ms / 1000) as timeout:
+            while not (obstacles and await obstacles.is_futile(timeout.deadline)):
+                with trio.move_on_after(OBSTACLES_EVERY_S if obstacles else inf):
+                    async with self._client.request(verbs.events(follow=True, since=since)) as answers:
+                        async for answer in answers:
+                            event: Event | None = answer.get("event")
+                            if event is None:
+                                continue
+                            seen.append(event)
+                            since = event.get("seq", since)
+                            if matches(event):
+                                return event
+                    break  # the cluster has stopped
+        raise (obstacles.error if obstacles else NotInTime)(waited_for, within_ms, list(seen))
 
     async def view(self, look: Look, *, since: int, within_ms: float, obstacles: Obstacles | None = None) -> None:
         """Wait until `look` returns no unmet conditions. It is called at the start, after new events, and periodically.
@@ -169,14 +189,12 @@ class Waiter:
         """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
         missing: list[str] = []
-        began_s = trio.current_time()
         with trio.move_on_after(within_ms / 1000) as timeout:
             while True:
                 looked_at = await self.last_seq()
                 if not (missing := await look()):
                     return
                 if obstacles and await obstacles.is_futile(timeout.deadline):
-                    within_ms = round(trio.current_time() - began_s) * 1000
                     break
                 with trio.move_on_after(ASK_AGAIN_S):
                     async with self._client.request(verbs.events(follow=True, since=since)) as answers:
@@ -188,8 +206,7 @@ class Waiter:
                             since = event.get("seq", since)
                             if since > looked_at:
                                 break
-        why = f"\n{obstacles.latest}" if obstacles and obstacles.latest else ""
-        raise NotInTime(("; ".join(missing) or "an answer") + why, within_ms, list(seen))
+        raise (obstacles.error if obstacles else NotInTime)("; ".join(missing) or "an answer", within_ms, list(seen))
 
 
 # larger than any sequence number, so the `events` request streams nothing and returns only its result

@@ -58,6 +58,21 @@ def test_a_wait_that_needs_a_repair_ends_and_names_it(brokers, wait):
 
 
 @pytest.mark.long
+@pytest.mark.brokers(n=2, topics={"t": (2, 1)})
+def test_recovered_ends_if_a_partition_has_no_replica_left(brokers):
+    with pytest.raises(NotRecovered, match=r"(?s)waited 1\ds .*next: brokerdemo restart 2"):
+        brokers.recovered(brokers.kill(2), within="100s")
+
+
+@pytest.mark.long
+def test_a_reset_ends_if_the_replicas_of_a_removed_broker_cannot_move(cli, up):
+    up("-n 3 --session-timeout 1500ms")
+    cli("remove 3")
+    reset = cli("reset --heal-only --within 100s")
+    assert re.search(r"(?s)waited 1\ds .*broker 3 is removed.*brokerdemo add", reset.err)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("is_external", [False, True])
 def test_the_status_of_held_up_moves_has_their_sizes(cli, up, apply, is_external):
     up("-n 2 --topic big:1:1 --topic tiny:1:1")
