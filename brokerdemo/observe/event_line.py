@@ -26,6 +26,44 @@ _CAUSES_OF_LOSS = {
     "exit": "the process exited",
 }
 """The words for the fields `by` and `detected_by`. The value `unknown` has none."""
+_TEMPLATES = {
+    ev.RequestFaultArmed: "{rule} is armed: {at}",
+    ev.RequestFaultStruck: "{rule} is triggered: {at}, client {client_id}",
+    ev.BrokerStopping: "broker {broker} begins a controlled shutdown",
+    ev.BrokerRemoved: "broker {broker} is stopped, and its data deleted",
+    ev.BrokerFenced: "broker {broker} fences itself: {reason}",
+    ev.BrokerUnfenced: "the registration of broker {broker} survived; it serves again",
+    ev.SessionExpired: "the session of broker {broker} has ended, so it is rejected",
+    ev.SessionTimeoutChanged: "the session timeout of broker {broker} is {session_timeout_ms} ms from now on",
+    ev.DiskFailed: "broker {broker} stops: {reason}",
+    ev.ControllerElected: "broker {broker} has created /master, and is the controller of epoch {controller_epoch}",
+    ev.ControllerResigned: "broker {broker} resigns as controller of epoch {controller_epoch}: {reason}",
+    ev.LeaderStarted: "broker {broker} leads {topic}/{partition} at leader epoch {leader_epoch}",
+    ev.FollowerStarted: "broker {broker} follows {topic}/{partition} at leader epoch {leader_epoch}",
+    ev.LogDiscarded: "broker {broker} copies {topic}/{partition} again: {reason}",
+    ev.PartitionOffline: "{topic}/{partition} has no live replica that is known to be in sync",
+    ev.UncleanElection: "broker {leader} leads {topic}/{partition}, and may lack acknowledged records",
+    ev.MoveEnded: "{stop} is over",
+    ev.BrokerContinued: "broker {broker} runs again",
+    ev.BrokerInSync: "broker {broker} is in sync again",
+    ev.LoadLimited: "the prober reaches {reached_per_s} of {rate_per_s} writes/s, {skipped} skipped",
+    ev.WritesRefused: "{topic}/{partition}: {error}",
+    ev.WritesResumed: "{topic}/{partition} has acknowledged the stalled writes",
+    ev.ShareGroupRejected: "client {client_id} has asked for the share group {group}, "
+    "but share groups are not supported",
+    ev.GroupResumed: "group {group} has found broker {broker}, its new coordinator",
+    ev.GroupStoodStill: "nobody read some partitions of group {group} for {ms} ms",
+    ev.CoordinationLeading: "{process} leads the coordination servers, epoch {epoch}",
+    ev.CoordinationFollowing: "{process} follows {leader}, epoch {epoch}",
+    ev.CoordinationObserving: "{process} observes {leader}, epoch {epoch}",
+    ev.CoordinationTakenOver: "the other coordination servers serve the clients of {process}",
+    ev.CoordinationSuspended: "the supervisor has lost its connection to the coordination service",
+    ev.CoordinationResumed: "the supervisor is connected to the coordination service again",
+    ev.TopicDeleted: "topic {topic} is deleted",
+    ev.ClusterStopping: "the cluster stops: {reason}",
+}
+"""The sentences that only quote fields of their event."""
+_TEMPLATE_BY_NAME = {ev.name_of(event_type): template for event_type, template in _TEMPLATES.items()}
 
 
 def sentence(event: JSON) -> str:
@@ -45,11 +83,11 @@ def _sentence(event: JSON) -> str | None:
     try:
         return (
             _about_metadata(typed)
+            or _TEMPLATE_BY_NAME.get(event["event"], "").format_map(event)
             or _about_faults(typed)
             or _about_brokers(typed)
             or _about_partitions(typed)
             or _about_clients(typed)
-            or _about_coordination(typed)
             or _about_cluster(typed)
         )
     # any client of the control socket can emit a malformed event
@@ -198,10 +236,6 @@ def _about_faults(e: BaseEvent) -> str | None:
     if is_a(e, ev.ZnodesRead):
         changed = [f"broker {broker}" for broker, *_ in e.get("brokers", ())] + list(e.get("partitions", ()))
         return some([*(["the controller"] if "controller" in e else []), *changed])
-    if is_a(e, ev.RequestFaultArmed):
-        return f"{e['rule']} is armed: {e['at']}"
-    if is_a(e, ev.RequestFaultStruck):
-        return f"{e['rule']} is triggered: {e['at']}, client {e['client_id']}"
     if is_a(e, ev.RequestFaultDisarmed):
         return f"{e['rule']} is disarmed: {e['at']}, triggered {plural(e['strikes'], 'time')}"
     if is_a(e, ev.ProcessExited):
@@ -218,27 +252,9 @@ def _about_brokers(e: BaseEvent) -> str | None:
         return f"/workers/{e['broker']} is gone{_cause(e.get('by'))}"
     if is_a(e, ev.BrokerLost):
         return f"the controller sees: /workers/{e['broker']} is gone{_cause(e.get('by'))}"
-    if is_a(e, ev.BrokerStopping):
-        return f"broker {e['broker']} begins a controlled shutdown"
-    if is_a(e, ev.BrokerRemoved):
-        return f"broker {e['broker']} is stopped, and its data deleted"
-    if is_a(e, ev.BrokerFenced):
-        return f"broker {e['broker']} fences itself: {e.get('reason', '')}"
-    if is_a(e, ev.BrokerUnfenced):
-        return f"the registration of broker {e['broker']} survived; it serves again"
     if is_a(e, ev.SessionGivenUp):
         awaited = "its disk" if e["waiting_for"] == "disk" else "the coordination service"
         return f"broker {e['broker']} gave up its session after waiting {e['blocked_ms'] / 1000:.1f} s for {awaited}"
-    if is_a(e, ev.SessionExpired):
-        return f"the session of broker {e['broker']} has ended, so it is rejected"
-    if is_a(e, ev.SessionTimeoutChanged):
-        return f"the session timeout of broker {e['broker']} is {e['session_timeout_ms']} ms from now on"
-    if is_a(e, ev.DiskFailed):
-        return f"broker {e['broker']} stops: {e['reason']}"
-    if is_a(e, ev.ControllerElected):
-        return f"broker {e['broker']} has created /master, and is the controller of epoch {e['controller_epoch']}"
-    if is_a(e, ev.ControllerResigned):
-        return f"broker {e['broker']} resigns as controller of epoch {e['controller_epoch']}: {e.get('reason', '')}"
     if is_a(e, ev.ConfigWritten):
         return f"{e['znode']}: {_pairs(e['settings'])}"
     if is_a(e, ev.ConfigApplied):
@@ -252,33 +268,17 @@ def _about_brokers(e: BaseEvent) -> str | None:
 
 
 def _about_partitions(e: BaseEvent) -> str | None:
-    if is_a(e, ev.LeaderStarted):
-        return f"broker {e['broker']} leads {partition_of(e)} at leader epoch {e['leader_epoch']}"
-    if is_a(e, ev.FollowerStarted):
-        return f"broker {e['broker']} follows {partition_of(e)} at leader epoch {e['leader_epoch']}"
     if is_a(e, ev.LogTruncated):
         # `to_offset` is the previous log end offset, which is one past the last removed record.
         offsets = f"offsets {e['from_offset']} to {e['to_offset'] - 1}"
         return f"broker {e['broker']} removes {offsets} of {partition_of(e)}, which the leader does not have"
-    if is_a(e, ev.LogDiscarded):
-        return f"broker {e['broker']} copies {partition_of(e)} again: {e['reason']}"
     if is_a(e, ev.IsrChanged):
         return f"{partition_of(e)} isr {','.join(map(str, e['isr']))}"
-    if is_a(e, ev.PartitionOffline):
-        return f"{partition_of(e)} has no live replica that is known to be in sync"
-    if is_a(e, ev.UncleanElection):
-        return f"broker {e['leader']} leads {partition_of(e)}, and may lack acknowledged records"
     if is_a(e, ev.RecordsGivenUp):
         # `records` is empty if the leader of an unclean election has turned out to lack nothing.
         return "; ".join(describe_given_up(e["records"])) or f"the new leader of {e['elected']} has all its records"
     if is_a(e, ev.StopBegan):
         return f"{e['stop']}: {e['action']}" + (f" of {processes_name(e['brokers'])}" if e["brokers"] else "")
-    if is_a(e, ev.MoveEnded):
-        return f"{e['stop']} is over"
-    if is_a(e, ev.BrokerContinued):
-        return f"broker {e['broker']} runs again"
-    if is_a(e, ev.BrokerInSync):
-        return f"broker {e['broker']} is in sync again"
     if is_a(e, ev.RecordsLost):
         ranges = (f"{loss['partition']} offsets {loss['first']} to {loss['last']}" for loss in e["records"])
         return f"acknowledged records are lost: {some(ranges)}"
@@ -306,62 +306,30 @@ def _about_clients(e: BaseEvent) -> str | None:
     if is_a(e, ev.FirstAck):
         first = f"the first one after {e['waited_ms']:.1f} ms"
         return f"broker {e['broker']} acknowledges writes to {partition_of(e)}, {first}"
-    if is_a(e, ev.LoadLimited):
-        return f"the prober reaches {e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped"
-    if is_a(e, ev.WritesRefused):
-        return f"{partition_of(e)}: {e['error']}"
     if is_a(e, ev.WritesStalled):
         return f"a write to {partition_of(e)} has waited for {readable_ms((e['t_ns'] - e['since_ns']) / 1e6)}"
-    if is_a(e, ev.WritesResumed):
-        return f"{partition_of(e)} has acknowledged the stalled writes"
     if is_a(e, ev.WriteFailed):
         return f"{partition_of(e)}: {plural(e['records'], 'record')}, {e['error']}"
     if is_a(e, ev.RecordsChecked):
         return _checked(e)
     if is_a(e, ev.ClientChecked):
         return f"{e['lost']} of {plural(e['acked'], 'acknowledged record')} of a client with acks={e['acks']} lost"
-    if is_a(e, ev.ShareGroupRejected):
-        return f"client {e['client_id']} has asked for the share group {e['group']}, but share groups are not supported"
     if is_a(e, ev.ReadReplicaChosen):
         consumer = f"client {e['client_id']} in rack {e['rack']}"
         return f"broker {e['broker']} sends {consumer} to broker {e['follower']} for {_partitions(e['partitions'])}"
-    if is_a(e, ev.GroupResumed):
-        return f"group {e['group']} has found broker {e['broker']}, its new coordinator"
-    if is_a(e, ev.GroupStoodStill):
-        return f"nobody read some partitions of group {e['group']} for {e['ms']} ms"
     return None
 
 
-def _about_coordination(e: BaseEvent) -> str | None:
+def _about_cluster(e: BaseEvent) -> str | None:
     if is_a(e, ev.CoordinationLooking):
         return f"{e['process']} looks for a leader: {e.get('reason', '')}"
     if is_a(e, ev.CoordinationVoted):
         candidate = "itself" if e["leader"] == e["process"] else e["leader"]
         return f"{e['process']} votes for {candidate}, whose history ends with {e['zxid']:#x}"
-    if is_a(e, ev.CoordinationLeading):
-        return f"{e['process']} leads the coordination servers, epoch {e['epoch']}"
-    if is_a(e, ev.CoordinationFollowing):
-        return f"{e['process']} follows {e['leader']}, epoch {e['epoch']}"
-    if is_a(e, ev.CoordinationObserving):
-        return f"{e['process']} observes {e['leader']}, epoch {e['epoch']}"
-    if is_a(e, ev.CoordinationTakenOver):
-        return f"the other coordination servers serve the clients of {e['process']}"
     if is_a(e, ev.CoordinationStarted):
         return f"{e.get('process', 'the coordination service')} accepts clients at {e['connect']}"
-    if is_a(e, ev.CoordinationSuspended):
-        return "the supervisor has lost its connection to the coordination service"
-    if is_a(e, ev.CoordinationResumed):
-        return "the supervisor is connected to the coordination service again"
-    return None
-
-
-def _about_cluster(e: BaseEvent) -> str | None:
     if is_a(e, ev.TopicCreated):
         return f"topic {e['topic']} is created: {plural(e['partitions'], 'partition')}, rf {e['rf']}"
-    if is_a(e, ev.TopicDeleted):
-        return f"topic {e['topic']} is deleted"
-    if is_a(e, ev.ClusterStopping):
-        return f"the cluster stops: {e['reason']}"
     return None
 
 

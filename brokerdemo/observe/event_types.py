@@ -48,6 +48,21 @@ class Inferable(Attributable):
     """Present if the event was inferred from a changed znode, and not reported by a broker."""
 
 
+class OfBroker(Attributable):
+    broker: int
+
+
+class OfPartition(Attributable):
+    topic: str
+    partition: int
+
+
+class InLeaderEpoch(OfBroker, OfPartition):
+    """An event about a partition, a broker, and the leader epoch in which that broker acts."""
+
+    leader_epoch: int
+
+
 # --- values in events
 
 
@@ -66,15 +81,6 @@ class CoordinationLeader(TypedDict):
     epoch: int
     ms: NotRequired[float]
     """For a leader that was elected after a fault: the time from the fault to its election."""
-
-
-class InLeaderEpoch(Attributable):
-    """The fields that several events share: a partition, a broker, and the leader epoch in which it acts."""
-
-    broker: int
-    topic: str
-    partition: int
-    leader_epoch: int
 
 
 class Conditions(TypedDict):
@@ -315,11 +321,10 @@ class ProcessExited(Attributable):
     """For an unexpected exit of the prober: the end of its log."""
 
 
-class BrokerRemoved(Attributable):
+class BrokerRemoved(OfBroker):
     """`brokerdemo remove` has stopped a broker and deleted its data."""
 
     event: Literal["broker_removed"]
-    broker: int
 
 
 class CoordinationStarted(Attributable):
@@ -413,11 +418,10 @@ class MoveEnded(Attributable):
     stop: str
 
 
-class BrokerContinued(Attributable):
+class BrokerContinued(OfBroker):
     """A broker that another program had paused runs again."""
 
     event: Literal["broker_continued"]
-    broker: int
 
 
 class ReplicasCopying(Attributable):
@@ -427,11 +431,10 @@ class ReplicasCopying(Attributable):
     progress: Progress
 
 
-class BrokerInSync(Attributable):
+class BrokerInSync(OfBroker):
     """After a `stop_began`, a broker is in the ISR of all its partitions again."""
 
     event: Literal["broker_in_sync"]
-    broker: int
 
 
 class RequestFaultArmed(Attributable):
@@ -542,20 +545,18 @@ class RecordsLost(Attributable):
     records: list[Lost]
 
 
-class RegistrationEnded(Attributable):
+class RegistrationEnded(OfBroker):
     """The supervisor has seen that a broker's znode `/workers/<id>` is gone. That needs no controller."""
 
     event: Literal["registration_ended"]
-    broker: int
     by: LostBy
     """The same as in `broker_lost`."""
 
 
-class SessionClosed(Attributable):
+class SessionClosed(OfBroker):
     """The supervisor has tried to close the session of a dead broker (a death certificate)."""
 
     event: Literal["session_closed"]
-    broker: int
     certainty: Literal["proven"]
     outcome: str
     """`closed`, `already_expired` or `unreachable`."""
@@ -647,11 +648,10 @@ class CoordinationObserving(Attributable):
 # --- brokers
 
 
-class BrokerRegistered(Attributable):
+class BrokerRegistered(OfBroker):
     """A broker has created its ephemeral znode `/workers/<id>`."""
 
     event: Literal["broker_registered"]
-    broker: int
     zxid: int
     """The czxid of that znode, which is the broker epoch."""
     incarnation: str
@@ -667,22 +667,20 @@ class BrokerRegistered(Attributable):
     """The timeout that the coordination service granted."""
 
 
-class SessionTimeoutChanged(Attributable):
+class SessionTimeoutChanged(OfBroker):
     """A broker's session continues with a new timeout, as granted by the coordination service."""
 
     event: Literal["session_timeout_changed"]
-    broker: int
     session_timeout_ms: int
 
 
-class BrokerFenced(Attributable):
+class BrokerFenced(OfBroker):
     """A broker has stopped serving, because its session or its registration may have ended.
 
     With `--like-kafka`, it keeps serving clients, and only stops acting as the controller.
     """
 
     event: Literal["broker_fenced"]
-    broker: int
     reason: str
     deleted_znode: NotRequired[str | None]
     """`/workers/<id>`, if the broker has read that it is gone while its session is alive."""
@@ -690,79 +688,68 @@ class BrokerFenced(Attributable):
     """True if the broker's session is alive, and a client has deleted or overwritten its registration."""
 
 
-class BrokerUnfenced(Attributable):
+class BrokerUnfenced(OfBroker):
     """A fenced broker has confirmed that its session and its registration still exist, and serves again."""
 
     event: Literal["broker_unfenced"]
-    broker: int
     zxid: int
     """The broker epoch, which has not changed."""
 
 
-class SessionGivenUp(Attributable):
+class SessionGivenUp(OfBroker):
     """A broker has stopped its heartbeats, because it was out of service and waiting for three session timeouts."""
 
     event: Literal["session_given_up"]
-    broker: int
     waiting_for: Literal["disk", "coordination"]
     """Whether the broker was writing to its disk, or the replies of the coordination service came too late."""
     blocked_ms: int
     """For how long the heartbeats have observed that."""
 
 
-class SessionExpired(Attributable):
+class SessionExpired(OfBroker):
     """A broker has learned that its session expired. It opens a new one."""
 
     event: Literal["session_expired"]
-    broker: int
 
 
-class DiskFailed(Attributable):
+class DiskFailed(OfBroker):
     """A read or write failed. The broker hands over its leaderships and exits."""
 
     event: Literal["disk_failed"]
-    broker: int
     reason: str
     errno: NotRequired[str]
     """The operating system's error, such as `ENOSPC` or `EMFILE`."""
 
 
-class BrokerStopping(Attributable):
+class BrokerStopping(OfBroker):
     """A broker begins a controlled shutdown, because it was asked to stop or its disk failed."""
 
     event: Literal["broker_stopping"]
-    broker: int
 
 
-class ControllerElected(Inferable):
+class ControllerElected(OfBroker, Inferable):
     """A broker has created `/master` and is the controller."""
 
     event: Literal["controller_elected"]
-    broker: int
     controller_epoch: int
     vacant_ms: NotRequired[float]
     """The time since this broker saw that there was no controller."""
 
 
-class ControllerResigned(Attributable):
+class ControllerResigned(OfBroker):
     """A broker has given up or lost `/master`."""
 
     event: Literal["controller_resigned"]
-    broker: int
     controller_epoch: int
     reason: str
     deleted_znode: NotRequired[str | None]
     """`/master`, if the broker has read that it is gone while its session is alive."""
 
 
-class LeaderStarted(Inferable):
+class LeaderStarted(InLeaderEpoch, Inferable):
     """A broker serves a partition as its leader."""
 
     event: Literal["leader_started"]
-    broker: int
-    topic: str
-    partition: int
-    leader_epoch: int
     isr: NotRequired[list[int]]
     log_end_offset: NotRequired[int]
     high_watermark: NotRequired[int]
@@ -770,27 +757,20 @@ class LeaderStarted(Inferable):
     """The first and the last offset of each transaction that is open in its log."""
 
 
-class FollowerStarted(Attributable):
+class FollowerStarted(InLeaderEpoch):
     """A broker follows the leader of a partition."""
 
     event: Literal["follower_started"]
-    broker: int
-    topic: str
-    partition: int
-    leader_epoch: int
     leader: NotRequired[int]
     isr: NotRequired[list[int]]
     log_end_offset: NotRequired[int]
     high_watermark: NotRequired[int]
 
 
-class LogTruncated(Attributable):
+class LogTruncated(OfBroker, OfPartition):
     """A follower has removed the records at the end of its log that its leader does not have."""
 
     event: Literal["log_truncated"]
-    broker: int
-    topic: str
-    partition: int
     from_offset: int
     """The offset of the first removed record, which is the new log end offset."""
     to_offset: int
@@ -798,23 +778,18 @@ class LogTruncated(Attributable):
     high_watermark: int
 
 
-class LogDiscarded(Attributable):
+class LogDiscarded(OfBroker, OfPartition):
     """A follower has discarded its log, and copies the leader's again."""
 
     event: Literal["log_discarded"]
-    broker: int
-    topic: str
-    partition: int
     reason: str
     """One of the reasons in docs/durability.md, such as `behind_log_start`."""
 
 
-class IsrChanged(Attributable):
+class IsrChanged(OfPartition):
     """The ISR of a partition has changed. The controller removes lost brokers; the leader adds those that caught up."""
 
     event: Literal["isr_changed"]
-    topic: str
-    partition: int
     isr: list[int]
     leader_epoch: NotRequired[int]
     leader: NotRequired[int]
@@ -830,33 +805,30 @@ class IsrChanged(Attributable):
     """If the leader wrote the change: the size of its log, and the time since it decided on the change."""
 
 
-class GroupResumed(Attributable):
+class GroupResumed(OfBroker):
     """A group's new coordinator has accepted the first heartbeat of a member. A commit may have succeeded earlier."""
 
     event: Literal["group_resumed"]
-    broker: int
     group: str
     protocol: str
     """`classic` or `consumer`."""
     members: int
 
 
-class GroupStoodStill(Attributable):
+class GroupStoodStill(OfBroker):
     """A rebalance has finished, during which some partitions of a consumer group had no consumer."""
 
     event: Literal["group_stood_still"]
-    broker: int
     group: str
     protocol: str
     ms: int
     """How long that lasted. It omits the time before the rebalance, such as a dead member's session timeout."""
 
 
-class ConfigApplied(Attributable):
+class ConfigApplied(OfBroker):
     """A broker has applied the settings in a znode."""
 
     event: Literal["config_applied"]
-    broker: int
     znode: str
     version: int
     """The version of the znode; -1 if the znode was deleted."""
@@ -866,39 +838,35 @@ class ConfigApplied(Attributable):
     delay_ms: NotRequired[float]
 
 
-class LoginRejected(Attributable):
+class LoginRejected(OfBroker):
     """A broker has rejected a client's SASL login. It reports the same client and reason at most once a second."""
 
     event: Literal["login_rejected"]
-    broker: int
     client_id: str
     reason: str
 
 
-class ConnectionClosed(Attributable):
+class ConnectionClosed(OfBroker):
     """A broker has closed a client's connection. It reports the same client and reason at most once a second."""
 
     event: Literal["connection_closed"]
-    broker: int
     client_id: str
     """Empty if the client has not sent its id yet, as after a failed TLS handshake."""
     reason: str
 
 
-class ShareGroupRejected(Attributable):
+class ShareGroupRejected(OfBroker):
     """A client has tried to join a share group (KIP-932). Share groups are not supported, so it gets no records."""
 
     event: Literal["share_group_rejected"]
-    broker: int
     client_id: str
     group: str
 
 
-class ReadReplicaChosen(Attributable):
+class ReadReplicaChosen(OfBroker):
     """A leader has told a consumer to fetch from a follower in the consumer's rack (`replica.selector.class`)."""
 
     event: Literal["read_replica_chosen"]
-    broker: int
     client_id: str
     rack: str
     """The consumer's `client.rack`."""
@@ -906,11 +874,10 @@ class ReadReplicaChosen(Attributable):
     partitions: list[str]
 
 
-class ConfigRejected(Attributable):
+class ConfigRejected(OfBroker):
     """A broker has rejected an invalid value in a znode. A setting keeps its last valid value."""
 
     event: Literal["config_rejected"]
-    broker: int
     znode: str
     key: str
     """Empty if the whole value of the znode is invalid."""
@@ -920,11 +887,10 @@ class ConfigRejected(Attributable):
     mzxid: NotRequired[int]
 
 
-class RequestFaultStruck(Attributable):
+class RequestFaultStruck(OfBroker):
     """A client's request has triggered a request fault. The supervisor's `fault_injected` follows."""
 
     event: Literal["request_fault_struck"]
-    broker: int
     rule: str
     at: str
     client_id: str
@@ -990,11 +956,10 @@ class AssignmentWritten(FromController):
     """The new assignments, as `[topic, partition, replicas]`."""
 
 
-class ReplicaMovesScheduled(Inferable):
+class ReplicaMovesScheduled(OfBroker, Inferable):
     """The controller has scheduled replica moves."""
 
     event: Literal["replica_moves_scheduled"]
-    broker: int
     in_ms: int
     """The time until the moves begin."""
     reason: str
@@ -1010,12 +975,10 @@ class ReplicaMovesFinished(FromController):
     """Empty if nothing had to move."""
 
 
-class PartitionOffline(FromController):
+class PartitionOffline(OfPartition, FromController):
     """A partition has no leader, because no member of its ISR is alive with an intact log. The ISR is kept."""
 
     event: Literal["partition_offline"]
-    topic: str
-    partition: int
     isr: NotRequired[list[int]]
     waiting_for: NotRequired[list[int]]
     """With `--like-kafka`: the eligible leader replicas, or else the last leader. A change repeats the event."""
@@ -1023,12 +986,10 @@ class PartitionOffline(FromController):
     controller_epoch: NotRequired[int]
 
 
-class UncleanElection(FromController):
+class UncleanElection(OfPartition, FromController):
     """The controller has elected a leader that may lack acknowledged records, instead of waiting for dead brokers."""
 
     event: Literal["unclean_election"]
-    topic: str
-    partition: int
     leader: int
     leader_epoch: int
     isr: list[int]
@@ -1046,36 +1007,28 @@ class TopicDeleted(FromController):
 # --- the prober, which measures the cluster as a Kafka client
 
 
-class FirstAck(Attributable):
+class FirstAck(InLeaderEpoch):
     """The prober has received its first acknowledgement from a new leader, or the first after a failed write."""
 
     event: Literal["first_ack"]
-    topic: str
-    partition: int
-    broker: int
-    leader_epoch: int
     waited_ms: NotRequired[float]
     """The time since the write was due."""
 
 
-class WritesRefused(Attributable):
+class WritesRefused(OfPartition):
     """A leader rejects writes with `acks=all`, because too few replicas are in sync. The prober keeps retrying."""
 
     event: Literal["writes_refused"]
-    topic: str
-    partition: int
     error: str
     """The name of Kafka's error code."""
     broker: NotRequired[int]
     leader_epoch: NotRequired[int]
 
 
-class WriteFailed(Attributable):
+class WriteFailed(OfPartition):
     """A write of the prober has failed with an error that is not retriable."""
 
     event: Literal["write_failed"]
-    topic: str
-    partition: int
     error: str
     """The name of Kafka's error code."""
     records: int
@@ -1083,22 +1036,18 @@ class WriteFailed(Attributable):
     leader_epoch: NotRequired[int]
 
 
-class WritesStalled(Attributable):
+class WritesStalled(OfPartition):
     """A write of the prober has waited for more than a second, which counts as an outage."""
 
     event: Literal["writes_stalled"]
-    topic: str
-    partition: int
     since_ns: int
     """When that write was due, or the partition's previous acknowledgement if that was later."""
 
 
-class WritesResumed(Attributable):
+class WritesResumed(OfPartition):
     """The prober's stalled writes to a partition have been acknowledged."""
 
     event: Literal["writes_resumed"]
-    topic: str
-    partition: int
     longest_ms: float
     """The longest time without an acknowledgement during the stall."""
 
@@ -1158,16 +1107,6 @@ class ScenarioStarted(Attributable):
     run: NotRequired[int]
 
 
-class ThresholdJudged(Attributable):
-    """The result of one threshold of a scenario. The runner does not currently emit this event."""
-
-    event: Literal["threshold_judged"]
-    metric: str
-    expr: str
-    value: float
-    passed: bool
-
-
 class ScenarioEnded(Attributable):
     """A run of a scenario has finished."""
 
@@ -1220,7 +1159,7 @@ ControllerEvent: TypeAlias = (
 ProberEvent: TypeAlias = (
     FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed | LoadLimited | RecordsChecked
 )
-RunnerEvent: TypeAlias = ScenarioStarted | ThresholdJudged | ScenarioEnded | ClientChecked | Mark
+RunnerEvent: TypeAlias = ScenarioStarted | ScenarioEnded | ClientChecked | Mark
 
 Event: TypeAlias = SupervisorEvent | ElectionEvent | BrokerEvent | ControllerEvent | ProberEvent | RunnerEvent
 
@@ -1243,13 +1182,13 @@ EventName: TypeAlias = Literal[
     "coordination_suspended", "coordination_taken_over", "coordination_voted", "disk_failed", "fault_healed",
     "fault_injected", "fault_recovered", "fault_unnoticed", "first_ack", "follower_started", "group_resumed",
     "group_stood_still", "isr_changed", "leader_started", "load_limited", "log_discarded", "log_truncated",
-    "login_rejected", "mark", "partition_offline", "partitions_checked", "process_exited", "process_started",
-    "read_replica_chosen", "records_checked", "records_given_up", "records_lost", "registration_ended",
-    "replica_moves_finished", "replica_moves_scheduled", "request_fault_armed", "request_fault_disarmed",
-    "request_fault_struck", "scenario_ended", "scenario_started", "session_closed", "session_expired",
-    "session_given_up", "session_timeout_changed", "share_group_rejected", "stop_began", "threshold_judged",
+    "login_rejected", "mark", "move_ended", "partition_offline", "partitions_checked", "process_exited",
+    "process_started", "read_replica_chosen", "records_checked", "records_given_up", "records_lost",
+    "registration_ended", "replica_moves_finished", "replica_moves_scheduled", "request_fault_armed",
+    "request_fault_disarmed", "request_fault_struck", "scenario_ended", "scenario_started", "session_closed",
+    "session_expired", "session_given_up", "session_timeout_changed", "share_group_rejected", "stop_began",
     "topic_created", "topic_deleted", "unclean_election", "write_failed", "writes_refused", "writes_resumed",
-    "writes_stalled", "znodes_read", "move_ended", "replicas_copying",
+    "writes_stalled", "znodes_read", "replicas_copying",
 ]  # fmt: skip
 
 

@@ -24,11 +24,6 @@ REGISTERS_WITHIN_NS: Final = 2 * NS_PER_S
 """A registration within this time of the broker's start is routine."""
 
 
-class _OngoingMove(NamedTuple):
-    old_replicas: tuple[int, ...]
-    began_ns: int
-
-
 class _Move(NamedTuple):
     """The finished reassignment of one partition."""
 
@@ -100,7 +95,7 @@ def _without_registrations_after_start(dated: Iterator[Observed]) -> Iterator[Ob
 
 def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
     """Yield the reassignments that have changed a partition's replicas. A cancelled one keeps its separate steps."""
-    began: dict[TopicPartition, _OngoingMove] = {}
+    began: dict[TopicPartition, tuple[tuple[int, ...], int]] = {}  # the old replicas, and the time
     for entry in history:
         if not isinstance(entry, PartitionChange):
             continue
@@ -110,10 +105,10 @@ def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
             began.pop(key, None)
         elif after.moving:
             # `original` is set only if the partition was already moving. `replicas` then includes the added ones.
-            began.setdefault(key, _OngoingMove(before.original or before.replicas, event["t_ns"]))
+            began.setdefault(key, (before.original or before.replicas, event["t_ns"]))
         else:
             # If the move began before this history, its last change stands for its beginning.
-            old, began_ns = began.pop(key, _OngoingMove(before.original or before.replicas, event["t_ns"]))
+            old, began_ns = began.pop(key, (before.original or before.replicas, event["t_ns"]))
             # The sets are equal after a cancellation, a mere reordering, or a change of only the leader or the ISR.
             if set(old) != set(after.replicas):
                 yield _Move(str(key), old, after.replicas, began_ns, event, [])

@@ -71,6 +71,11 @@ def test_event_sentences(event: dict[str, Any], says: str) -> None:
     assert says in event_line.line({"seq": 1, "t_ns": 1, "source": "test", **event})
 
 
+def test_a_template_quotes_only_fields_that_its_event_always_has() -> None:
+    for event_type, template in event_line._TEMPLATES.items():
+        assert template.format_map(dict.fromkeys(event_type.__required_keys__, 1))
+
+
 def test_a_short_line_names_an_event_only_if_it_has_no_sentence() -> None:
     assert (
         event_line.short_line(LOST | {"by": "unknown"}, "12:00") == "  12:00  the controller sees: /workers/3 is gone"

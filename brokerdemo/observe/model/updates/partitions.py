@@ -1,11 +1,11 @@
 """Applies the events about partitions, their replica moves and deleted topics."""
 
-from typing import TypeAlias
+from collections.abc import Callable
+from typing import TypeAlias, TypeVar
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.model.entities import UNKNOWN_EPOCH, ScheduledMoves
-from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.entities import UNKNOWN_EPOCH, Partition, ScheduledMoves
 from brokerdemo.observe.model.updates.partition_values import (
     with_assignment,
     with_finished_move,
@@ -20,6 +20,7 @@ PartitionEvent: TypeAlias = (
     ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline | ev.AssignmentWritten
     | ev.ReplicaMovesScheduled | ev.AssignmentPlanned | ev.ReplicaMovesFinished | ev.TopicDeleted
 )  # fmt: skip
+_E = TypeVar("_E", bound=ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline)
 
 
 def apply(step: Transition, event: PartitionEvent) -> None:
@@ -27,13 +28,9 @@ def apply(step: Transition, event: PartitionEvent) -> None:
     state = step.state
     match event["event"]:
         case "leader_started" | "follower_started":
-            key = TopicPartition(event["topic"], event["partition"])
-            if not _is_of_deleted_topic(state, key, event):
-                step.put_partition(key, with_started_replica(state.partition(key), event))
+            _update(step, event, with_started_replica)
         case "isr_changed" | "partition_offline":
-            key = TopicPartition(event["topic"], event["partition"])
-            if not _is_of_deleted_topic(state, key, event):
-                step.put_partition(key, with_written_isr(state.partition(key), event))
+            _update(step, event, with_written_isr)
         case "assignment_written":
             _on_assignment_written(step, event)
         case "replica_moves_scheduled":
@@ -60,19 +57,14 @@ def _on_topic_deleted(step: Transition, topic: str, t_ns: int) -> None:
     step.state.deleted_topics.add(topic, t_ns, last_epoch)
 
 
-def _is_of_deleted_topic(
-    state: State,
-    key: TopicPartition,
-    event: ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline,
-) -> bool:
-    """Return True for a late event about a topic that has been deleted, and not about a new one of that name."""
-    if key.topic not in state.deleted_topics:
-        return False
-    if state.deleted_topics.was_deleted_after(key.topic, event["t_ns"]):
-        return True
-    is_old_epoch = state.deleted_topics.had_epoch(key.topic, event.get("leader_epoch", UNKNOWN_EPOCH))
+def _update(step: Transition, event: _E, updated: Callable[[Partition, _E], Partition]) -> None:
+    """Update the partition of an event, unless the event is a late one about a topic that has been deleted."""
+    state, key = step.state, TopicPartition(event["topic"], event["partition"])
+    deleted, leader_epoch = state.deleted_topics, event.get("leader_epoch", UNKNOWN_EPOCH)
     # If the partition is known, the topic was created again, and its events are ordered like any others.
-    return is_old_epoch and key not in state.partitions
+    is_old = key not in state.partitions and deleted.had_epoch(key.topic, leader_epoch)
+    if not (is_old or deleted.was_deleted_after(key.topic, event["t_ns"])):
+        step.put_partition(key, updated(state.partition(key), event))
 
 
 def _on_assignment_written(step: Transition, event: ev.AssignmentWritten) -> None:
