@@ -87,8 +87,7 @@ def _sentence(event: JSON) -> str | None:
             or _about_faults(typed)
             or _about_brokers(typed)
             or _about_partitions(typed)
-            or _about_clients(typed)
-            or _about_cluster(typed)
+            or _about_the_rest(typed)
         )
     # any client of the control socket can emit a malformed event
     except (AttributeError, KeyError, TypeError, ValueError):
@@ -299,7 +298,7 @@ def _about_partitions(e: BaseEvent) -> str | None:
     return None
 
 
-def _about_clients(e: BaseEvent) -> str | None:
+def _about_the_rest(e: BaseEvent) -> str | None:
     if is_a(e, ev.BrokersSampled):
         logs = plural(sum(len(log["partitions"]) for log in e["logs"]), "log")
         return f"{logs}, {plural(len(e['groups']), 'group')}, {plural(len(e['producers']), 'producer')}"
@@ -317,10 +316,6 @@ def _about_clients(e: BaseEvent) -> str | None:
     if is_a(e, ev.ReadReplicaChosen):
         consumer = f"client {e['client_id']} in rack {e['rack']}"
         return f"broker {e['broker']} sends {consumer} to broker {e['follower']} for {_partitions(e['partitions'])}"
-    return None
-
-
-def _about_cluster(e: BaseEvent) -> str | None:
     if is_a(e, ev.CoordinationLooking):
         return f"{e['process']} looks for a leader: {e.get('reason', '')}"
     if is_a(e, ev.CoordinationVoted):

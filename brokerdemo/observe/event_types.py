@@ -368,21 +368,26 @@ class CoordinationTakenOver(Stamped):
 # --- the supervisor: faults
 
 
-class FaultInjected(Stamped, TargetRoles, FaultCause):
-    """A fault begins. `t_ns` is the instant just before the signal was sent."""
+class FaultIdentity(TypedDict):
+    """The fields that a fault's event and its report share."""
 
-    event: Literal["fault_injected"]
     fault: str
     """The id of the fault, such as `f3`."""
     kind: str
     """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` or `delete` if no command caused it."""
     target: int | str
     """A broker id, or the name of a coordination server."""
-    pid: NotRequired[int]
     for_ms: NotRequired[int]
     """The time after which the fault is healed automatically."""
     injected_with: NotRequired[list[str]]
     """If the command hit several processes: the ids of all its faults, including this one."""
+
+
+class FaultInjected(Stamped, FaultIdentity, TargetRoles, FaultCause):
+    """A fault begins. `t_ns` is the instant just before the signal was sent."""
+
+    event: Literal["fault_injected"]
+    pid: NotRequired[int]
     session_timeout_ms: NotRequired[int]
     conditions: NotRequired[Conditions]
     checks_partitions: NotRequired[bool]

@@ -13,6 +13,7 @@ from brokerdemo.observe.event_types import (
     CoordinationLeader,
     Event,
     FaultDetails,
+    FaultIdentity,
     GivenUp,
     Lost,
     Outage,
@@ -270,17 +271,11 @@ class ClientReport(TypedDict):
 
 
 @final
-class FaultReport(ClientReport, FaultDetails):
+class FaultReport(FaultIdentity, ClientReport, FaultDetails):
     """A fault, and the cluster's recovery from it so far."""
 
     schema: str
-    fault: str
-    """The id of the fault, such as `f3`."""
-    kind: str
-    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` or `delete` if no command caused it."""
     signal: str | None
-    target: int | str
-    """A broker id, or the name of a coordination server."""
     roles: list[str]
     """The target's roles before the fault: any of `controller`, `leader` and `follower`; or `coordination`."""
     pid: int | None
@@ -341,10 +336,6 @@ class FaultReport(ClientReport, FaultDetails):
     """The records of any topic that the fault, or an unclean election after it, has given up."""
     awaited_broker: NotRequired[list[str]]
     """The stages that could not be reached until a broker had returned, or was elected uncleanly."""
-    for_ms: NotRequired[int]
-    """The time after which the fault is healed automatically."""
-    injected_with: NotRequired[list[str]]
-    """If the command hit several processes: the ids of all its faults, including this one."""
     last_check: NotRequired[ProberCheck]
     """The prober's latest check of this fault. Unlike the fields above, it may include the effects of later faults."""
     external: NotRequired[bool]

@@ -40,9 +40,7 @@ def incident_of(
         changes.insert(0, {"t_ns": None, "fault": "", "text": say(t.ProcessesAre(first.absent, "unregistered"))})
     if omitted := len(incident) - len(members):
         note = f"({omitted} more faults and stops of this incident are left out: give `timeline` the id of one)"
-        changes.append(
-            {"t_ns": max(row["t_ns"] or 0 for row in changes) if changes else None, "fault": "", "text": note}
-        )
+        changes.append({"t_ns": int(min(end_ns, model.now_ns)), "fault": "", "text": note})
     report: IncidentReport = {
         "reports": [model.report(member, now_ns) for member in members if isinstance(member, Fault)],
         "stops": [model.stop_report(member, now_ns) for member in members if isinstance(member, Stop)],

@@ -97,16 +97,15 @@ def timeline_of(command: Reports, incident: IncidentReport | None = None) -> Tim
     """
     timeline = verbose_timeline_of(command, incident)
     if timeline.table:  # the prober's check and the method are about one fault, and not about the incident
-        results = [
-            statement
-            for statement in timeline.results
-            if role_of(statement) == "bad" or not isinstance(statement, t.Probed | t.Method)
-        ]
-        return timeline._replace(results=results)
+        return timeline._replace(results=[result for result in timeline.results if not _is_of_one_fault(result)])
     if incident is None or not timeline.stages or len(incident["changes"]) <= ROWS_BESIDE_CHART_MAX:
         return timeline
     results = [result for result in timeline.results if result not in _METHODS_IN_CHART]
     return _with_list(timeline._replace(results=results), incident, lambda row: not row.get("is_in_chart"))
+
+
+def _is_of_one_fault(result: t.Statement) -> bool:
+    return isinstance(result, t.Probed | t.Method) and role_of(result) != "bad"
 
 
 def verbose_timeline_of(command: Reports, incident: IncidentReport | None) -> Timeline:
@@ -156,10 +155,8 @@ def _without_list(command: Reports, reports: Reports, incident: IncidentReport |
     tag = f"{noun} {_id_of(first)}" + (f", then {some(later, 3)}" if later else "")
     heading = headline_of_stop(first) if "stop" in first else headline(faults_among(reports)[:together])
     rows = [row for report in reports if "stop" in report for row in report["stops"]]
-    fault, table = (
-        next(iter(faults_among(reports if stages else command)), None),
-        broker_stops.table(rows) if rows else [],
-    )
+    fault = next(iter(faults_among(reports if stages else command)), None)
+    table = broker_stops.table(rows) if rows else []
     return Timeline(fault, first.get("t_ns", 0), heading, tag, stages, [], [], command[0].get("repair", ()), table)
 
 
@@ -181,16 +178,11 @@ def _results(timeline: Timeline, reports: Reports, incident: IncidentReport | No
     """Return the verdict, the user's losses and outages, what is still pending, and the prober's line."""
     answered: list[t.Statement] = [*answers.answers(reports)]
     if not faults_among(reports):
-        is_in_table = all(
-            "stop" in report and (report["action"] in RETURNING or report["is_sequel"]) for report in reports
-        )
+        stops = (report for report in reports if "stop" in report and not report["is_sequel"])
+        is_in_table = all(stop["action"] in RETURNING for stop in stops)  # it has the times of the recovery
         return answered if is_in_table else [*answered, *measurements.pending(reports)]
     if any("last_stop" in report for report in reports):  # the outages of a later stop are among its own answers
-        answered = [
-            statement
-            for statement in answered
-            if not (isinstance(statement, t.PartitionsOut) and statement.is_after_fault)
-        ]
+        answered = [each for each in answered if not (isinstance(each, t.PartitionsOut) and each.is_after_fault)]
     recovery = _recovery(reports, incident)
     results: list[t.Statement | None] = [recovery, *answered]
     if not timeline.lines:  # otherwise the list has these

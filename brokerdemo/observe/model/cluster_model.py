@@ -99,6 +99,7 @@ class ClusterModel:
         self._awaiting_writable: list[Fault] = []
         self._awaiting_replicated: list[Fault] = []
         self._unsettled: list[Stop] = []
+        """The stops after which some replicas are not in sync yet."""
         self._at_shutdown: list[Outage] | None = None
         """The outages that were ongoing when the cluster began to stop; None until then."""
         for event in events:
@@ -226,8 +227,8 @@ class ClusterModel:
             self.incident.next_ns, self.incident = member.t0_ns, Incident()
         self.incident.add(member)
         for stop in self.open_stops:
-            if stop.is_sequel:
-                stop.cut_short(member.t0_ns)
+            if stop.is_sequel:  # the outages and waits from now on belong to the new member
+                stop.writable_ns = min(stop.writable_ns, member.t0_ns)
             if stop.over_ns < inf and (stop.is_sequel or not member.is_sequel):
                 stop.next_ns = member.t0_ns
         self.open_stops = [stop for stop in self.open_stops if stop.next_ns == inf]
@@ -430,10 +431,8 @@ class ClusterModel:
 
 
 def _not_found(noun: str, name: str, known: list[str], do: str) -> ClusterError:
-    latest = ", ".join(known if len(known) <= 8 else [known[0], "...", *known[-6:]])
-    return ClusterError(
-        Code.NOT_FOUND, f"no {noun} {name!r}", f"{noun}s of this cluster: {latest or 'none so far'}", do
-    )
+    names = ", ".join(known if len(known) <= 8 else [known[0], "...", *known[-6:]]) or "none so far"
+    return ClusterError(Code.NOT_FOUND, f"no {noun} {name!r}", f"{noun}s of this cluster: {names}", do)
 
 
 def _apply_to_named_fault(fault: Fault, event: BaseEvent, update: Update) -> None:

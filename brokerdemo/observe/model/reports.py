@@ -130,10 +130,9 @@ def report_of(
         report["next_fault"] = {"fault": fault.next_faults[0].id, "ms": fault.ms(fault.next_faults[0].t0_ns)}
     if state.is_external:
         report["external"], report["repair"] = True, []  # its supervisor restores it
-    if "for_ms" in injected:
-        report["for_ms"] = injected["for_ms"]
-    if "injected_with" in injected:
-        report["injected_with"] = injected["injected_with"]
+    for field in ("for_ms", "injected_with"):
+        if field in injected:
+            report[field] = injected[field]
 
     # The notes are derived from the other fields, so they come last.
     problems = fault.impact.check.get("problems", ()) if fault.impact.check else ()

@@ -93,7 +93,9 @@ class Stop(Member):
         self.absences: list[Absence] = []
         self.moved_ns: float = inf
         """For a move: when it ended."""
-        self._writable_ns = self._replicated_ns = inf
+        self.writable_ns: float = inf
+        """For a removal or a move: when it was done, and clients could write."""
+        self._replicated_ns = inf
 
     def add(self, began: ev.StopBegan, state: State) -> None:
         """Add the brokers of one turn."""
@@ -121,16 +123,12 @@ class Stop(Member):
 
     def settle(self, outages: Outages) -> bool:
         """Date the moments that have come after a removal or a move. Return True if there is a new one."""
-        before = self._writable_ns, self._replicated_ns
-        if self._writable_ns == inf and outages.is_writable:
-            self._writable_ns = max(self._done_ns, outages.writable_ns)
+        before = self.writable_ns, self._replicated_ns
+        if self.writable_ns == inf and outages.is_writable:
+            self.writable_ns = max(self._done_ns, outages.writable_ns)
         if self._replicated_ns == inf and outages.is_replicated:
-            self._replicated_ns = max(self._writable_ns, outages.caught_up_ns)
-        return before != (self._writable_ns, self._replicated_ns)
-
-    def cut_short(self, t_ns: int) -> None:
-        """End a sequel, because the outages and waits from now on belong to a new member."""
-        self._writable_ns, self._replicated_ns = min(self._writable_ns, t_ns), min(self._replicated_ns, t_ns)
+            self._replicated_ns = max(self.writable_ns, outages.caught_up_ns)
+        return before != (self.writable_ns, self._replicated_ns)
 
     @property
     def _done_ns(self) -> float:
@@ -138,7 +136,7 @@ class Stop(Member):
 
     @property
     def over_ns(self) -> float:
-        return self._done_ns if self.began["action"] in RETURNING else self._writable_ns
+        return self._done_ns if self.began["action"] in RETURNING else self.writable_ns
 
     @property
     def recovered_ns(self) -> float:

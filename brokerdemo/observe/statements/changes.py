@@ -29,6 +29,7 @@ SLOW_GAP_NS: Final = 2 * NS_PER_S
 """Slow writes belong to one period unless they are further apart than this."""
 
 _BROKER_STEPS: Final = {
+    "broker_continued": ProcessStep.RESUMED,
     "controller_resigned": ProcessStep.RESIGNED,
     "disk_failed": ProcessStep.DISK_FAILED,
     "session_expired": ProcessStep.FOUND_SESSION_ENDED,
@@ -203,8 +204,6 @@ def _of_event(event: BaseEvent, state: State) -> Listed | None:
         return t.FaultBegan((event["target"],), event)
     if is_a(event, ev.StopBegan):
         return t.StopBegan(tuple(event["brokers"]), event["stop"], event["action"])
-    if is_a(event, ev.BrokerContinued):
-        return t.ProcessChanged((event["broker"],), ProcessStep.RESUMED)
     if is_a(event, ev.FaultHealed) and event.get("kind", "pause") == "pause":
         return t.ProcessChanged((event["target"],), ProcessStep.RESUMED)
     # A request fault is healed at the instant at which it is triggered, so its end gets no row.
@@ -213,7 +212,7 @@ def _of_event(event: BaseEvent, state: State) -> Listed | None:
     # The exit of the prober gets no row: it is no part of the cluster that clients use.
     if is_a(event, ev.ProcessExited) and ("broker" in event or event["process"].startswith("coordination")):
         return t.ProcessChanged((event.get("broker", event["process"]),), ProcessStep.EXITED)
-    if is_a(event, ev.ControllerResigned | ev.DiskFailed | ev.SessionExpired | ev.SessionGivenUp):
+    if is_a(event, ev.BrokerContinued | ev.ControllerResigned | ev.DiskFailed | ev.SessionExpired | ev.SessionGivenUp):
         return t.ProcessChanged((event["broker"],), _BROKER_STEPS[event["event"]])
     if is_a(event, ev.CoordinationSuspended):
         return t.ProcessChanged(("the supervisor",), ProcessStep.DISCONNECTED)
