@@ -89,7 +89,8 @@ class MomentsReport(TypedDict):
     """When clients could write to every partition again; 0 if they always could. Null if they cannot yet, if the fault
     may still act, or if it is `not_measured`. Only a 0 can still change, and only while the fault lasts."""
     replicated_ms: float | None
-    """When every partition had all its replicas in sync again; 0 if it always had, and null if it has not yet."""
+    """When every partition had all its replicas in sync again; 0 if it always had, and null if it has not yet.
+    It can change for as long as `writable_ms` can."""
     outages: list[Outage]
     """What keeps clients from writing now."""
     not_measured: NotRequired[str]

@@ -11,13 +11,15 @@ of their numbers. Time runs downwards, one message per row.
 import base64
 import string
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from html import escape
 
 from brokerdemo.observe.visible_text import visible_line
-from brokerdemo.observe.waterfall import Paint, cut
+from brokerdemo.observe.waterfall import cut
+
+Paint = Callable[[str, str], str]
 
 
 class Kind(Enum):

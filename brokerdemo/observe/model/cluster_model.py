@@ -292,7 +292,7 @@ class ClusterModel:
             self._reach(self._due(check["t_ns"], check["after_seq"]), update, is_probed=check.get("probed", False))
 
     def _revise(self, fault: Fault, now_ns: int) -> None:
-        """Withdraw a moment of 0, which only means "so far", if a lasting fault has had an effect after all.
+        """Withdraw the moments of a lasting fault without an outage so far, if it has had an effect after all.
 
         Example: after `disk 2 full`, nothing happens until broker 2 next writes to its disk.
         """
@@ -301,7 +301,7 @@ class ClusterModel:
             moments.writable_ns = moments.replicated_ns = None
             self._awaiting_replicated = [other for other in self._awaiting_replicated if other is not fault]
             self._awaiting_writable.append(fault)
-        elif moments.replicated_ns == fault.t0_ns and not self.outages.is_replicated:
+        elif moments.writable_ns == fault.t0_ns and moments.replicated_ns and not self.outages.is_replicated:
             moments.replicated_ns = None
             self._awaiting_replicated.append(fault)
 

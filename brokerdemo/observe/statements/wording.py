@@ -485,7 +485,7 @@ def _awaited(offline: t.Offline) -> str:
     """Word the brokers that offline partitions wait for, and what their return brings about."""
     brokers = processes_name(offline.waiting_for)
     if offline.is_removed:
-        return f"{brokers}, which {_inflect('[was|were]', offline.waiting_for)} removed and cannot return"
+        return f"{brokers}, which {_inflect('[was|were]', offline.waiting_for)} removed"
     if offline.has_one_replica:
         return f"{brokers}, which has {_inflect('[its|their]', offline.subjects)} only replica"
     if offline.last_leader is None:

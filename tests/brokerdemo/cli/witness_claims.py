@@ -147,6 +147,8 @@ def _final_values(sequence: Sequence) -> Iterator[str]:
             )
             if report["offline"]:  # the report says that the election is incomplete
                 del before["reassigned"]
+            if before["writable_ms"] == 0 and report["healed_ms"] is None:  # both moments mean "so far"
+                del before["replicated_ms"]
             if changed := {name: (ms, after[name]) for name, ms in before.items() if ms and after[name] != ms}:
                 yield f"{fault} has changed its values: {changed}"
 

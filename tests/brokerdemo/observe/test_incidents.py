@@ -291,7 +291,7 @@ def test_an_offline_partition_says_that_it_has_one_replica_or_that_its_broker_wa
     assert "t/0 is offline: there is no leader, because the only replica is down" in results(log)
     assert lines_of(offline(log.model.state)) == ["t/0 is offline, waiting for broker 1, which has its only replica"]
     log.add(1_000, "broker_removed", broker=1)
-    assert lines_of(offline(log.model.state))[0].endswith("broker 1, which was removed and cannot return")
+    assert lines_of(offline(log.model.state))[0].endswith("broker 1, which was removed")
 
 
 def test_a_replacement_is_not_taken_for_the_process_that_had_its_id():
@@ -320,3 +320,13 @@ def test_lists_that_are_cut_short_say_so():
     with pytest.raises(ClusterError) as raised:
         log.model.fault("f41")
     assert raised.value.why.endswith("f1, ..., f35, f36, f37, f38, f39, f40")
+
+
+def test_replicas_that_fall_behind_again_during_a_lasting_fault_are_not_said_to_be_in_sync():
+    log = Log()
+    log.inject(0, "cut", 4, peers=["clients"], **COUNTED)
+    log.check(50)
+    for ms, isr, replicated_ms in (700, [1, 2], None), (800, [1, 2, 3], 800), (1_600, [1, 2], None):
+        log.set_isr(ms, isr)
+        log.check(ms + 50)
+        assert log.moments() == (0, replicated_ms)

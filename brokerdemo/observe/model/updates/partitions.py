@@ -20,7 +20,7 @@ PartitionEvent: TypeAlias = (
     ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline | ev.AssignmentWritten
     | ev.ReplicaMovesScheduled | ev.AssignmentPlanned | ev.ReplicaMovesFinished | ev.TopicDeleted
 )  # fmt: skip
-_E = TypeVar("_E", bound=ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline)
+_E = TypeVar("_E", ev.LeaderStarted | ev.FollowerStarted, ev.IsrChanged | ev.PartitionOffline)
 
 
 def apply(step: Transition, event: PartitionEvent) -> None:

@@ -282,4 +282,4 @@ def test_later_events_do_not_change_a_copy_of_the_state() -> None:
     log.add(3, "records_lost", records=[{"partition": "t/0", "first": 0, "last": 1, "is_exact": True, "acks": ["1"]}])
     log.add(4, "topic_deleted", 4, topic="t")
     assert not any([copied.faults, copied.losses.latest, copied.deleted_topics])
-    assert not any([copied.settings.written, copied.settings.applied, copied.settings.safety_off.now])
+    assert not any([copied.settings.written, copied.settings.applied, copied.settings.warnings])
