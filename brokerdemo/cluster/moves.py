@@ -21,6 +21,8 @@ from brokerdemo.observe.model.stop import Stop
 
 QUIET_S: Final = 0.2
 """Changes of replicas and leaders that follow each other within this time belong to one move."""
+REASSIGNMENT_QUIET_S: Final = 0.03
+"""The same for a user's reassignment. A fault that a script injects just after it must not seem to overlap it."""
 
 
 class Moves:
@@ -75,9 +77,10 @@ class Moves:
 
     async def _report_end(self, move: Stop) -> None:
         state = self._model.state
+        quiet_s = REASSIGNMENT_QUIET_S if move.began["action"] == "reassign" and not move.is_sequel else QUIET_S
         while _is_in_progress(move) and not self._brokers.stopping:
             changed_ns, seq = self._changed_ns, self._log.last_seq
-            await trio.sleep(QUIET_S)
+            await trio.sleep(quiet_s)
             if any(_is_changing(partition, state) for partition in state.partitions.values()):
                 await self._log.wait_change(seq)
             elif changed_ns == self._changed_ns:
