@@ -148,29 +148,3 @@ NO_FENCE: Final = "no-fence"
 UNSAFE: Final = {NO_FENCE: "Leaders that cannot hear the coordination service go on: records can be lost"}
 """The warning for each value of `up --unsafe`."""
 UNCLEAN_ELECTIONS: Final = "unclean.leader.election.enable"
-
-
-class SafetyOff:
-    """Tracks from events which safety mechanisms are disabled. `now` has a warning to show to users for each."""
-
-    def __init__(self) -> None:
-        # The warnings, keyed by their origin: a value of `up --unsafe`, or the znode that enables unclean elections.
-        self._by: dict[str, str] = {}
-
-    def listen(self, event: Mapping[str, Any]) -> None:
-        match event["event"]:
-            case "cluster_starting":
-                self._by = {name: text for name, text in UNSAFE.items() if name == event.get("unsafe")}
-            case "config_applied" if isinstance(event.get("changed"), Mapping):
-                # `changed` has only the settings that have changed, with None for one that was removed.
-                if UNCLEAN_ELECTIONS not in event["changed"]:
-                    return
-                self._by.pop(event["znode"], None)
-                if event["changed"][UNCLEAN_ELECTIONS]:
-                    topic = event["znode"].rpartition("/")[2]
-                    where = f"topic {topic}" if "/topics/" in event["znode"] else "all topics"
-                    self._by[event["znode"]] = f"Replicas that are not in sync may lead {where}: records can be lost"
-
-    @property
-    def now(self) -> list[str]:
-        return list(self._by.values())

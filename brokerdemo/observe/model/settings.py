@@ -1,12 +1,11 @@
 """The settings of a cluster and its topics, as far as its events show them."""
 
 from collections.abc import Mapping
-from copy import copy, deepcopy
-from typing import Any, Final, Self
+from typing import Any, Final
 
 from brokerdemo.kafka.min_isr import configured_min_isr, effective_min_isr
 from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.events import UNCLEAN_ELECTIONS, UNSAFE, SafetyOff
+from brokerdemo.observe.events import UNCLEAN_ELECTIONS, UNSAFE
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.topic_partition import TopicPartition
 
@@ -18,24 +17,16 @@ DEFAULT_MIN_ISR: Final = 2
 
 
 class Settings:
-    """The settings that were written and those that brokers have applied."""
+    """The settings that were written and those that brokers have applied. A shallow copy changes independently."""
 
     def __init__(self) -> None:
         self.applied: dict[str, Mapping[str, Any]] = {}
         """The settings that brokers have applied, by znode."""
         self.written: dict[str, Mapping[str, str | None]] = {}
         """The settings that `config set` has written, by znode."""
-        self.safety_off = SafetyOff()
         self._unsafe: str | None = None
         self._default_min_isr = DEFAULT_MIN_ISR
         self._transactions_min_isr: int | None = None
-
-    def copy(self) -> Self:
-        """Return settings that change independently of these."""
-        other = copy(self)
-        other.applied, other.written = self.applied.copy(), self.written.copy()
-        other.safety_off = deepcopy(self.safety_off)
-        return other
 
     @property
     def warnings(self) -> list[str]:
@@ -67,19 +58,17 @@ class Settings:
         self._default_min_isr = event.get("min_insync_replicas", DEFAULT_MIN_ISR)
         self._transactions_min_isr = event.get("transactions_min_isr")
         self._unsafe = event.get("unsafe")
-        self.safety_off.listen(event)
 
     def note_written(self, event: ev.ConfigWritten) -> None:
-        self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
+        self.written = self.written | {event["znode"]: _merged(self.written.get(event["znode"], {}), event["settings"])}
 
     def note_applied(self, event: ev.ConfigApplied) -> bool:
         """Record the settings that a broker has applied, and return True if they differ from the known ones."""
         if not isinstance(changed := event.get("changed"), Mapping):
             return False
-        self.safety_off.listen(event)
-        before = self.applied.pop(event["znode"], {})
-        if after := _merged(before, changed):
-            self.applied[event["znode"]] = after
+        before = self.applied.get(event["znode"], {})
+        after = _merged(before, changed)
+        self.applied = _merged(self.applied, {event["znode"]: after or None})
         return after != before
 
 

@@ -167,7 +167,9 @@ def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str
             statements.append(t.StopBegan(brokers, stop.id, stop.began["action"]))
         sentences = tuple(say(statement, most) for statement in statements for most in (3, 5))
         _heading, *parts, results = text.split("\n\n")
-        assert len(parts) == sum(map(bool, (timeline.stages, timeline.table, timeline.lines))), text
+        assert len(parts) == len(timeline.charts) + sum(map(bool, (timeline.table, timeline.loads, timeline.lines))), (
+            text
+        )
         rows = parts[-1] if timeline.lines else ""
         indent = 16 + max((len(line.fault) for line in timeline.lines), default=0)
         lines = [*re.sub(rf"\n {{{indent},}}", " ", rows).splitlines(), *results.replace("\n  ", " ").splitlines()]
