@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 
 SHARE_WITHIN_S = 5.0
+AUTOMATIC_SHARES = "auto.replica.rebalance.enable"
 
 
 def add(app: typer.Typer) -> None:
@@ -207,7 +208,8 @@ def add_brokers(
 ) -> None:
     """Add brokers to the cluster.
 
-    The controller then moves a share of the replicas to the new brokers.
+    The controller then moves a share of the replicas to the new brokers, unless `--like-kafka` or a setting
+    has turned that off.
     """
     brokers, within_ms = opt.whole(count, "N", 1, BROKERS_MAX), opt.duration_ms(within, "--within")
     if not yes:
@@ -223,6 +225,9 @@ def add_brokers(
         name = screen.look().paint(f"broker {row['broker']}", "strong")
         where = f"port {row['port']}   pid {row['pid']}" + (f"   rack {row['rack']}" if row["rack"] else "")
         screen.out(f"{name} registered after {row['registered_ms']:.1f} ms   {where}")
+    (automatic,) = opt.client().call(verbs.config_get(key=AUTOMATIC_SHARES))["settings"]
+    if automatic["value"] == "false":
+        screen.say(f"  no replica moves by itself ({AUTOMATIC_SHARES}=false): brokerdemo topics rebalance")
 
 
 def remove_brokers(

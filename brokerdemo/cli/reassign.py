@@ -18,7 +18,7 @@ from brokerdemo.cli import kafka_admin, reassign_throttle, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
 from brokerdemo.cli.reassign_progress import Follower, Gauge, Moving, local_status
-from brokerdemo.cli.topics import shared_rack
+from brokerdemo.cli.topics import say_unelected, shared_rack
 from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.up_options import parse_broker_ids
@@ -210,16 +210,22 @@ def apply(
         raise ClusterError(Code.USAGE, "the plan cannot be read", str(error), PLAN) from None
     within_ms = opt.duration_ms(within, "--within")
 
-    async def work(admin: AdminClient) -> None:
+    async def work(admin: AdminClient) -> list[str]:
         await _warn_of_single_racks(admin, wanted)
         await limit.prepare(admin, wanted)
         is_local = not bootstrap and not client_config
         await _move(admin, wanted, "cannot move", within_ms, is_local=is_local, throttle=limit.rate)
         await _confirm(admin, {where: replicas or [] for where, replicas in wanted.items()})
+        _, now = await admin.cluster()
+        planned = {where: now[where] for where in sorted(wanted.keys() & now.keys())}
+        return [partition_name(*where) for where, row in planned.items() if row.leader_id != row.replica_nodes[0]]
 
     with reassign_throttle.throttling(throttle, bootstrap, client_config) as limit:
-        kafka_admin.ask(bootstrap, client_config, "the replicas cannot be moved", STATUS, work, _limit_ms(within_ms))
+        what = "the replicas cannot be moved"
+        unelected = kafka_admin.ask(bootstrap, client_config, what, STATUS, work, _limit_ms(within_ms))
     _done("brokerdemo.reassigned/1", wanted.keys(), "in place", as_json=as_json)
+    if unelected:
+        say_unelected(unelected)
 
 
 async def _warn_of_single_racks(admin: AdminClient, wanted: Mapping[PartitionKey, list[int] | None]) -> None:

@@ -9,9 +9,9 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import degraded
+from brokerdemo.cluster.health import degraded, partitions_of
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
-from brokerdemo.plurals import plural
+from brokerdemo.plurals import plural, some
 
 if TYPE_CHECKING:
     from brokerdemo.client.admin import AdminClient
@@ -218,6 +218,7 @@ def alter(
         screen.out(f"topic {name}: {key}" + (f"={value}" if value is not None else " unset"))
     if count:
         screen.out(f"topic {name}: {plural(count, 'partition')}, each with a leader")
+        screen.say("  records stay where they are, so a key may now go to another partition than before")
 
 
 def delete(
@@ -253,3 +254,11 @@ def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json
         screen.out(f"{name}  replicas {screen.ids(replicas)}")
     moved = f"{plural(reply['moves'], 'replica')} moved in {reply['ms']:.0f} ms"
     screen.out(moved if reply["partitions"] else "nothing to move: replicas and leaders are spread evenly already")
+    now = partitions_of(opt.client().call(verbs.topics_list())["topics"])
+    if unelected := [name for name, row in now.items() if row["leader"] != row["replicas"][0]]:
+        say_unelected(unelected)
+
+
+def say_unelected(partitions: Collection[str]) -> None:
+    """Name the step that gives these partitions their preferred leaders without the controller's delay."""
+    screen.say(f"  the first replica does not lead {some(partitions)} yet; to elect it now: brokerdemo elect")

@@ -478,7 +478,7 @@ class ConfigSetReply(TypedDict):
     applied: list[AppliedSetting]
     rejected: list[RejectedSetting]
     warning: NotRequired[str]
-    """Why settings that were accepted do not fit together."""
+    """One line for each reason why a setting may lack its effect, such as a topic that keeps its own value."""
 
 
 # --- topics

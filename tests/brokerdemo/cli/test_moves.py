@@ -129,6 +129,18 @@ def test_a_drain_that_cannot_copy_ends_and_names_the_repair(cli, up):
 
 
 @pytest.mark.long
+def test_a_command_whose_effect_needs_a_further_step_names_it(cli, up, apply):
+    up("-n 2 --like-kafka --topic t:6:2")
+    assert cli("add").err.endswith("brokerdemo topics rebalance\n")
+    assert "brokerdemo elect" not in cli("topics rebalance").err
+    cli("restart 1")
+    assert "brokerdemo elect" in cli("topics rebalance").err
+    cli("elect")
+    replicas = cli("topics describe t --json").json["partitions"][0]["replicas"]
+    assert "does not lead t/0 yet" in apply(t=replicas[::-1]).err
+
+
+@pytest.mark.long
 def test_racks_appear_beside_replicas(cli, up, apply):
     up("-n 3 --racks tundra,savanna --topic t:1:2 --set auto.replica.rebalance.enable=false")
     applied = apply(t=[1, 3])
