@@ -248,9 +248,9 @@ def explore(
             need little CPU time. On Linux, up to 32 of them are active, as far as the CPU time of the clean runs and
             half of the free memory allow. That many programs can exhaust the connections of your database, so after the
             first failure `explore` returns to four runs per core, and repeats the failed point. If the point now
-            passes, an exit or a stall that such a server may have caused is dismissed, and any other failure
-            counts as not reproduced. The automatic increase is off with `--jobs`, `--at` or
-            `--strict`, and for a program that uses ZooKeeper.
+            passes, the result is "not judged", because the failure may as well be a rare bug; repeat the exploration
+            with `--jobs`. The automatic increase is off with `--jobs`, `--at` or `--strict`, and for a program that
+            uses ZooKeeper.
     """
     from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
     from brokerdemo.explore import report

@@ -91,8 +91,6 @@ class Exploration(Results[Description]):
     seconds: float = 0
     head_start_s: float = 0
     """How long the first points had been running when progress was first reported."""
-    dismissed: list[Point] = field(default_factory=list)
-    """The points whose only exit or stall happened while we ran more programs than usual at the user's server."""
 
     @property
     def doubt_before_points(self) -> str:
@@ -385,21 +383,9 @@ class _Explorer:
         if result.needs_control and self._clean.grace_period != grace_at_start:
             return await self._try_point(runner, point)  # from the beginning, with the longer wait
         if was_oversubscribed and result.status is Status.NOT_REPEATED:
-            if self._is_due_to_load(first) and all(again.status is Status.SURVIVED for again in outcomes[1:]):
-                self._exploration.dismissed.append(point)
-                return replace(outcomes[-1], point=point, runs=len(outcomes))
             hint = f"more than {self._usual_jobs} runs were active; --jobs helps if a server limits its connections"
             return replace(result, cause=result.cause or hint)
         return result
-
-    def _is_due_to_load(self, failure: Outcome[Run]) -> bool:
-        """Return whether an oversubscribed run may only have found no free connection at the user's own server.
-
-        Without a check or a destination, the sign of such a server is that the program's restart has failed too.
-        """
-        uses_server = self._clean.plan.has_check or self._clean.plan.has_destination or failure.run.gave_up
-        is_only_unavailable = failure.evidence.symptoms in (["crashed"], ["stuck"])
-        return uses_server and is_only_unavailable and not failure.point.outage_ms
 
     async def _repeat_point(self, runner: Runner, first: Outcome[Run], grace: GracePeriod) -> list[Outcome[Run]]:
         """Repeat a point until its result is established, and return all of its outcomes, beginning with `first`.

@@ -44,7 +44,6 @@ def not_covered(exploration: Exploration) -> list[str]:
         items.append("duplicates, which the outputs do not show")
     if clean.zookeeper.tree and not clean.plan.has_check:
         items.append("effects outside ZooKeeper and Kafka")
-    items += [f"one exit or stall at {point}, with many runs at once (see --jobs)" for point in exploration.dismissed]
     if exploration.are_chosen:
         items.append("the points that --at does not name")
     elif clean.runs and (hang := left_out_hang(clean.runs[0].kafka.history)):

@@ -134,13 +134,22 @@ def test_the_first_points_are_discarded_if_runs_share_their_table(explored):
     assert len(pool._stack_of) == 1
 
 
-@pytest.mark.parametrize("has_setup", [False, True])
-def test_a_program_passes_if_its_database_has_room_for_only_the_usual_runs(explored, has_setup):
-    result, _ = explored(has_setup=has_setup, connections_max=USUAL_JOBS + 2)
+def test_a_program_passes_if_its_setup_shows_that_the_database_has_room_for_only_the_usual_runs(explored):
+    result, _ = explored(has_setup=True, connections_max=USUAL_JOBS + 2)
     assert result.verdict == Verdict.PASSED
     assert result.jobs == USUAL_JOBS
     assert result.notes == []
-    assert {outcome.status for outcome in result.outcomes} == {Status.SURVIVED}
+
+
+def test_an_exit_in_an_oversubscribed_run_is_not_judged_until_jobs_limits_the_runs(explored):
+    result, _ = explored(has_setup=False, connections_max=USUAL_JOBS + 2)
+    assert result.verdict == Verdict.NOT_JUDGED
+    assert result.jobs == USUAL_JOBS
+    for outcome in (outcome for outcome in result.outcomes if outcome.status is not Status.SURVIVED):
+        assert outcome.status is Status.NOT_REPEATED
+        assert "--jobs helps" in "".join(outcome.run.details)
+    limited, _ = explored(has_setup=False, connections_max=USUAL_JOBS + 2, options={"are_jobs_chosen": True})
+    assert limited.verdict == Verdict.PASSED
 
 
 def test_a_loss_in_an_oversubscribed_run_is_not_dismissed(explored):
