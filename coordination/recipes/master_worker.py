@@ -5,6 +5,9 @@
     /app/tasks/NAME      a task and its data
     /app/assignments     the tasks of each worker, as JSON; written by the master
 
+The assignments give each task with the zxid that created its znode, as in {"worker-1": {"resize": 4711}}. A task that
+is finished and submitted again has another zxid, so no worker starts it because of the earlier one's assignment.
+
 Every participant caches these znodes and re-evaluates the full state after each change.
 """
 
@@ -21,12 +24,14 @@ from coordination.client.client import Client
 from coordination.client.connection_state import Changes, Publisher
 from coordination.client.exactly_once import exactly_once
 from coordination.client.operations import Create, Delete, Set, checked_bytes
-from coordination.errors import BadVersionError, NodeExistsError, NoNodeError
+from coordination.errors import BadArgumentsError, BadVersionError, NodeExistsError, NoNodeError
 from coordination.recipes.base import Block, OwnZnode, background_task, in_each_session
 from coordination.recipes.cache import TreeCache, Znode
 from coordination.recipes.lock import SimpleLock
 
 Assignments = dict[str, list[str]]
+Stored = dict[str, dict[str, int | None]]
+"""The zxid of each task of each worker. It is None if the master is of a release that stored only the names."""
 
 
 def assign(tasks: Iterable[str], workers: Iterable[str], present: Mapping[str, Iterable[str]]) -> Assignments:
@@ -69,19 +74,31 @@ class MasterWorker(Block):
         host_and_port: This participant's address, which is published to the others.
         worker: Accept tasks.
         candidate: Take part in the election of the master.
+        name: This worker's name in `workers`. By default it is random. While another live worker has this name,
+            entering the block waits, for example until the session of a crashed predecessor has expired.
 
     Attributes:
-        name: This participant's worker name, chosen at random.
+        name: This participant's worker name.
         is_master: True while this participant is the master.
     """
 
     def __init__(
-        self, zk: Client, path: str, host_and_port: str, *, worker: bool = True, candidate: bool = True
+        self,
+        zk: Client,
+        path: str,
+        host_and_port: str,
+        *,
+        worker: bool = True,
+        candidate: bool = True,
+        name: str | None = None,
     ) -> None:
-        self.name = uuid4().hex
+        self.name = uuid4().hex if name is None else name
+        if "/" in self.name:
+            raise BadArgumentsError(self.name, "the name of a worker cannot contain a slash")
         self.is_master = False
         self._zk = zk
         self._path = paths.validate(path)
+        self._worker_path = paths.validate(paths.join(self._at("workers"), self.name))
         self._address = host_and_port.encode()
         self._is_worker, self._is_candidate = worker, candidate
         self._cache = TreeCache(zk, path, max_depth=2)
@@ -154,7 +171,7 @@ class MasterWorker(Block):
         return background_task(repeat)
 
     async def _be_worker(self, joined: trio.Event) -> None:
-        self._own = await OwnZnode.put(self._zk, paths.join(self._at("workers"), self.name), self._address)
+        self._own = await self._register()
         async with self._own.cancel_when_lost():
             try:
                 self._is_registered = True
@@ -164,6 +181,17 @@ class MasterWorker(Block):
             finally:
                 self._is_registered = False
                 self._publish_mine()
+
+    async def _register(self) -> OwnZnode:
+        """Create this worker's znode. Replace its own earlier one, and wait for that of another worker to vanish."""
+        while True:
+            stat = await self._zk.exists(self._worker_path)
+            if stat is not None and self._own is not None and stat.czxid == self._own.czxid:
+                return await OwnZnode.put(self._zk, self._worker_path, self._address)
+            try:
+                return await OwnZnode.create(self._zk, self._worker_path, self._address)
+            except NodeExistsError:
+                await self._zk.wait_for_change(self._worker_path)
 
     async def _leave(self) -> None:
         if self._own is not None:
@@ -187,8 +215,13 @@ class MasterWorker(Block):
         retry.
         """
         present = self._cache.get(self._at("assignments"))
-        new = assign(self._below("tasks"), self._below("workers"), _decode(present))
-        if present is not None and new == _decode(present):
+        stored, tasks = _decode(present), self._below("tasks")
+        running = {worker: _still_submitted(assigned, tasks) for worker, assigned in stored.items()}
+        new = {
+            worker: {name: tasks[name].stat.czxid for name in names}
+            for worker, names in assign(tasks, self._below("workers"), running).items()
+        }
+        if present is not None and new == stored:
             return
         value = json.dumps(new).encode()
         path = self._at("assignments")
@@ -202,8 +235,8 @@ class MasterWorker(Block):
     def _publish_mine(self) -> None:
         self._has_changed.set()
         tasks = self._below("tasks")
-        names = _decode(self._cache.get(self._at("assignments"))).get(self.name, ())
-        mine = {name: tasks[name].value for name in names if name in tasks} if self._may_work() else {}
+        assigned = _decode(self._cache.get(self._at("assignments"))).get(self.name, {})
+        mine = {name: tasks[name].value for name in _still_submitted(assigned, tasks)} if self._may_work() else {}
         if mine != self._last_mine:
             self._last_mine = mine
             self._mine.publish(mine)
@@ -223,10 +256,18 @@ class MasterWorker(Block):
         return {znode.path.removeprefix(top): znode for znode in self._cache if znode.path.startswith(top)}
 
 
-def _decode(znode: Znode | None) -> Assignments:
+def _still_submitted(assigned: Mapping[str, int | None], tasks: Mapping[str, Znode]) -> list[str]:
+    """Return the names of the `assigned` tasks that have not been finished since."""
+    return [name for name, zxid in assigned.items() if name in tasks and zxid in (None, tasks[name].stat.czxid)]
+
+
+def _decode(znode: Znode | None) -> Stored:
     """Parse the assignments znode. Treat a missing or malformed znode as empty."""
     try:
         stored = json.loads(b"{}" if znode is None else znode.value)
-        return {worker: [str(task) for task in tasks] for worker, tasks in stored.items()}
+        return {
+            worker: tasks if isinstance(tasks, dict) else dict.fromkeys(map(str, tasks))
+            for worker, tasks in stored.items()
+        }
     except (ValueError, AttributeError, TypeError, RecursionError):
         return {}

@@ -1,5 +1,9 @@
 """Tests that `MasterWorker` assigns every task to one worker, including after workers join or die."""
 
+import json
+
+import pytest
+import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -52,6 +56,57 @@ async def test_the_next_candidate_becomes_master(
         async with MasterWorker(zk, path, "three:3", worker=False):
             await worker.submit("b")
             assert await read_until(mine, 2) == {"a": b"", "b": b""}
+
+
+async def test_a_resubmitted_task_waits_for_its_own_assignment(zk: coordination.Client, path: str) -> None:
+    async with MasterWorker(zk, path, "one:1", candidate=False) as worker:
+        mine = worker.assignments()
+        async with MasterWorker(zk, path, "master:1", worker=False):
+            await worker.submit("job", b"first")
+            await read_until(mine, 1)
+        await worker.finish("job")
+        await worker.submit("job", b"second")
+        # Once the worker has seen a later change, it has also seen the task. No master has assigned it yet.
+        async with MasterWorker(zk, path, "two:2", candidate=False):
+            with trio.fail_after(20):
+                while len(worker.workers) < 2:
+                    await zk.sync(path)
+        assert await anext(worker.assignments()) == {}
+        async with MasterWorker(zk, path, "master:2", worker=False):
+            assert [await anext(mine), await anext(mine)] == [{}, {"job": b"second"}]
+
+
+async def test_assignments_that_have_only_names_stay_in_force(zk: coordination.Client, path: str) -> None:
+    async with MasterWorker(zk, path, "one:1", candidate=False, name="one") as worker:
+        await worker.submit("job")
+        await zk.create(f"{path}/assignments", json.dumps({"one": ["job"]}).encode())
+        assert await read_until(worker.assignments(), 1) == {"job": b""}
+
+
+async def test_a_second_worker_with_the_same_name_waits_for_the_first(
+    zk: coordination.Client, other: coordination.Client, path: str, monkeypatch
+) -> None:
+    is_waiting, tasks = trio.Event(), []
+    wait_for_change = other.wait_for_change
+    monkeypatch.setattr(other, "wait_for_change", lambda path: is_waiting.set() or wait_for_change(path))
+
+    async def follow() -> None:
+        async with MasterWorker(other, path, "two:2", name="resizer") as second:
+            tasks.append((await read_until(second.assignments(), 1), second.workers))
+
+    async with trio.open_nursery() as nursery, MasterWorker(zk, path, "one:1", name="resizer") as first:
+        nursery.start_soon(follow)
+        await is_waiting.wait()
+        await first.submit("job")
+        await read_until(first.assignments(), 1)
+        assert (first.workers, tasks) == ({"resizer": "one:1"}, [])
+    assert tasks == [({"job": b""}, {"resizer": "two:2"})]
+
+
+@pytest.mark.parametrize("name", ["", "a/b", ".."])
+async def test_a_name_must_be_that_of_a_znode(zk: coordination.Client, name: str) -> None:
+    with pytest.raises(coordination.BadArgumentsError):
+        MasterWorker(zk, "/app", "one:1", name=name)
 
 
 async def test_lost_replies(unlucky: coordination.Client, path: str) -> None:

@@ -17,6 +17,8 @@ BREAKAGES = {
         QUEUE,
         {'exactly_once(zk, [Create(directory), Set(directory, b"")])': "zk.ensure_path(directory, container=True)"},
     ),
+    # A task is finished and submitted again.
+    "worker-trusts-reused-names": Breakage(MASTER_WORKER, {" and zxid in (None, tasks[name].stat.czxid)": ""}),
     # A holder acts after its session may have expired.
     "cut-off-worker-keeps-tasks": Breakage(MASTER_WORKER, {" if self._may_work() else {}": ""}),
     "block-waits-for-expiry": Breakage(STATE, {"self._lifetime_s = lifetime_s": "self._lifetime_s = lambda: math.inf"}),

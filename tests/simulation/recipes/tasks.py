@@ -1,12 +1,14 @@
 """The workload of master and workers."""
 
 import itertools
+import json
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
-from coordination import NoNodeError
+from coordination import NodeExistsError, NoNodeError
 from coordination.recipes import MasterWorker
 from coordination.recipes.base import background_task
 from tests.simulation.system.kernel import kernel
@@ -26,6 +28,15 @@ class Run(NamedTuple):
     program: Program
     session_id: int
     since_s: float
+
+
+@dataclass
+class Submission:
+    """One life of a task's znode, with the workers that the master has named for it."""
+
+    since_s: float
+    workers: set[str] = field(default_factory=set)
+    has_group_changed: bool = False
 
 
 class Participant(MasterWorker):
@@ -48,6 +59,9 @@ class Tasks(Workload):
 
     A task that moves between two live workers may run on both until the first has read the new assignments. That takes
     a few round trips, or under faults a session timeout more. In the end each task runs on one worker, evenly spread.
+
+    A task may be finished and submitted again under its name. A worker is given each submission once, unless there is a
+    fault, a change of the participants, or a move to another worker.
     """
 
     def __init__(self, world: World) -> None:
@@ -55,6 +69,8 @@ class Tasks(Workload):
         self.masters = Holders(world, f"{self.path}/master")
         self._serials = itertools.count()
         self._runs: list[Run] = []
+        self._submissions: dict[bytes, Submission] = {}  # by their data, which is unique
+        world.on_commit(self._on_commit)
         world.resume_listeners.append(self._check_sessions)
 
     def steps(self) -> Iterable[Step]:
@@ -69,20 +85,44 @@ class Tasks(Workload):
 
     async def _change_tasks(self, program: Program) -> None:
         group, tasks = MasterWorker(program.zk, self.path, ""), list(self.world.children(f"{self.path}/tasks"))
-        with program.impatient(), suppress(NoNodeError):
-            if len(tasks) < TASKS_MAX:
-                await group.submit(f"task-{next(self._serials)}")
+        with program.impatient(), suppress(NoNodeError, NodeExistsError):
+            serial = next(self._serials)
+            if tasks and self.random.random() < 0.4:
+                await group.finish(task := self.random.choice(tasks))
+                await group.submit(task, b"%d" % serial)
+            elif len(tasks) < TASKS_MAX:
+                await group.submit(f"task-{serial}", b"%d" % serial)
             else:
                 await group.finish(self.random.choice(tasks))
         for _ in range(4):
             await program.linger()
 
     async def _work(self, program: Program, me: MasterWorker) -> None:
+        running, started = set(), set()
         try:
             async for tasks in me.assignments():
+                for data in sorted(started.intersection(tasks.values()) - running):
+                    self._check_second_start(program, data)
+                running = set(tasks.values())
+                started |= running
                 self._switch(program, set(tasks))
         finally:
             self._switch(program, set())
+
+    def _on_commit(self, path: str, _session_id: int) -> None:
+        is_participant = path.startswith((f"{self.path}/workers/", f"{self.path}/master"))
+        assignments = self.world.node(path) if path == f"{self.path}/assignments" else None
+        for task, node in self.world.children(f"{self.path}/tasks").items():
+            submission = self._submissions.setdefault(node.data, Submission(kernel.now))
+            submission.has_group_changed |= is_participant
+            if assignments is not None:
+                submission.workers |= {name for name, tasks in json.loads(assignments.data).items() if task in tasks}
+
+    def _check_second_start(self, program: Program, data: bytes) -> None:
+        submission = self._submissions[data]
+        is_calm = self.world.calm_since_s < submission.since_s and not submission.has_group_changed
+        if is_calm and len(submission.workers) <= 1:
+            self.fail(f"{program.name} is given submission {data.decode()} for the second time")
 
     def _switch(self, program: Program, tasks: set[str]) -> None:
         program.note(f"runs {sorted(tasks)}")
