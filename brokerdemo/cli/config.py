@@ -24,6 +24,14 @@ Scope = Annotated[
 ]
 _SETTING = re.compile(r"[^:=]*[._][^:=]*|[^:=]+=.*|(?!group:).*(:\s|[\r\n]).*", re.DOTALL)
 """Matches `num.partitions`, `KAFKA_NUM_PARTITIONS`, `KEY=VALUE` and pasted lines, but no scope."""
+FURTHER_STEPS = {
+    "num.partitions": "applies to new topics; for an existing one: brokerdemo topics alter NAME -p N",
+    "default.replication.factor": "applies to new topics; an existing one needs a plan: brokerdemo reassign apply FILE",
+    "offsets.topic.num.partitions": "applies only until a group is first used; set it with up --set",
+    "transaction.state.log.num.partitions": "applies only until a transaction is first used; set it with up --set",
+    "broker.rack": "moves no replica; to spread the existing ones over the racks: brokerdemo topics rebalance",
+}
+"""The settings whose change leaves what exists as it is, and the step that changes that too."""
 
 
 def _with_scope(first: str, others: Sequence[str]) -> tuple[str, list[str]]:
@@ -157,7 +165,7 @@ def set_(
 ) -> None:
     """Change settings.
 
-    Waits until every live broker has applied the change.
+    Waits until every live broker has applied the change, and names the brokers, topics and groups whose own values win.
     \f
     An argument may also consist of [pasted lines](settings.md#pasted-settings).
 
@@ -244,8 +252,11 @@ def _write(
     screen.out(f"{reply['znode']}  " + ("  ".join(written) or "is unchanged"))
     for applied in sorted(reply["applied"], key=lambda applied: float(applied["delay_ms"])):
         screen.out(f"  broker {applied['broker']}  {paint('applied', 'good')} after {applied['delay_ms']:.1f} ms")
-    if "warning" in reply:
-        screen.warn(reply["warning"])
+    for warning in reply.get("warning", "").splitlines():
+        screen.warn(warning)
+    for name in reply["settings"]:
+        if name in FURTHER_STEPS:
+            screen.say(f"  {name} {FURTHER_STEPS[name]}")
     for key, bad in {rejected["key"]: rejected for rejected in reply.get("rejected", ())}.items():
         screen.warn(f"{reply['znode']} also holds {key}={bad['value']!r}, which the brokers reject: {bad['reason']}")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, key)}")

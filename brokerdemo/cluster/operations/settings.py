@@ -7,6 +7,7 @@ every live broker of this host has reported that it applied the new version.
 import shlex
 import time
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -34,11 +35,12 @@ from brokerdemo.settings.definitions import (
 )
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.legacy import check_legacy
-from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
+from brokerdemo.settings.model import BROKER, CLUSTER, COARSER_UNITS, GROUP, TOPIC, Setting, Settings, Values, as_text
 from brokerdemo.settings.rejected import Rejected, explain, shortened
 from brokerdemo.znode_value import ZnodeValueError
 
 ANSWER_WITHIN_MS = 10_000
+OVERRIDES_MAX = 6
 
 
 async def config_get(context: ClusterContext, request: Request) -> ConfigGetReply:
@@ -153,7 +155,8 @@ def _described(setting: Setting[Any], settings: Settings, scope: str) -> Setting
 async def config_set(context: ClusterContext, request: Request) -> ConfigSetReply:
     """Validate and write settings. With `check` false, write them unvalidated, as any ZooKeeper client could.
 
-    The settings of Kafka that are ignored here are never written. The result's `warning` names them.
+    The settings of Kafka that are ignored here are never written. The result's `warning` has a line that names
+    them, and one for each other reason why a setting may not have the expected effect.
     """
     scope, asked = request.text("scope"), request.mapping("settings", required=True)
     timeout = request.timeout(ANSWER_WITHIN_MS)
@@ -169,19 +172,60 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     texts = {name: text if name in SETTINGS else shown_value(text) for name, text in config.items()}
     wanted = {name: None for name, value in asked.items() if value is None} | texts
     result = await _change(context, scope, wanted, timeout)
+    warnings = [result.get("warning", ""), *await _overrides(context, scope, wanted)]
     if scope.partition(":")[0] in (CLUSTER, GROUP):
         conflicts = {rejected.reason for rejected in await _timing_conflicts(context, scope, wanted)}
-        for reason in conflicts - {rejection["reason"] for rejection in result["rejected"]}:
-            result["warning"] = f"{reason}; the brokers use a shorter interval until you change one of the two"
+        unreported = sorted(conflicts - {rejection["reason"] for rejection in result["rejected"]})
+        warnings += [f"{why}; the brokers use a shorter interval until you change one of the two" for why in unreported]
     if str(wanted.get(UNCLEAN_LEADER_ELECTION.name)).lower() == "true":
         registrations = (await context.coordination.read_or_last_known())[0].workers.values()
         if not all(registration.worker.is_on_loopback for registration in registrations):
-            result["warning"] = (
-                "this has no effect unless all brokers listen on loopback; use brokerdemo elect --unclean"
-            )
-    if note:
-        result["warning"] = "; ".join(filter(None, (result.get("warning"), note)))
+            warnings.append("this has no effect unless all brokers listen on loopback; use brokerdemo elect --unclean")
+    if warning := "\n".join(filter(None, (*warnings, note))):
+        result["warning"] = warning
     return result
+
+
+async def _overrides(context: ClusterContext, scope: str, changed: Collection[str]) -> list[str]:
+    """Describe the values that win over the `changed` settings: those of narrower scopes, and those in finer units."""
+    unit_of = {_broker_setting(name): _unit_ms(name) for name in changed if name in SETTINGS}
+    lines = []
+    async with context.coordination.client("config set") as zk:
+        for other in [scope, *await _narrower_scopes(zk, scope, unit_of.keys())]:
+            config = (await read_config(zk, znode_of(other)))[0].config
+            for name, value in SETTINGS.check(other.partition(":")[0], config)[0].items():
+                unit_ms = unit_of.get(_broker_setting(name))
+                if unit_ms is not None and (other != scope or (_unit_ms(name) < unit_ms and name not in changed)):
+                    unset = f"brokerdemo config unset {shlex.quote(other)} {name}"
+                    lines.append(f"{other} keeps its own {name}={as_text(value)}; to remove it: {unset}")
+    if len(lines) > OVERRIDES_MAX:
+        return [*lines[: OVERRIDES_MAX - 1], f"{len(lines) - OVERRIDES_MAX + 1} more values override this change"]
+    return lines
+
+
+async def _narrower_scopes(zk: coordination.Client, scope: str, broker_settings: Collection[str]) -> list[str]:
+    """Return the scopes that have a znode, and in which one of these settings of `scope` can be overridden."""
+    kinds = {kind for each in SETTINGS.all() if each.broker_setting in broker_settings for kind in each.scopes}
+    narrower = {CLUSTER: (BROKER, TOPIC, GROUP), BROKER: (TOPIC,)}.get(scope.partition(":")[0], ())
+    scopes = []
+    for kind in (kind for kind in narrower if kind in kinds):
+        parent = {BROKER: znodes.CONFIG_BROKERS, TOPIC: znodes.CONFIG_TOPICS, GROUP: znodes.CONFIG_GROUPS}[kind]
+        with suppress(coordination.NoNodeError):
+            for child in sorted(await zk.children(parent)):
+                name = znodes.group_of_config(f"{parent}/{child}") if kind == GROUP else child
+                with suppress(ClusterError):  # a stray znode, which no broker reads
+                    znode_of(f"{kind}:{name or ''}")
+                    scopes.append(f"{kind}:{name}")
+    return scopes
+
+
+def _broker_setting(name: str) -> str:
+    """Return the name that all forms of a setting share, such as `log.retention.ms` for `retention.ms`."""
+    return COARSER_UNITS[name][0] if name in COARSER_UNITS else SETTINGS[name].broker_setting
+
+
+def _unit_ms(name: str) -> int:
+    return COARSER_UNITS[name][1] if name in COARSER_UNITS else 1
 
 
 async def _timing_conflicts(context: ClusterContext, scope: str, changed: Collection[str]) -> list[Rejected]:
@@ -203,6 +247,16 @@ async def _change(
     await _check_exists(context, scope)
     since = context.log.last_seq
     async with context.coordination.client("config set") as zk:
+        if not settings:  # all were ignored, so there is nothing for a broker to apply
+            version = (await read_config(zk, znode))[1]
+            return {
+                "scope": scope,
+                "znode": znode,
+                "version": -1 if version is None else version,
+                "settings": {},
+                "applied": [],
+                "rejected": [],
+            }
         stat, written_ns = await _write(zk, znode, settings)
     context.log.emit(
         {
