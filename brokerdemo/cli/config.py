@@ -54,7 +54,7 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "brokerdemo config get                           # list all cluster settings",
             "brokerdemo config get reassign.delay.ms         # print one value",
-            "brokerdemo config get broker:3 num.partitions",
+            "brokerdemo config get broker:3 session.timeout.ms",
         )
     )(get)
     config.command(

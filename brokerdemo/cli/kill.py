@@ -29,7 +29,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo kill controller --within 2s   # exit 5 unless led again in 2 s",
             "brokerdemo kill leader:demo/0 -s TERM    # graceful shutdown",
             "brokerdemo kill 2 --lose-disk            # also delete its data",
-            "brokerdemo kill all --power-cut          # unsynced records are lost",
+            "brokerdemo kill all --power-cut --no-wait   # unsynced records are lost",
             "brokerdemo kill controller,leader        # kill two brokers at once",
             "brokerdemo kill random --json | jq .faults[0].stages_ms.serving",
         )

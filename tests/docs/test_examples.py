@@ -15,6 +15,7 @@ import pytest
 from coordination.testing.apache import free_ports
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 from tests.docs.pages import PAGES, ROOT, blocks
+from tests.docs.shop import SHOP
 
 TEST_PAGES = ("testing.md", "testing-zookeeper.md", "security.md", "faults.md", "explore.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
@@ -36,25 +37,6 @@ def test_every_page_with_python_has_a_test_that_runs_it() -> None:
     assert {page for page in PAGES if blocks(page)} == {*TEST_PAGES, *PROGRAM_PAGES, *RUN_ELSEWHERE}
     assert [page for page, test in RUN_ELSEWHERE.items() if page not in (ROOT / test).read_text()] == []
 
-
-SHOP = """
-import signal, sys
-from confluent_kafka import Consumer, Producer
-
-stopped = []
-signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
-settings = {"bootstrap.servers": sys.argv[2], "log_level": 0}
-producer = Producer({**settings, "enable.idempotence": True})
-group = {"group.id": "shop", "session.timeout.ms": 15_000}  # its restart after a crash waits that long
-consumer = Consumer({**settings, **group, "auto.offset.reset": "earliest", "enable.auto.commit": False})
-consumer.subscribe(["orders"])
-while not stopped:
-    if (order := consumer.poll(0.1)) is not None and order.error() is None:
-        producer.produce("invoices", b"invoice for " + order.value())
-        producer.flush()
-        consumer.commit(order)
-consumer.close()
-"""
 
 CONFTEST = """
 import asyncio, inspect
