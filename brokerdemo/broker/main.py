@@ -66,10 +66,11 @@ from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_log import RequestLog
 from brokerdemo.broker.serving.sasl_tls_connection import Security
 from brokerdemo.broker.timers import Timers
-from brokerdemo.errors import Code
+from brokerdemo.errors import Code, errno_name
 from brokerdemo.listeners import PLAINTEXT, is_loopback
 from brokerdemo.migrations import migrate
 from brokerdemo.observe import logs
+from brokerdemo.observe.event_types import DiskFailed
 from brokerdemo.settings.definitions import (
     ADVERTISED_LISTENERS,
     BROKER_RACK,
@@ -301,8 +302,12 @@ class Broker:
         everything.cancel()
 
     def _on_disk_failure(self, reason: str) -> None:
+        """Report a failed read or write, and stop. Call this while handling the error."""
         if not self._stop.is_set():
-            self._channel.emit({"event": "disk_failed", "broker": self._channel.broker_id, "reason": reason})
+            failed: DiskFailed = {"event": "disk_failed", "broker": self._channel.broker_id, "reason": reason}
+            if (name := errno_name(sys.exception())) is not None:
+                failed["errno"] = name
+            self._channel.emit(failed)
             self._disk_failure = reason
             self._stop.set()
 

@@ -4,9 +4,9 @@ Every broker watches the state of every partition, because clients may ask any b
 with a local replica, the state also tells the broker to lead or follow. Only the latest state matters, so missing an
 intermediate one is harmless.
 
-One watch per partition is the fastest way to learn of an election, but costs a task. Beyond `OWN_WATCHES_MAX`
-partitions, a topic gets one recursive watch instead, and a single task reads the changes in batches. ZooKeeper before
-3.6 has no recursive watches, so there every partition keeps its own.
+One watch per partition is the fastest way to learn of an election, but costs a task, and a read for each change. A
+large topic, and any topic beyond `OWN_WATCHES_MAX` partitions in all, gets one recursive watch instead, and a single
+task reads the changes in batches. ZooKeeper before 3.6 has no recursive watches, so there each partition keeps its own.
 
 Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataRequest. Kafka's controller pushes this
 state to the brokers; here they read it themselves.
@@ -30,6 +30,7 @@ from brokerdemo.znodes import Master, PartitionState, Topic, Worker
 # postponed by this long, so that it does not delay a failover.
 READ_AGAIN_S = 0.1
 OWN_WATCHES_MAX = 500
+LARGE_TOPIC_PARTITIONS = 100
 # Long loops let other tasks run after this many steps.
 STEPS_PER_TURN = 100
 UNREAD = Topic("")
@@ -174,7 +175,8 @@ class MetadataWatch:
     ) -> None:
         """Start watching the states of a topic's new partitions."""
         self._unread.update((topic, number) for number in numbers)
-        if None not in watches and self._own_watches + len(numbers) <= OWN_WATCHES_MAX:
+        is_small = len(watches) + len(numbers) < LARGE_TOPIC_PARTITIONS
+        if is_small and None not in watches and self._own_watches + len(numbers) <= OWN_WATCHES_MAX:
             self._own_watches += len(numbers)
             for number in sorted(numbers):
                 watches[number] = trio.CancelScope()

@@ -246,11 +246,7 @@ class ReplicaFetcher:
                 nursery.start_soon(self._watch_leader, worker, nursery.cancel_scope)
                 while True:
                     await trio.lowlevel.wait_readable(connected)
-                    # The rest of a large response has usually arrived already, so try a second read.
-                    for response in self._receive(connected) or self._receive(connected):
-                        self._apply(response)
-                        if not self._session.awaits_response:
-                            self._ask(is_idle=not response.responses)
+                    self._read_responses(connected)
         finally:
             self._socket = None
             trio.lowlevel.notify_closing(connected)
@@ -273,6 +269,14 @@ class ReplicaFetcher:
             if waited_s >= RESPONSE_TIMEOUT_S:
                 raise TimeoutError(f"broker {self.leader} has not responded for {waited_s:.0f} s")
         copying.cancel()
+
+    def _read_responses(self, connected: TcpSocket) -> None:
+        """Apply the responses that have arrived. None is kept, so that the next read can reuse their buffer."""
+        # The rest of a large response has usually arrived already, so try a second read.
+        for response in self._receive(connected) or self._receive(connected):
+            self._apply(response)
+            if not self._session.awaits_response:
+                self._ask(is_idle=not response.responses)
 
     def _receive(self, connected: TcpSocket) -> list[FetchResponse]:
         try:
