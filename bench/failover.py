@@ -138,6 +138,7 @@ def running(
     load_per_s: int = 0,
     partitions: int | None = None,
     data: str | None = None,
+    session_timeout_ms: int = UpOptions().session_timeout_ms,
 ) -> Iterator[Cluster]:
     """Start a cluster with one topic. It stops at the end of the block, or when this process exits or is killed."""
     options = UpOptions(
@@ -148,6 +149,7 @@ def running(
         certificates=certificates,
         load_per_s=load_per_s,
         data=data,
+        session_timeout_ms=session_timeout_ms,
         ready_within_ms=COMMAND_TIMEOUT_S * 1000,
     )
     with fresh_cluster(options) as name:

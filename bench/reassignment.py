@@ -37,7 +37,9 @@ BROKERS = 4
 RECORD_BYTES = 10_000
 POLL_S = 0.02
 PATIENCE_S = 120
-SETTLE_S = 2.0
+SESSION_TIMEOUT_MS = 9000
+"""Kafka's default. Ours is shorter than the stalls of a disk that both clusters write to."""
+SETTLE_S = 1.0
 """The pause before a move, in which the brokers of the previous one delete their old replicas."""
 
 
@@ -124,7 +126,7 @@ def main(argv: list[str] | None = None) -> int:
     no_peer_because = "not asked for" if options.no_peer else apache.why_unavailable()
     cases, settle_s = (TINY_CASES, 0.0) if options.tiny else (CASES, SETTLE_S)
     with ExitStack() as stack:
-        clusters = {"ours": stack.enter_context(running(BROKERS)).bootstrap()}
+        clusters = {"ours": stack.enter_context(running(BROKERS, session_timeout_ms=SESSION_TIMEOUT_MS)).bootstrap()}
         if not no_peer_because:
             peer = kafka_peer.with_kraft(separate_controller=True, count=BROKERS, jvm=kafka_peer.JVM)
             clusters["kafka"] = stack.enter_context(peer).bootstrap

@@ -10,6 +10,7 @@ from brokerdemo.kafka.frames import (
     FRAME_BYTES_MAX,
     REQUEST_HEADER,
     RESPONSE_HEADERS,
+    TRUSTED_BYTES,
     Chunk,
     FrameBuffer,
     framed,
@@ -22,9 +23,11 @@ RequestT = TypeVar("RequestT")
 class ClientConnection:
     """Frames requests with correlation ids, and reads each response with the schema of its request."""
 
-    def __init__(self, client_id: str, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
+    def __init__(
+        self, client_id: str, frame_bytes_max: int = FRAME_BYTES_MAX, trusted_bytes: int = TRUSTED_BYTES
+    ) -> None:
         self._client_id = client_id.encode()
-        self._frames = FrameBuffer(frame_bytes_max)
+        self._frames = FrameBuffer(frame_bytes_max, trusted_bytes)
         self._last_correlation_id = 0
         self._awaited: deque[tuple[int, Api[Any, Any], int]] = deque()
 

@@ -40,8 +40,9 @@ class FrameBuffer:
     of records.
     """
 
-    def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
+    def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX, trusted_bytes: int = TRUSTED_BYTES) -> None:
         self.frame_bytes_max = frame_bytes_max
+        self._trusted_bytes = trusted_bytes
         self._memory = bytearray()
         self._block = memoryview(self._memory)
         self._start = 0  # the start of the first incomplete frame
@@ -51,15 +52,15 @@ class FrameBuffer:
     def space(self) -> memoryview:
         """Return the buffer to receive the next bytes into.
 
-        It offers 64 KiB at first, and then room for the rest of the frame. Above 1 MiB the buffer is at most twice what
-        has arrived, so a peer cannot make it allocate memory by announcing a large size.
+        It offers 64 KiB at first, and then room for the rest of the frame. Above `trusted_bytes` the buffer is at most
+        twice what has arrived, so a peer cannot make it allocate memory by announcing a large size.
         """
         if self._end == self._limit:
             begun = self._end - self._start
             wanted = BLOCK_BYTES
             if begun >= SIZE.size:
                 frame_bytes = SIZE.size + SIZE.unpack_from(self._block, self._start)[0]
-                wanted = max(wanted, min(frame_bytes, max(TRUSTED_BYTES, 2 * begun)))
+                wanted = max(wanted, min(frame_bytes, max(self._trusted_bytes, 2 * begun)))
             if self._start + wanted > len(self._memory):
                 self._begin_again(wanted)
             self._limit = self._start + wanted
@@ -72,7 +73,7 @@ class FrameBuffer:
         self._block.release()
         is_viewed = _is_viewed(self._memory)
         begun = memoryview(self._memory)[self._start : self._end]
-        if not wanted <= len(self._memory) <= 2 * TRUSTED_BYTES or is_viewed:
+        if not wanted <= len(self._memory) <= 2 * self._trusted_bytes or is_viewed:
             self._memory = bytearray(wanted)
         self._block = memoryview(self._memory)
         self._block[: len(begun)] = begun

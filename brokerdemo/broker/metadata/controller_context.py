@@ -46,7 +46,7 @@ T = TypeVar("T")
 READS_IN_FLIGHT = 128
 # More partition states than this are read with multiRead. It is several times cheaper, but costs a reconnect on
 # ZooKeeper 3.5, which lacks it.
-SINGLE_READS_MAX = 500
+SINGLE_READS_MAX = 100
 READS_PER_BATCH = 250
 
 _ReadResult: TypeAlias = "tuple[bytes, coordination.Stat] | None"

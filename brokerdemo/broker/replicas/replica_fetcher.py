@@ -28,6 +28,7 @@ from brokerdemo.kafka.api.fetch import (
 )
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
+from brokerdemo.kafka.frames import TRUSTED_BYTES
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler, Key
 from brokerdemo.replication.leader_epochs import EpochEnd, truncation_offset
 from brokerdemo.replication.log_discard import Discard, must_discard, restart_offset
@@ -43,6 +44,7 @@ MAX_WAIT_MS = 500  # replica.fetch.wait.max.ms
 IDLE_WAIT_MS = 2000
 IDLE_WAIT_SHARE = 1 / 5
 PARTITION_BYTES_MAX = 1 << 20  # replica.fetch.max.bytes
+CATCH_UP_FACTOR = 4  # a replica outside the ISR fetches this much more at once, to save round trips
 RESPONSE_BYTES_MAX = 10 << 20  # replica.fetch.response.max.bytes
 NAMED_MAX = 1000  # partitions in one request
 CONNECT_TIMEOUT_S = 2.0  # doubles after each timeout, up to RESPONSE_TIMEOUT_S, so that a slow link can connect
@@ -60,14 +62,14 @@ TRUNCATIONS_MAX = 20
 
 def question(replica: Replica, throttled_max_bytes: int) -> FetchPartition:
     """Return the fetch request entry for the records after the replica's log end."""
-    log = replica.log
+    log, is_in_sync = replica.log, replica.partition.broker_id in replica.partition.isr
     return FetchPartition(
         partition=replica.number,
         current_leader_epoch=replica.partition.leader_epoch,
         fetch_offset=log.log_end_offset,
         last_fetched_epoch=log.leader_epochs.latest,
         log_start_offset=log.log_start_offset,
-        partition_max_bytes=PARTITION_BYTES_MAX,
+        partition_max_bytes=PARTITION_BYTES_MAX * (1 if is_in_sync else CATCH_UP_FACTOR),
         topic_version=replica.partition.topic_version,
         throttled_max_bytes=throttled_max_bytes,
     )
@@ -235,7 +237,8 @@ class ReplicaFetcher:
     async def _copy(self, connected: TcpSocket, session: FetchSessionHandler, worker: Worker) -> None:
         """Fetch over one connection until it breaks, or until another process has taken the place of `worker`."""
         self._socket, self._session = connected, session
-        self._connection = ClientConnection(f"broker-{self._manager.broker_id}-fetcher", RESPONSE_BYTES_MAX * 11)
+        client_id = f"broker-{self._manager.broker_id}-fetcher"
+        self._connection = ClientConnection(client_id, RESPONSE_BYTES_MAX * 11, CATCH_UP_FACTOR * TRUSTED_BYTES)
         self._rejected.clear()
         self._throttled = ThrottledPartitions(self._manager.inbound, self._limits_of)
         self._due = set(self._replicas)

@@ -26,7 +26,7 @@ ONE_BATCH = {"linger.ms": 500}
 def bootstrap(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
-        with running(4) as cluster:
+        with running(4, session_timeout_ms=10_000) as cluster:
             yield cluster.bootstrap()
 
 
