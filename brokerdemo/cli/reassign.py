@@ -214,7 +214,7 @@ def apply(
         await _warn_of_single_racks(admin, wanted)
         await limit.prepare(admin, wanted)
         is_local = not bootstrap and not client_config
-        await _move(admin, wanted, "cannot move", within_ms, is_local=is_local, throttle=limit.rate)
+        await _move(admin, wanted, "cannot move", within_ms, is_local=is_local, throttle=limit)
         await _confirm(admin, {where: replicas or [] for where, replicas in wanted.items()})
         _, now = await admin.cluster()
         planned = {where: now[where] for where in sorted(wanted.keys() & now.keys())}
@@ -255,16 +255,16 @@ async def _move(
     within_ms: int | None,
     *,
     is_local: bool,
-    throttle: int = 0,
+    throttle: reassign_throttle.Throttle,
 ) -> None:
     """Reassign partitions and wait until that is complete. A replica list of None cancels a reassignment."""
-    if wanted and (rejected := await admin.move(wanted, throttle)):
+    if wanted and (rejected := await admin.move(wanted, throttle.rate)):
         raise _rejection(rejected, cannot, STATUS)
     follower = Follower(admin, wanted.keys(), is_local=is_local)
-    default_ms = math.inf if throttle > 0 else WITHIN_MS
+    default_ms = math.inf if throttle.rate > 0 else WITHIN_MS
     timeout = Timeout(within_ms, default_ms, lambda obstacle: screen.say_obstacle(str(obstacle)))
     if unmet := await wait_until(None, follower.check, timeout, lambda: follower.obstacle):
-        raise unmet.error("the replicas have not all moved", STATUS, "the move continues")
+        raise unmet.error("the replicas have not all moved", STATUS, "" if throttle.started else "the move continues")
 
 
 async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collection[int]]) -> None:
@@ -353,9 +353,8 @@ def cancel(
 
     async def work(admin: AdminClient) -> list[PartitionKey]:
         chosen = await _chosen(admin, partitions, await admin.moving())
-        await _move(
-            admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms, is_local=not bootstrap and not client_config
-        )
+        is_local, limit = not bootstrap and not client_config, reassign_throttle.Throttle(rate=0)
+        await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms, is_local=is_local, throttle=limit)
         return chosen
 
     cancelled = kafka_admin.ask(

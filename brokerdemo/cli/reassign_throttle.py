@@ -50,10 +50,6 @@ def throttling(text: str, bootstrap: str, client_config: str) -> Iterator["Throt
     throttle = Throttle(_rate(text))
     try:
         yield throttle
-    except ClusterError as error:
-        if throttle.started and error.code == Code.TIMED_OUT:
-            raise ClusterError(error.code, error.what, "the unfinished moves are cancelled", error.do) from None
-        raise
     finally:
         if throttle.earlier_rates:  # Ctrl-C has closed the first client's connections
             do = "kafka-reassign-partitions --cancel with the same plan, which removes it"

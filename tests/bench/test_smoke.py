@@ -13,6 +13,7 @@ from bench import (
     failover,
     kafka_codec,
     load,
+    reassignment,
     recipes,
     scale,
     storage,
@@ -51,6 +52,12 @@ def test_coordination(capsys: pytest.CaptureFixture[str]) -> None:
     assert cells["start to first create"]["medians"]["ours"] > 0
     assert cells["read 1 x 16"]["medians"]["ceiling"] > 0
     assert cells["fan-out to 5"]["medians"]["ceiling"] > 0
+
+
+@pytest.mark.long
+def test_reassignment(capsys: pytest.CaptureFixture[str]) -> None:
+    assert reassignment.main(["--tiny", "--no-peer", "--runs", "1", "--json"]) == 0
+    assert [len(times["ours"]) for times in printed(capsys)["ms"].values()] == [1, 1]
 
 
 @pytest.mark.long

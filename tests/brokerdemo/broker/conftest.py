@@ -24,9 +24,10 @@ from brokerdemo import znodes
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
 from brokerdemo.observe import event_line
-from brokerdemo.observe.events import matches, problems
+from brokerdemo.observe.events import matches
 from brokerdemo.settings.startup import StartSettings
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Topic
+from tests.brokerdemo.observe.catalogue import problems
 from tests.coordination import apache_server, forked_server
 
 SESSION_TIMEOUT_MS = 10_000
