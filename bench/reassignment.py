@@ -1,6 +1,6 @@
 """Times the move of one large partition and of 200 small ones, here and on Apache Kafka 4.3.
 
-    python -m bench.reassignment              # about two minutes; Kafka needs Java and Maven
+    python -m bench.reassignment              # about three minutes; Kafka needs Java and Maven
     python -m bench.reassignment --no-peer --runs 3 --json
 
 Both clusters have four brokers and their default settings, and take turns. Each move replaces the leader, one of three
@@ -39,8 +39,8 @@ POLL_S = 0.02
 PATIENCE_S = 120
 SESSION_TIMEOUT_MS = 9000
 """Kafka's default. Ours is shorter than the stalls of a disk that both clusters write to."""
-SETTLE_S = 1.0
-"""The pause before a move, in which the brokers of the previous one delete their old replicas."""
+SETTLE_S = 2.0
+"""The pause before a move, in which the other cluster finishes the work that its own move has left."""
 
 
 class Case(NamedTuple):
@@ -52,7 +52,8 @@ class Case(NamedTuple):
         return f"{self.partitions} x {self.partition_bytes / 1e6:g} MB"
 
 
-CASES = (Case("large", 1, 500_000_000), Case("small", 200, 100_000))
+CASES = (Case("small", 200, 100_000), Case("large", 1, 500_000_000))
+"""The large one comes last, because the kernel goes on writing its copies to the disk for a long time."""
 TINY_CASES = (Case("large", 1, 1_000_000), Case("small", 5, 100_000))
 
 

@@ -1,23 +1,20 @@
 """Throttled moves on a real cluster keep to their rate, spare the in-sync replicas, and leave no limit behind."""
 
-import json
 import signal
-import subprocess
-import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from uuid import uuid4
 
 import pytest
-import trio
 from confluent_kafka import Producer
 
 from bench.failover import running
 from bench.reassignment import ask, fill, move_s
+from tests.brokerdemo.broker.replicas.moves import MB, apply, configure, wait_until_moving
 from tests.kafka_clients.confluent_clients import send
 
 pytestmark = pytest.mark.long
 
-MB = 1_000_000
 SMALL_BATCHES = {"batch.num.messages": 1}
 ONE_BATCH = {"linger.ms": 500}
 
@@ -33,27 +30,6 @@ def bootstrap(tmp_path_factory):
 @pytest.fixture
 def topic():
     return uuid4().hex
-
-
-def configure(bootstrap, scope, settings):
-    ask(bootstrap, lambda admin: admin.change_settings(scope, settings))
-
-
-def apply(bootstrap, topic, replicas, *options):
-    plan = {"partitions": [{"topic": topic, "partition": 0, "replicas": replicas}]}
-    command = [sys.executable, "-m", "brokerdemo", "reassign", "apply", "-", "--bootstrap", bootstrap, *options]
-    process = subprocess.Popen(command, stdin=subprocess.PIPE)
-    with process.stdin:
-        process.stdin.write(json.dumps(plan).encode())
-    return process
-
-
-def wait_until_moving(bootstrap, is_moving=True):
-    async def work(admin):
-        while bool(await admin.moving()) != is_moving:  # noqa: ASYNC110
-            await trio.sleep(0.02)
-
-    ask(bootstrap, work)
 
 
 @pytest.mark.parametrize(
@@ -94,6 +70,17 @@ def test_in_sync_replicas_do_not_wait_beside_a_throttled_one(bootstrap, topic):
     assert ask(bootstrap, lambda admin: admin.moving()).keys() == {(topic, 0)}
     configure(bootstrap, "cluster", dict.fromkeys(rates))
     wait_until_moving(bootstrap, is_moving=False)
+
+
+def test_a_move_keeps_to_its_rate_while_records_arrive(bootstrap, topic):
+    fill(bootstrap, topic, [[1, 2]], 2 * MB, **SMALL_BATCHES)
+    producer, sent_bytes = Producer({"bootstrap.servers": bootstrap, "linger.ms": 0}), 0
+    with ThreadPoolExecutor() as pool:
+        move = pool.submit(move_s, bootstrap, topic, [[1, 3]], MB)
+        while not move.done():
+            assert not any(send(producer, topic, bytes(500)))
+            sent_bytes += 570
+    assert move.result() == pytest.approx(2 + sent_bytes / MB, rel=0.2)
 
 
 def test_a_throttle_outlasts_the_command_and_ends_with_its_move(bootstrap, topic):
