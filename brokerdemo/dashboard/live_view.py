@@ -81,9 +81,10 @@ class LiveView:
         restart = progress_of(self.recording.reactions.restarts)
         if restart is None or restart.step is not Step.DONE:
             return restart
-        restarted = {absence.broker for absence in self.recording.model.stops[restart.stop].absences}
-        is_news = now_ns - restart.at_ms * NS_PER_MS < TITLE_FOR_NS
-        return restart if is_news and restarted == set(restart.brokers) else None
+        if now_ns - restart.at_ms * NS_PER_MS > TITLE_FOR_NS:
+            return None
+        restarted = {absence.broker for absence in self.recording.model.stop(restart.stop).absences}
+        return restart if restarted == set(restart.brokers) else None
 
     def _changes(self, since_ns: int) -> Iterator[Dated]:
         """Yield the faults, and the changes of users' partitions."""

@@ -73,25 +73,36 @@ def differences(old: Values, new: Values) -> Values:
     return dict.fromkeys(old.keys() - new.keys()) | {key: value for key, value in new.items() if old.get(key) != value}
 
 
-def store(values: Values, key: str, value: Any) -> bool:
-    """Set a value, or delete it with None. Return False if that changes nothing."""
-    if values.get(key) == value:
-        return False
-    if value is None:
-        del values[key]
-    else:
-        values[key] = value
-    return True
+class Tracked:
+    """Some of the page's `values`, and their changes since the last `take_changes`. None deletes a value."""
+
+    def __init__(self) -> None:
+        self.values: Values = {}
+        self._changes: Values = {}
+
+    def _set(self, key: str, value: Any) -> None:
+        if self.values.get(key) != value:
+            self._changes[key] = self.values[key] = value
+            if value is None:
+                del self.values[key]
+
+    def _set_all(self, kind: str, values: Mapping[Any, Any]) -> None:
+        """Replace all values of one kind, given the new ones by name."""
+        new = {f"{kind} {name}": value for name, value in values.items()}
+        for key in [*(key for key in self.values if key.startswith(f"{kind} ")), *new]:
+            self._set(key, new.get(key))
+
+    def take_changes(self) -> Values:
+        changes, self._changes = self._changes, {}
+        return changes
 
 
-class PageState:
+class PageState(Tracked):
     """The page's `values` for a state of the model. Call `update` whenever that state has changed."""
 
     def __init__(self, state: State) -> None:
-        self.values: Values = {}
+        super().__init__()
         self._state = state
-        self._changed: Values = {}
-        self._links: Values = {}
         self._latest_loss: object = None
         self._show_conditions()
         self._show_controller()
@@ -99,10 +110,10 @@ class PageState:
         for name in state.servers:
             self._show_server(name)
         self._show_partitions(state.partitions)
+        self.take_changes()
 
     def update(self, changes: Iterable[Change]) -> Values:
         """Update the values that these changes concern, and return those that differ. A deleted one is None."""
-        self._changed = {}
         partitions: dict[TopicPartition, None] = {}
         for change in changes:
             match change:
@@ -121,22 +132,16 @@ class PageState:
                     partitions |= dict.fromkeys(self._state.affected_by(change))
         self._show_partitions(partitions)
         self._show_losses()  # a loss is not among the changes
-        return self._changed
+        return self.take_changes()
 
     def stopped(self) -> bool:
         """Mark the cluster as stopped and all its processes as dead. Return False if that changes nothing."""
         if self.values.get("cluster", {}).get("state") in (None, "stopped"):
             return False
         self.values["cluster"] = self.values["cluster"] | {"state": "stopped"}
-        brokers = [f"broker {broker}" for broker in self._state.brokers]
-        servers = [f"server {name}" for name in self._state.servers]
-        for key in brokers + servers:
+        for key in [key for key in self.values if key.startswith(("broker ", "server "))]:
             self.values[key] = self.values[key] | {"state": "dead", "session": None}
         return True
-
-    def _set(self, key: str, value: Any) -> None:
-        if store(self.values, key, value):
-            self._changed[key] = value
 
     def _show_conditions(self) -> None:
         """Show what concerns the whole cluster: its phase, its settings, and the faults of brokers and links."""
@@ -145,7 +150,7 @@ class PageState:
             cluster = {"name": started["cluster"], "state": state.phase, "started_ms": page_ms(started["t_ns"])}
             if warnings := state.settings.warnings:
                 cluster["unsafe"] = " ".join(f"{text}." for text in warnings)
-            self._set("cluster", {**cluster, "session_timeout_ms": started["session_timeout_ms"]})
+            self._set("cluster", cluster)
         for znode, settings in state.settings.written.items():
             self._set(f"znode {znode}", ", ".join(f"{name}={value}" for name, value in settings.items()) or None)
         for broker in state.brokers:
@@ -162,8 +167,7 @@ class PageState:
         for t_ns, lost in losses:
             offsets = {"from": lost["first"], "to": lost["last"] + 1}
             ranges[lost["partition"]].append({**offsets, "is_exact": lost["is_exact"], "at_ms": page_ms(t_ns)})
-        for name, own in ranges.items():
-            self._set(f"lost {name}", own)
+        self._set_all("lost", ranges)
 
     def _show_links(self) -> None:
         """Show the worst fault of each link."""
@@ -175,10 +179,8 @@ class PageState:
                 if str(peer).startswith("client:"):
                     continue  # the page draws one end for all clients
                 ends = " ".join(sorted(map(str, (fault["target"], peer))))
-                links[f"link {ends}"] = {"delay_ms": fault.get("delay_ms"), "one_way": fault["direction"] != "both"}
-        for key, link in differences(self._links, links).items():
-            self._set(key, link)
-        self._links = links
+                links[ends] = {"delay_ms": fault.get("delay_ms"), "one_way": fault["direction"] != "both"}
+        self._set_all("link", links)
 
     def _show_partitions(self, keys: Collection[TopicPartition]) -> None:
         for key in keys:
@@ -227,7 +229,8 @@ class PageState:
             leader, epoch, isr = partition.leader, partition.leader_epoch, list(partition.isr)
             serving = partition.is_served or self._is_served_without_takeover(key, partition)
             cause = cause_of(self._state, key, partition)
-            roles = {broker: self._role(broker, key, cause, is_serving=serving) for broker in self._state.brokers}
+            holders = {*partition.replicas, *(broker for broker, known in self._state.brokers.items() if known.led)}
+            roles = {broker: self._role(broker, key, cause, is_serving=serving) for broker in holders}
             shown = {"leader": leader, "epoch": epoch, "serving": serving, "isr": isr}
             shown["replicas"] = sorted(partition.replicas)
             shown["roles"] = {str(broker): role for broker, role in roles.items() if role}

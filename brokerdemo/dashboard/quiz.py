@@ -38,13 +38,13 @@ def questions(reports: Sequence[FaultReport], start: Start) -> list[dict[str, An
     if has_writers(start.sampled.values):
         gap_ms = next((None if gap.is_ongoing else gap.ms for gap in gaps(reports)), None)
         quiz.append(_how_long("How long does a producer wait for an acknowledgement, at most?", report, gap_ms))
-        quiz.append(_how_many_acknowledged(loss(reports)))
+        quiz.append(_how_many("the producers'", loss(reports)))
     else:
         wait = measurements.longest_wait(reports)
         wait_ms = wait.ms if wait and not wait.is_waiting else None
         quiz.append(_how_long("How long does the prober wait, at most?", report, wait_ms))
         if report["conditions"] and report["conditions"].get("writes_per_s"):
-            quiz.append(_how_many_lost(measurements.records(reports)))
+            quiz.append(_how_many("the prober's", measurements.records(reports)))
     return quiz
 
 
@@ -83,24 +83,19 @@ def _how_long(ask: str, report: FaultReport, ms: float | None) -> dict[str, Any]
     return _question(ask, answers, bisect_right(limits, ms / 1000), readable_ms(ms))
 
 
-def _how_many_acknowledged(lost: RecordsLost | NoLoss | None) -> dict[str, Any]:
-    ask = "How many of the producers' acknowledged records are lost?"
-    if isinstance(lost, RecordsLost):
-        return _how_many(ask, lost.records, "" if lost.is_exact else " at most")
-    return _how_many(ask, 0 if lost in (NoLoss.FINAL, NoLoss.ONLY_LATER) else None)
-
-
-def _how_many_lost(check: RecordsChecked | None) -> dict[str, Any]:
-    ask = "How many of the prober's acknowledged records are lost?"
-    return _how_many(ask, check.lost, f" of {check.acked}") if check and not check.unreadable else _how_many(ask, None)
-
-
-def _how_many(ask: str, count: int | None, suffix: str = "") -> dict[str, Any]:
-    """Return a question about a `count` of records, which is None while unknown. `suffix` follows it in the outcome."""
-    answers = ["none", f"up to {_FEW}", "more"]
-    if count is None:
-        return _question(ask, answers, None)
-    return _question(ask, answers, bisect_left([0, _FEW], count), f"{count}{suffix}")
+def _how_many(whose: str, lost: RecordsLost | NoLoss | RecordsChecked | None) -> dict[str, Any]:
+    """Return the question about lost records."""
+    ask, answers = f"How many of {whose} acknowledged records are lost?", ["none", f"up to {_FEW}", "more"]
+    match lost:
+        case RecordsLost(records=count):
+            was = f"{count}{'' if lost.is_exact else ' at most'}"
+        case RecordsChecked(lost=count, unreadable=0):
+            was = f"{count} of {lost.acked}"
+        case NoLoss.FINAL | NoLoss.ONLY_LATER:
+            count, was = 0, "0"
+        case _:
+            return _question(ask, answers, None)
+    return _question(ask, answers, bisect_left([0, _FEW], count), was)
 
 
 def _question(ask: str, answers: list[str], truth: int | None, was: str = "") -> dict[str, Any]:

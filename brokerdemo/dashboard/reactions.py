@@ -10,13 +10,11 @@
 fault, or the next broker's restart, deletes the earlier arrows. The values include those of `restarts`.
 """
 
-from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple
+from typing import Final
 
-from brokerdemo.dashboard.page_state import Values, differences, store
-from brokerdemo.dashboard.restarts import Restarts, is_move, restart_values, restarts_after
+from brokerdemo.dashboard.page_state import Tracked, Values
+from brokerdemo.dashboard.restarts import Restarts, is_move, restarts_after
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
@@ -41,140 +39,91 @@ _CHANGES_TIMERS: Final = {
 """The timers are computed only after these events, because that may visit every partition."""
 
 
-class _Notification(NamedTuple):
-    znode: Literal["workers", "master"]
-    watcher: int
-    at_ms: float
-
-
-@dataclass(slots=True)
-class _BrokerReactions:
-    """How the cluster has reacted to the loss of one broker, or of its role as controller."""
-
-    is_lost: bool = False
-    controller_at_loss: Leadership | None = None
-    ended_by: str | None = None
-    notification: _Notification | None = None
-
-
-class Reactions:
+class Reactions(Tracked):
     """The page's `values` for the reactions. Call `apply` with each event, after the state has applied it."""
 
     def __init__(self, state: State, restarts: Restarts | None = None) -> None:
-        self.restarts = restarts or {}
+        super().__init__()
         self._state = state
-        self._brokers: defaultdict[int, _BrokerReactions] = defaultdict(_BrokerReactions)
-        self._moves_due_ms: dict[int, float] = {}
-        self._last_master: int | None = None
+        self._lost: dict[int, Leadership | None] = {}
+        """The brokers that have lost their registration, each with the controller at that time."""
+        self._vacated: set[int] = set()
+        """Those whose replicas the controller has planned to move."""
         self._candidates: set[int] = set()
         """The brokers that were registered, and so watched /master, when it was deleted."""
-        self._arrows = _MoveArrows(state)
+        self._last_leaders: dict[TopicPartition, int] = {}
+        self._show_restarts(restarts or {})
 
-    @property
-    def values(self) -> Values:
-        return self._values_of_brokers() | self._arrows.values
-
-    def _values_of_brokers(self) -> Values:
-        values: Values = {"last master": self._last_master, **restart_values(self.restarts)}
-        for broker, reactions in self._brokers.items():
-            values[f"ended {broker}"] = reactions.ended_by
-            values[f"notified {broker}"] = reactions.notification and reactions.notification._asdict()
-        values |= {f"moves due {broker}": due_ms for broker, due_ms in self._moves_due_ms.items()}
-        return {key: value for key, value in values.items() if value is not None}
+    def _show_restarts(self, restarts: Restarts) -> None:
+        self.restarts = restarts
+        self._set_all("restart", {broker: restart._asdict() for broker, restart in restarts.items()})
 
     def apply(self, event: BaseEvent, changes: Sequence[Change]) -> Values:
         """Apply an event and its changes of the state, and return the values that differ. A deleted one is None."""
         if not is_evidence(event):
             return {}
-        before, at_ms = self._values_of_brokers(), event["t_ns"] / NS_PER_MS
-        self.restarts = restarts_after(self.restarts, self._state, event, changes)
+        at_ms = event["t_ns"] / NS_PER_MS
+        if (restarts := restarts_after(self.restarts, self._state, event, changes)) != self.restarts:
+            self._show_restarts(restarts)
         if is_a(event, ev.FaultInjected | ev.StopBegan) and not is_move(event):
-            self._forget_notifications()
-        for change in changes:
-            if isinstance(change, BrokerChange):
-                self._broker_changed(change)
-            elif isinstance(change, ControllerChange):
-                self._controller_changed(change, at_ms)
-        if is_a(event, ev.SessionClosed) and event["outcome"] == "closed" and changes:
-            self._brokers[event["broker"]].ended_by = "certificate"
-        if is_a(event, ev.BrokerLost | ev.RegistrationEnded) and self._brokers[event["broker"]].is_lost:
-            self._registration_ended(event, at_ms)
-        if event["event"] in _CHANGES_TIMERS:
-            due = moves_due(self._state).items()
-            self._moves_due_ms = {
-                broker: moves.due_ns / NS_PER_MS for broker, moves in due if moves.reason == "broker_lost"
-            }
-        return differences(before, self._values_of_brokers()) | self._arrows.apply(event, changes)
-
-    def _forget_notifications(self) -> None:
-        for reactions in self._brokers.values():
-            reactions.notification = None
-
-    def _broker_changed(self, change: BrokerChange) -> None:
-        broker, before, after, _ = change
-        if after is None or after.is_registered:
-            if broker in self._brokers and self._brokers[broker].is_lost:
-                del self._brokers[broker]
-        elif before is not None and before.is_registered:
-            self._brokers[broker].is_lost = True
-            self._brokers[broker].controller_at_loss = self._state.controller
-
-    def _controller_changed(self, change: ControllerChange, at_ms: float) -> None:
-        if change.before is not None:
-            self._last_master = change.before.broker
-            registered = {broker for broker, known in self._state.brokers.items() if known.is_registered}
-            self._candidates = registered - {self._last_master}
-            self._forget_notifications()
-        if change.after is not None:
-            if self._last_master is not None and change.after.broker in self._candidates:
-                self._brokers[self._last_master].notification = _Notification("master", change.after.broker, at_ms)
-            self._last_master = None
-
-    def _registration_ended(self, event: ev.BrokerLost | ev.RegistrationEnded, at_ms: float) -> None:
-        reactions, controller = self._brokers[event["broker"]], self._state.controller
-        reactions.ended_by = event.get("by")
-        # A controller that was elected after the deletion has read the list of brokers, and got no watch event.
-        is_notified = is_a(event, ev.BrokerLost) and controller == reactions.controller_at_loss
-        # In a restart, the leaders have moved before, and an arrow would suggest that they wait for the watch.
-        if controller and is_notified and event["broker"] not in self.restarts:
-            reactions.notification = _Notification("workers", controller.broker, at_ms)
-
-
-class _MoveArrows:
-    """The page's `values` for the latest move of each partition. An event's cost does not grow with their number."""
-
-    def __init__(self, state: State) -> None:
-        self.values: Values = {}
-        self._state = state
-        self._changed: Values = {}
-        self._vacated: set[int] = set()
-        """The lost brokers whose replicas the controller has planned to move."""
-        self._last_leaders: dict[TopicPartition, int] = {}
-
-    def apply(self, event: BaseEvent, changes: Sequence[Change]) -> Values:
-        self._changed = {}
-        if is_a(event, ev.FaultInjected | ev.StopBegan) and not is_move(event):
-            self._changed, self.values = dict.fromkeys(self.values), {}
+            self._set_all("notified", {})
+            self._set_all("moved", {})
         elif is_a(event, ev.AssignmentPlanned) and event["moves"]:
             brokers = event.get("brokers", ())
             self._vacated |= {broker for broker in brokers if not self._state.broker(broker).is_registered}
         for change in changes:
             match change:
-                case BrokerChange(broker, _, after) if after is None or after.is_registered:
-                    self._vacated.discard(broker)
+                case BrokerChange():
+                    self._broker_changed(change)
+                case ControllerChange():
+                    self._controller_changed(change, at_ms)
                 case PartitionChange(key) if key.topic not in OWN_TOPICS:
-                    self._partition_changed(change, event["t_ns"] / NS_PER_MS)
-        return self._changed
+                    self._partition_changed(change, at_ms)
+        if is_a(event, ev.SessionClosed) and event["outcome"] == "closed" and changes:
+            self._set(f"ended {event['broker']}", "certificate")
+        if is_a(event, ev.BrokerLost | ev.RegistrationEnded) and event["broker"] in self._lost:
+            self._registration_ended(event, at_ms)
+        if event["event"] in _CHANGES_TIMERS:
+            due = {broker: moves for broker, moves in moves_due(self._state).items() if moves.reason == "broker_lost"}
+            self._set_all("moves due", {broker: moves.due_ns / NS_PER_MS for broker, moves in due.items()})
+        return self.take_changes()
 
-    def _draw(self, partition: TopicPartition, arrow: Values | None) -> None:
-        if store(self.values, f"moved {partition}", arrow):
-            self._changed[f"moved {partition}"] = arrow
+    def _broker_changed(self, change: BrokerChange) -> None:
+        broker, before, after, _ = change
+        if after is None or after.is_registered:
+            self._vacated.discard(broker)
+            if broker in self._lost:
+                del self._lost[broker]
+                self._set(f"ended {broker}", None)
+                self._set(f"notified {broker}", None)
+        elif before is not None and before.is_registered:
+            self._lost[broker] = self._state.controller
+
+    def _controller_changed(self, change: ControllerChange, at_ms: float) -> None:
+        if change.before is not None:
+            registered = {broker for broker, known in self._state.brokers.items() if known.is_registered}
+            self._candidates = registered - {change.before.broker}
+            self._set("last master", change.before.broker)
+            self._set_all("notified", {})
+        if change.after is not None:
+            if (last := self.values.get("last master")) is not None and change.after.broker in self._candidates:
+                self._set(f"notified {last}", {"znode": "master", "watcher": change.after.broker, "at_ms": at_ms})
+            self._set("last master", None)
+
+    def _registration_ended(self, event: ev.BrokerLost | ev.RegistrationEnded, at_ms: float) -> None:
+        broker, controller = event["broker"], self._state.controller
+        self._set(f"ended {broker}", event.get("by"))
+        # A controller that was elected after the deletion has read the list of brokers, and got no watch event.
+        is_notified = is_a(event, ev.BrokerLost) and controller == self._lost[broker]
+        # In a restart, the leaders have moved before, and an arrow would suggest that they wait for the watch.
+        if controller and is_notified and broker not in self.restarts:
+            self._set(f"notified {broker}", {"znode": "workers", "watcher": controller.broker, "at_ms": at_ms})
 
     def _partition_changed(self, change: PartitionChange, at_ms: float) -> None:
         key, before, after, _ = change
         if before is None or after is None:
             self._last_leaders.pop(key, None)
-            self._draw(key, None)
+            self._set(f"moved {key}", None)
             return
         if before.leader != NO_LEADER:
             self._last_leaders[key] = before.leader  # the partition may be offline before it has the next one
@@ -185,12 +134,12 @@ class _MoveArrows:
         # A reassignment may also change the leader, but its arrow stays that of the replica.
         if pairs := list(zip(leaving, after.adding or before.adding, strict=False)):
             kept = [(old, new) for old, new in pairs if new in after.replicas]  # the move may have been cancelled
-            self._draw(key, {"what": "replica", "pairs": kept, "at_ms": at_ms})
+            self._set(f"moved {key}", {"what": "replica", "pairs": kept, "at_ms": at_ms})
         elif before.moving and not after.moving:
-            self._draw(key, None)  # it was cancelled, or has replaced no replica
+            self._set(f"moved {key}", None)  # it was cancelled, or has replaced no replica
         elif after.leader != before.leader:
             has_moved = old_leader is not None and after.leader not in (NO_LEADER, old_leader)
             old = self._state.broker(before.leader)
             kind = "handover" if old.process is Process.STOPPING and old.is_registered else "leader"
             arrow = {"what": kind, "pairs": [(old_leader, after.leader)], "at_ms": at_ms}
-            self._draw(key, arrow if has_moved else None)
+            self._set(f"moved {key}", arrow if has_moved else None)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from brokerdemo.client.group_member import SESSION_TIMEOUT_MS as DEMO_TIMEOUT_MS
-from brokerdemo.dashboard.page_state import Values, named
+from brokerdemo.dashboard.page_state import Tracked, Values, named
 from brokerdemo.observe.statements import types as t
 
 KEPT_MS: Final = 120_000
@@ -31,71 +31,34 @@ class _Owner(NamedTuple):
     position: int | None = None
 
 
-class _SilentConsumer(NamedTuple):
-    group: str
-    coordinator: int | None
-    state: str
-    session: Values | None
-    at_ms: float
-
-
-class Rebalances:
+class Rebalances(Tracked):
     """The page's `values` for the consumers. Call `observe` after each sample."""
 
     def __init__(self) -> None:
-        self._consumers: dict[str, _SilentConsumer] = {}
-        """By letter."""
-        self._takeovers: dict[tuple[str, str], Values] = {}
-        """By group and partition."""
+        super().__init__()
         self._owners: dict[tuple[str, str], _Owner] = {}
         """By group and partition."""
 
-    @property
-    def values(self) -> Values:
-        consumers = {f"consumer {letter}": consumer._asdict() for letter, consumer in self._consumers.items()}
-        return consumers | {f"taken {partition} {group}": move for (group, partition), move in self._takeovers.items()}
-
     def observe(self, values: Values, now_ms: float) -> list[t.Statement]:
         """Update the values from those of a new sample, and return the sessions that have expired and the moves."""
-        groups, consumers = named(values, "group"), self._consumers
-
-        def is_kept(group: str, at_ms: float) -> bool:
-            return group in groups and now_ms - at_ms < KEPT_MS
-
-        self._consumers = {letter: old for letter, old in consumers.items() if is_kept(old.group, old.at_ms)}
-        self._takeovers = {key: move for key, move in self._takeovers.items() if is_kept(move["group"], move["at_ms"])}
+        groups, consumers = named(values, "group"), named(self.values, "consumer")
+        for key, old in list(self.values.items()):
+            if old["group"] not in groups or now_ms - old["at_ms"] >= KEPT_MS:
+                self._set(key, None)
         self._owners = {key: owner for key, owner in self._owners.items() if key[0] in groups}
         changes: list[t.Statement] = []
         for name, group in groups.items():
-            running_down = {letter: old for letter, old in consumers.items() if old.group == name and old.session}
+            running_down = {letter: old for letter, old in consumers.items() if old["group"] == name and old["session"]}
             for member in group["members"]:
-                running_down.pop(member["letter"], None)
-                self._note_silence(name, member, values, now_ms)
-            changes += self._expiries(name, running_down, now_ms)
+                silence = _silence_of(member, name, group, running_down.pop(member["letter"], None), now_ms)
+                self._set(f"consumer {member['letter']}", silence)
+            for letter, gone in running_down.items():  # one whose session has not run out has left by itself
+                has_expired = gone["session"]["until_ms"] <= now_ms
+                self._set(f"consumer {letter}", gone | {"session": None, "at_ms": now_ms} if has_expired else None)
+                if has_expired:
+                    changes.append(t.MemberExpired((letter,), name, gone["session"]["timeout_ms"]))
             changes += self._moves(name, group, values, now_ms)
         return changes
-
-    def _note_silence(self, group: str, member: Values, values: Values, now_ms: float) -> None:
-        letter, state = member["letter"], member["state"]
-        if state == "live":
-            self._consumers.pop(letter, None)
-            return
-        coordinator, before = values[f"group {group}"].get("coordinator"), self._consumers.get(letter)
-        if overdue := member.get("session"):
-            session = {"until_ms": overdue[0], "timeout_ms": overdue[1]}
-        elif before and before.session and before.coordinator == coordinator:
-            session = before.session
-        else:  # a demo consumer has just stopped, or a new coordinator has begun its session again
-            session = {"until_ms": now_ms + DEMO_TIMEOUT_MS, "timeout_ms": DEMO_TIMEOUT_MS}
-        self._consumers[letter] = _SilentConsumer(group, coordinator, state, session, now_ms)
-
-    def _expiries(self, group: str, gone: dict[str, _SilentConsumer], now_ms: float) -> Iterator[t.MemberExpired]:
-        """Note the silent members that are `gone`. One whose session has not run out has left by itself."""
-        for letter, consumer in gone.items():
-            self._consumers.pop(letter, None)
-            if consumer.session and consumer.session["until_ms"] <= now_ms:
-                self._consumers[letter] = consumer._replace(session=None, at_ms=now_ms)
-                yield t.MemberExpired((letter,), group, consumer.session["timeout_ms"])
 
     def _moves(self, name: str, group: Values, values: Values, now_ms: float) -> Iterator[t.OwnerChanged]:
         """Note the owner of each partition, and yield those that it has taken over. The first owner takes over none."""
@@ -108,8 +71,22 @@ class Rebalances:
                     taken.append(partition)
                     again = None if old.offset is None or old.position is None else max(0, old.position - old.offset)
                     move = {"from": old.letter, "to": letter, "offset": old.offset, "again": again}
-                    self._takeovers[name, partition] = {"group": name, **move, "at_ms": now_ms}
-                offset = group["offsets"].get(partition) if letter in self._consumers else None
+                    self._set(f"taken {partition} {name}", {"group": name, **move, "at_ms": now_ms})
+                offset = group["offsets"].get(partition) if member["state"] != "live" else None
                 self._owners[name, partition] = _Owner(letter, offset, positions.get(partition))
             if taken:
                 yield t.OwnerChanged(tuple(taken), letter, name)
+
+
+def _silence_of(member: Values, name: str, group: Values, before: Values | None, now_ms: float) -> Values | None:
+    """Return the value `consumer LETTER` for a member of a group, given the one `before`, or None if it is live."""
+    if member["state"] == "live":
+        return None
+    coordinator = group.get("coordinator")
+    if overdue := member.get("session"):
+        session = {"until_ms": overdue[0], "timeout_ms": overdue[1]}
+    elif before and before["coordinator"] == coordinator:
+        session = before["session"]
+    else:  # a demo consumer has just stopped, or a new coordinator has begun its session again
+        session = {"until_ms": now_ms + DEMO_TIMEOUT_MS, "timeout_ms": DEMO_TIMEOUT_MS}
+    return {"group": name, "coordinator": coordinator, "state": member["state"], "session": session, "at_ms": now_ms}

@@ -12,7 +12,7 @@ A record passes through these states:
 The clients' checks of its faults are added in every state.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from math import inf
 from typing import Any, Final
 
@@ -40,11 +40,12 @@ OUTCOME_WITHIN_NS: Final = 2 * NS_PER_S
 class Record:
     """The members of one command, the cluster as it was before them, and the events of their replay."""
 
-    def __init__(
-        self, model: ClusterModel, members: Sequence[Fault | Stop], events: list[BaseEvent], start: Start
-    ) -> None:
+    def __init__(self, model: ClusterModel, events: list[BaseEvent], start: Start) -> None:
         began = events[0]
-        self.first, self.members, self.start = members[0], members, start
+        self._faults = model.latest if is_a(began, ev.FaultInjected) else []  # the model adds those of the same command
+        self.members = [model.stop(began["stop"])] if is_a(began, ev.StopBegan) else self._faults
+        self.first: Fault | Stop = self.members[0]
+        self.start = start
         self.is_followed = False
         self.complete_ns: int | None = None
         """Since when no failover and no check is awaited."""
@@ -58,10 +59,6 @@ class Record:
             # Only the fault of a broker has `probed`, and `conditions` is optional.
             self._awaits_prober = "probed" in began or bool(began.get("conditions", {}).get("writes_per_s"))
             self._awaits_check = bool(began.get("checks_partitions"))
-
-    @property
-    def _faults(self) -> list[Fault]:
-        return [member for member in self.members if isinstance(member, Fault)]
 
     @property
     def is_complete(self) -> bool:

@@ -68,9 +68,8 @@ class Recording:
         self._outdated |= {record for record in {*self._open, *self._find(event.get("fault"))} if record.feed(event)}
         self._open = [record for record in self._open if not record.is_followed]
         if beginning:
-            members = [model.stop(event["stop"])] if is_a(event, StopBegan) else model.latest
-            record = self._records[members[0].id] = Record(model, members, *beginning)
-            self._open.append(record)
+            self._open.append(record := Record(model, *beginning))
+            self._records[record.first.id] = record
             if len(self._records) > RECORDS_MAX:
                 del self._records[next(iter(self._records))]
         self._outdated.update(self._find(*update.touched, *(stop.id for stop in update.stops)))
@@ -82,7 +81,7 @@ class Recording:
         A move and the deletion of a znode are recognised only after their first effects, which must be undone.
         """
         model, t_ns = self.model, event["t_ns"]
-        if not is_evidence(event) or model.state.phase in ("stopping", "stopped"):
+        if not is_evidence(event) or model.state.phase == "stopping":
             return None
         if is_a(event, FaultInjected) and event["fault"] == _record_id(event):
             earlier: Iterable[BaseEvent] = event.get("earlier", ())

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, is_restart, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
-from brokerdemo.dashboard.restarts import RestartProgress, Restarts, Step, progress_of, restart_values
+from brokerdemo.dashboard.restarts import RestartProgress, Restarts, Step, progress_of
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic, has_writers
 from brokerdemo.durations import NS_PER_MS
@@ -62,11 +62,6 @@ class Frame(NamedTuple):
     caption: Caption | None = None
 
 
-class _LeaderEpoch(NamedTuple):
-    partition: TopicPartition
-    epoch: int
-
-
 class _Sampled(NamedTuple):
     """A condition of the cluster, and the sample that shows it."""
 
@@ -82,7 +77,7 @@ class Start(NamedTuple):
     restarts: Restarts
 
     def values(self) -> Values:
-        return PageState(self.state).values | self.sampled.values | restart_values(self.restarts)
+        return PageState(self.state).values | self.sampled.values | Reactions(self.state, self.restarts).values
 
 
 def frames_of(faults: Sequence[Fault], reports: Reports, start: Start, events: Iterable[BaseEvent]) -> Iterator[Frame]:
@@ -221,7 +216,7 @@ def _in_order(events: Iterable[BaseEvent], t0_ns: int, faults: Sequence[Fault]) 
             return max(t_ns, delay_ns)
         if is_a(event, ev.AssignmentWritten):
             changes = event.get("changes", ())
-            written = (_LeaderEpoch(TopicPartition(topic, number), epoch) for topic, number, _, epoch in changes)
+            written = ((topic, number, epoch) for topic, number, _, epoch in changes)
             return min([followed_ns[t_ns], *(acted[key] for key in written if key in acted)])
         return t_ns
 
@@ -253,12 +248,12 @@ def _late_deletions(faults: Iterable[Fault]) -> Iterator[tuple[int, int]]:
             yield reported_ns, seen.vacant
 
 
-def _first_acted_ns(events: Iterable[BaseEvent]) -> dict[_LeaderEpoch, int]:
-    """Return when a broker first started to lead or to follow in each leader epoch."""
-    first_ns: dict[_LeaderEpoch, int] = {}
+def _first_acted_ns(events: Iterable[BaseEvent]) -> dict[tuple[str, int, int], int]:
+    """Return when a broker first started to lead or to follow in each leader epoch of each topic and partition."""
+    first_ns: dict[tuple[str, int, int], int] = {}
     for event in events:
         if is_a(event, ev.LeaderStarted | ev.FollowerStarted):
-            key = _LeaderEpoch(TopicPartition(event["topic"], event["partition"]), event["leader_epoch"])
+            key = event["topic"], event["partition"], event["leader_epoch"]
             first_ns[key] = min(event["t_ns"], first_ns.get(key, event["t_ns"]))
     return first_ns
 

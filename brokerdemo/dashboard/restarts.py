@@ -8,7 +8,6 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a
@@ -71,10 +70,6 @@ class RestartProgress(NamedTuple):
 def is_move(event: BaseEvent) -> bool:
     """Return True for the beginning of a stop in which no broker stops. It follows the first step of that move."""
     return is_a(event, ev.StopBegan) and event["action"] in ("drain", "reassign", "elect")
-
-
-def restart_values(restarts: Restarts) -> Values:
-    return {f"restart {broker}": restart._asdict() for broker, restart in restarts.items()}
 
 
 def progress_of(restarts: Restarts) -> RestartProgress | None:

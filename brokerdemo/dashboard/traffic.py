@@ -4,7 +4,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from brokerdemo.dashboard.page_state import Values, differences, named
+from brokerdemo.dashboard.page_state import Values, named
 from brokerdemo.dashboard.rebalances import Rebalances
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.fault_report import UsersReport
@@ -71,9 +71,8 @@ class Traffic:
             *_unreplicated_writes(values, {name for condition in watermarks for name in condition.subjects}),
             *self._open_transactions(leaders, values, now_ns),
         ]
-        before = self.rebalances.values
         self.changes.extend((now_ns, change) for change in self.rebalances.observe(values, now_ns / NS_PER_MS))
-        return differences(before, self.rebalances.values)
+        return self.rebalances.take_changes()
 
     def _waiting_watermarks(self, leaders: Values, values: Values, now_ns: int) -> list[t.PartitionsAre]:
         """Return the partitions whose high watermark has waited for a second, by the in-sync replicas that are behind.

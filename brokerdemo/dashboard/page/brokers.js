@@ -26,9 +26,7 @@ const COUNTS = {
 class Brokers {
   /** A click on a partition calls `select(name)`. `redraw()` follows the choice of a topic. */
   constructor(section, select, redraw) {
-    this.section = section;
-    this.select = select;
-    this.redraw = redraw;
+    Object.assign(this, { section, select, redraw });
     this.topics = new Topics();
     this.table = element("table", { class: "partitions" });
     this.table.onpointermove = ({ target }) => (this.topics.isHeld = !this.isProjected && !target.closest("thead"));
@@ -43,17 +41,9 @@ class Brokers {
     this.enlarged = new EnlargedPartition(() => select(this.selected));
     this.counts = element("p", { class: "counts" });
     this.answers = element("p", { id: "answers" });
-    this.legend = {};
-    for (const [kind, text] of Object.entries(LEGEND))
-      this.legend[kind] = element("span", {}, element("i", { class: kind }), text);
+    this.legend = legendOf(LEGEND);
     section.append(
-      element(
-        "h2",
-        { id: "brokers-title" },
-        element("span", {}, "Partitions by broker"),
-        this.chooser,
-        element("span", { class: "legend", "aria-hidden": "true" }, Object.values(this.legend)),
-      ),
+      element("h2", { id: "brokers-title" }, element("span", {}, "Partitions by broker"), this.chooser, this.legend),
       element("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": "Partitions by broker" }, this.table),
       this.enlarged.box,
       this.counts,
@@ -68,7 +58,7 @@ class Brokers {
    * `onlySampled`, nothing but logs and clients has changed. */
   draw(values, nowMs, { groupOf, selected, lostSinceMs, arrowsSinceMs, moves, losses, onlySampled }) {
     const brokers = keysOf(values, "broker ").map(Number);
-    const writers = writersByTopic(values);
+    const writers = clientsByTopic(values, "producer ", (producer) => producer.partitions?.map(topicOf));
     const has = { producer: writers.size > 0, group: keysOf(values, "group ").length > 0 && Boolean(groupOf) };
     groupOf ??= () => undefined;
     if (hasChanged(this.table, brokers, has)) this.build(brokers, has);
@@ -203,13 +193,12 @@ class Brokers {
     const topics = [...new Set(this.names.filter((name) => !this.byName.has(name)).map(topicOf))];
     const groups = new Map(topics.map((topic) => [topic, this.groupOf(topic)]));
     const shown = [...new Set(groups.values())].filter((name) => name !== undefined);
-    const allGroups = keysOf(values, "group ");
+    const readers = clientsByTopic(values, "group ", (group) => group.topics);
     const demo = producers.find((one) => one.backlog);
     const written = new Set(producers.flatMap((one) => (one.records_per_s !== 0 && one.partitions) || []));
     for (const row of this.rows) {
       if (row instanceof TopicRow) {
-        const readers = allGroups.filter((group) => values[`group ${group}`].topics.includes(row.name));
-        row.draw(this.byName.get(row.name), values, writers.get(row.name) ?? [], readers);
+        row.draw(this.byName.get(row.name), values, writers.get(row.name) ?? [], readers.get(row.name) ?? []);
         row.group.draw(shown.length > 1 ? groups.get(row.name) : undefined, values);
       } else {
         const group = groups.get(topicOf(row.name));
@@ -222,10 +211,9 @@ class Brokers {
       }
     }
     const mayLose = producers.some(({ acks }) => acks !== "all") || keysOf(values, "lost ").length > 0;
-    this.legend.acked.hidden = this.legend.lost.hidden = !mayLose;
-    this.legend.consumed.hidden = !shown.length;
     this.hadTransaction ||= this.rows.some((row) => row.hasTransaction); // short transactions must not make it flicker
-    this.legend.undecided.hidden = !this.hadTransaction;
+    const needs = { acked: mayLose, lost: mayLose, consumed: shown.length, undecided: this.hadTransaction };
+    for (const kind in needs) this.legend.querySelector(`.${kind}`).parentNode.hidden = !needs[kind];
     // If the topics have different groups, each is named in its topic's heading instead.
     this.group.draw(shown.length === 1 ? shown[0] : undefined, values);
     this.absent.draw(values, shown, this.arrowsSinceMs);

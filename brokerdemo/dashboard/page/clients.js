@@ -9,9 +9,7 @@ const SHORT_STATES = { PreparingRebalance: "Rebalancing", CompletingRebalance: "
 class Clients {
   /** The buttons call `act(verb, target)`; without `act` there are none. `redraw()` follows the choice of a group. */
   constructor(section, act, redraw) {
-    this.section = section;
-    this.act = act;
-    this.redraw = redraw;
+    Object.assign(this, { section, act, redraw });
     this.choices = []; // the groups that the user has selected, the latest last
     this.shown = new Map(); // the group that the grid has last shown for each topic
     this.producers = element("ul", { class: "producers" });
@@ -45,12 +43,8 @@ class Clients {
    * That is the user's latest choice. Otherwise a group with a silent member comes first, because the headline is
    * about it, and then one with members. Among equals, the rows keep their group. */
   groupChooser(values) {
-    const readers = new Map();
-    for (const name of keysOf(values, "group ")) {
-      const { topics, offsets } = values[`group ${name}`];
-      for (const topic of new Set([...topics, ...Object.keys(offsets).map(topicOf)]))
-        readers.set(topic, [...(readers.get(topic) ?? []), name]);
-    }
+    const topicsOf = ({ topics, offsets }) => [...topics, ...Object.keys(offsets).map(topicOf)];
+    const readers = clientsByTopic(values, "group ", topicsOf);
     return (topic) => {
       const names = readers.get(topic) ?? [];
       const withMembers = names.filter((name) => values[`group ${name}`].members.length);
@@ -75,7 +69,7 @@ class Clients {
     this.empty.hidden = producers.length + groups.length + demos.length > 0;
     this.section.classList.toggle("unused", !this.empty.hidden);
     if (this.act) this.drawTraffic(valuesOf(present, "demo "));
-    fill(this.producers, producers, (row, name) => this.drawProducer(row, name, values, Object.hasOwn(waits, name) ? waits[name] : ""));
+    fill(this.producers, producers, (row, name) => this.drawProducer(row, name, values, waits));
     const rows = new Map(); // by the key of each row: the function that draws it
     const outsiders = new Set(demos.filter((name) => !isProducer(name))); // the demo consumers that are in no group
     for (const name of groups) {
@@ -102,14 +96,13 @@ class Clients {
   }
 
   /** Draw a producer's setting, rate, longest wait and errors. A demo producer may not have been sampled yet. */
-  drawProducer(row, name, values, wait) {
+  drawProducer(row, name, values, waits) {
     const { records_per_s: rate = null, errors = {} } = values[`producer ${name}`] ?? {};
     const acks = values[`demo ${name}`]?.acks ?? values[`producer ${name}`].acks;
     const facts = [acks && `acks=${acks}`, rate !== null && `${Math.round(rate)} records/s`];
     this.drawClient(row, name, facts, values);
-    if (!row.gap)
-      row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
-    setText(row.gap, wait);
+    if (!row.wait) row.append((row.wait = element("p")), (row.errors = element("p", { class: "errors" })));
+    setText(row.wait, Object.hasOwn(waits, name) ? waits[name] : "");
     const counts = Object.entries(errors).map(([error, count]) => `${count} × ${error}`);
     setText(row.errors, counts.length ? `errors in total: ${counts.join(", ")}` : "");
   }
@@ -162,13 +155,13 @@ function lagOf(group, name, values) {
   return highWatermark === undefined || offset === undefined ? undefined : Math.max(0, highWatermark - offset);
 }
 
-/** Return the client ids of the producers of each topic. */
-function writersByTopic(values) {
-  const writers = new Map();
-  for (const name of keysOf(values, "producer "))
-    for (const topic of new Set(values[`producer ${name}`].partitions?.map(topicOf)))
-      writers.set(topic, [...(writers.get(topic) ?? []), name]);
-  return writers;
+/** Return the names of the producers or of the groups of each topic. `topicsOf(value)` lists the topics of one. */
+function clientsByTopic(values, prefix, topicsOf) {
+  const clients = new Map();
+  for (const name of keysOf(values, prefix))
+    for (const topic of new Set(topicsOf(values[prefix + name])))
+      clients.set(topic, [...(clients.get(topic) ?? []), name]);
+  return clients;
 }
 
 /** Return the longest silence that has not ended, in ms, of each partition that has one. */
@@ -196,11 +189,12 @@ class GroupLabel {
 const ownedBySilent = (group) => group.members.flatMap((member) => (member.state === "live" ? [] : member.partitions));
 
 /** Return a group's state. Its last sample is outdated if its coordinator does not serve. */
-const stateOfGroup = (group, values) => (values.coordinators?.includes(group.coordinator) ? group.state : "no coordinator");
+const stateOfGroup = (group, values) =>
+  values.coordinators?.includes(group.coordinator) ? group.state : "no coordinator";
 
 /** Draw a member's letter. In the grid, each letter keeps to one of the `LANES`. */
 function drawLetter(node, { letter, state }) {
-  const place = (letter.charCodeAt(letter.length - 1) - "A".charCodeAt(0)) % LANES;
-  node.className = `letter letter-${place}${state === "live" ? "" : " silent"}`;
+  node.style.setProperty("--lane", (letter.charCodeAt(letter.length - 1) - "A".charCodeAt(0)) % LANES);
+  node.className = state === "live" ? "letter" : "letter silent";
   setText(node, letter);
 }

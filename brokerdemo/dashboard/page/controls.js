@@ -5,8 +5,9 @@
 function drawButtons(box, name, verbs, act, isEnabled = true) {
   if (!hasChanged(box, verbs, isEnabled)) return;
   const buttons = verbs.map((verb) => {
-    const label = `${capitalized(verb)} ${verb === "more" ? "for " : ""}${name}`;
-    return button({ class: verb, disabled: !isEnabled, "aria-label": label, onclick: () => act(verb) }, capitalized(verb));
+    const text = capitalized(verb);
+    const label = verb === "more" ? `More for ${name}` : `${text} ${name}`;
+    return button({ class: verb, disabled: !isEnabled, "aria-label": label, onclick: () => act(verb) }, text);
   });
   replaceKeepingFocus(box, buttons, buttons.at(-1)); // never focus "Kill": a repeated key press must be harmless
 }
@@ -19,7 +20,6 @@ class BrokerControls {
     this.act = act;
     this.row = element("ul", { class: "buttons" });
     section.querySelector(".scroll").append(this.row);
-    section.append(this.buildMore());
   }
 
   /** Draw the buttons for the table's columns, which are the brokers `ids`. */
@@ -38,28 +38,15 @@ class BrokerControls {
     });
   }
 
-  /** Build the dialog for the less common faults. A <select> would inject each fault that an arrow key passes. */
-  buildMore() {
-    // Focus the title first, so that a repeated key press does not inject a fault.
-    this.moreTitle = element("h2", { id: "more-title", tabindex: -1, autofocus: true });
-    this.choices = element("div", { class: "choices" });
-    const close = element("form", { method: "dialog" }, element("button", { class: "main" }, "Close"));
-    this.more = element("dialog", { "aria-labelledby": "more-title" }, this.moreTitle, this.choices, close);
-    return this.more;
-  }
-
-  /** Open the dialog of the less common faults for a broker. */
+  /** Open the dialog of a broker's less common faults. A <select> would inject each fault that an arrow key passes. */
   openMore(id) {
     const choose = (verb) => {
-      this.more.close();
+      at("faults-menu").close();
       this.act(verb, id);
     };
-    this.choices.replaceChildren(
-      ...Object.entries(this.kinds).map(([verb, [name, effect]]) =>
-        button({ onclick: () => choose(verb) }, name, element("span", {}, effect)),
-      ),
+    const choices = Object.entries(this.kinds).map(([verb, [name, effect]]) =>
+      button({ onclick: () => choose(verb) }, name, element("span", {}, effect)),
     );
-    setText(this.moreTitle, `Broker ${id}`);
-    this.more.showModal();
+    showDialog("faults-menu", `Broker ${id}`, element("div", { class: "choices" }, choices), "Close");
   }
 }

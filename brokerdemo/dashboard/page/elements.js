@@ -1,6 +1,8 @@
 // Small helpers that the other files share.
 "use strict";
 
+const at = (id) => document.getElementById(id);
+
 /** Create an element: `element("td", {class: "leader"}, "3")`. Null and false attributes and children are skipped. */
 function element(tag, attributes = {}, ...children) {
   return filled(document.createElement(tag), attributes, children);
@@ -14,6 +16,21 @@ function shape(tag, attributes = {}, ...children) {
 /** Create a button. Pass its handler as the attribute `onclick`. */
 function button(attributes, ...children) {
   return element("button", { type: "button", ...attributes }, ...children);
+}
+
+/** Create a legend, given the text for the classes of each symbol. */
+function legendOf(texts) {
+  const items = Object.entries(texts).map(([kind, text]) => element("span", {}, element("i", { class: kind }), text));
+  return element("span", { class: "legend", "aria-hidden": "true" }, items);
+}
+
+/** Show the dialog `id`, and call `then` once it is closed. Its title has the focus, in case a key repeats. */
+function showDialog(id, title, content, closing, then = null) {
+  const heading = element("h2", { id: `${id}-title`, tabindex: -1, autofocus: true }, title);
+  const close = element("form", { method: "dialog" }, element("button", { class: "main" }, closing));
+  at(id).replaceChildren(heading, content, close);
+  at(id).onclose = then;
+  if (!at(id).open) at(id).showModal();
 }
 
 /** Give a node its attributes and children. An attribute such as `onclick` becomes an event listener. */

@@ -25,7 +25,9 @@ function typeCommand(event) {
 
 function promptFor(key, digits) {
   const verb = VERBS[key](digits);
-  const title = digits ? `Press Enter to ${verb} broker ${digits}, or type another digit.` : `Type the broker to ${verb}.`;
+  const title = digits
+    ? `Press Enter to ${verb} broker ${digits}, or type another digit.`
+    : `Type the broker to ${verb}.`;
   announce({ title, detail: "Any other key cancels.", typed: { key, digits } }, PROMPT_MS);
 }
 

@@ -3,12 +3,10 @@
 // A report embeds its data in the element `recording`. Without that element, the page connects to its server.
 "use strict";
 
-const at = (id) => document.getElementById(id);
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
 // The keys of the values that are polled. They change all the time, but never the roles in the table.
 const SAMPLED = /^(log|truncated|stable|writes|group|consumer|taken|producer|demo|headline|recent|remote)/;
-
 const NOTICE_MS = 8000;
 
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0, isConnected: false };
@@ -31,7 +29,7 @@ const player = new Player(at("track"), at("controls"), {
   ended: () => scheduler.finish(),
 });
 const predict = new Predict();
-const scheduler = new ReplayScheduler(player, predict, { load: loadReplay, showLive });
+const scheduler = new ReplayScheduler();
 
 /** Return the current time on the clock that events use. */
 const nowMs = () => performance.now() + present.clockMs;
@@ -121,7 +119,8 @@ function drawUndrawn() {
     if (state) drawReplayed({}); // the buttons and the list of faults show the present, also during a replay
     return;
   }
-  if (acks) drawWrites(); // first, because it measures the layout, which the other parts would invalidate
+  // This is first, because it measures the layout, which the other parts would invalidate.
+  if (acks) writes.drawLive(present.acks, nowMs());
   if (state) return drawPresent(causes);
   if (sampled) drawCluster(present.values, nowMs(), { onlySampled: true });
   if (present.isConnected) drawNow();
@@ -129,7 +128,7 @@ function drawUndrawn() {
 
 function showLive() {
   drawPresent();
-  drawWrites();
+  writes.drawLive(present.acks, nowMs());
 }
 
 /** Draw the whole live view. `causes` has the event behind each znode that has just changed. */
@@ -150,7 +149,6 @@ function drawPresent(causes) {
   drawCluster(values, nowMs());
   znodes.draw(values, values, causes);
   waterfall.draw(null, currentFault());
-  at("time").hidden = true;
   drawNow();
   at("watch").hidden = !lastReplay();
   if (live) drawConnection(present.isConnected);
@@ -210,13 +208,7 @@ function fitHeadline() {
 }
 addEventListener("resize", fitHeadline);
 
-function drawName(name = "default") {
-  setText(at("name"), name === "default" ? "brokerdemo" : name);
-}
-
-function drawWrites() {
-  writes.drawLive(present.acks, nowMs());
-}
+const drawName = (name = "default") => setText(at("name"), name === "default" ? "brokerdemo" : name);
 
 /** Show whether the server answers. If it does not, the headline says how to start it. A replay is not disturbed. */
 function drawConnection(isConnected) {
@@ -278,8 +270,6 @@ function drawMoment({ causes, step, ms, pace }) {
   if (causes) drawReplayed(causes);
   brokers.tick(replay.t0_ms + ms);
   writes.drawFault(replay, ms, endMs);
-  at("time").hidden = false;
-  at("watch").hidden = true;
   setText(at("connection"), "slow motion");
   setText(at("clock"), duration(ms));
   setText(at("pace"), live && isAtLastCaption && awaits_moves ? "more follows" : pace);
@@ -294,14 +284,11 @@ const THEMES = ["auto", "light", "dark"];
 function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
   setText(at("theme").lastChild, theme);
+  stored("theme", theme);
 }
 
 setTheme(stored("theme") ?? "auto");
-at("theme").onclick = () => {
-  const next = THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % 3];
-  stored("theme", next);
-  setTheme(next);
-};
+at("theme").onclick = () => setTheme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % 3]);
 
 /** Make a button toggle a mode of this tab, which a reload keeps. `apply(isOn)` follows each change. */
 function addMode(id, apply) {

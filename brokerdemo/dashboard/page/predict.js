@@ -2,35 +2,22 @@
 "use strict";
 
 class Predict {
-  constructor() {
-    this.isOn = false;
-    this.answers = new Map(); // the chosen answers of each fault, by question
-    this.title = element("h2", { id: "predict-title", tabindex: -1, autofocus: true });
-    this.list = element("div", { class: "questions" });
-    this.next = button({ class: "main", onclick: () => this.dialog.close() });
-    this.dialog = element("dialog", { id: "predict", "aria-labelledby": "predict-title" }, this.title, this.list, this.next);
-    document.body.append(this.dialog);
-  }
+  isOn = false;
+  answers = new Map(); // the chosen answers of each fault, by question
 
   /** Show what `happened`, ask about its consequences, and call `then` when the dialog is closed. */
   ask(id, happened, questions, then) {
     const chosen = [];
     this.answers.set(id, chosen);
-    this.open(
-      `${happened} What will happen?`,
-      "Show it",
-      questions.map(({ ask, answers }, number) => {
-        const buttons = answers.map((answer, index) => {
-          const choose = () => {
-            chosen[number] = index;
-            buttons.forEach((button, other) => button.setAttribute("aria-pressed", other === index));
-          };
-          return button({ "aria-pressed": "false", onclick: choose }, answer);
-        });
-        return element("fieldset", {}, element("legend", {}, ask), ...buttons);
-      }),
-      then,
-    );
+    const fieldsets = questions.map(({ ask, answers }, number) => {
+      const choose = (index) => () => {
+        chosen[number] = index;
+        buttons.forEach((button, other) => (button.ariaPressed = other === index));
+      };
+      const buttons = answers.map((text, index) => button({ "aria-pressed": "false", onclick: choose(index) }, text));
+      return element("fieldset", {}, element("legend", {}, ask), buttons);
+    });
+    showDialog("predict", `${happened} What will happen?`, element("div", {}, fieldsets), "Show it", then);
   }
 
   /** Show the actual outcome above each prediction, and call `then` once that is closed or if nothing was predicted. */
@@ -46,20 +33,12 @@ class Predict {
     if (!outcomes.length) return then();
     // Only the predictions that are still open are compared again, after the next replay.
     this.answers.set(id, chosen.map((index, number) => (questions[number].truth === null ? index : undefined)));
-    this.open("Was it so?", "Close", outcomes, then);
+    showDialog("predict", "Was it so?", element("div", {}, outcomes), "Close", then);
   }
 
   /** Close the dialog without continuing, because what it asks about is outdated. */
   dismiss() {
-    this.dialog.onclose = null;
-    this.dialog.close();
-  }
-
-  open(title, next, lines, then) {
-    setText(this.title, title);
-    setText(this.next, next);
-    this.list.replaceChildren(...lines);
-    this.dialog.onclose = then;
-    if (!this.dialog.open) this.dialog.showModal();
+    at("predict").onclose = null;
+    at("predict").close();
   }
 }

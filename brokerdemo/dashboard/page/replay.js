@@ -110,7 +110,6 @@ class Player {
 
   /** Play from the current time, or from the beginning if the replay is at its end. */
   play() {
-    if (this.playing) return;
     if (this.atS >= this.endS) this.seek(0);
     this.setPlaying(true);
     let before = performance.now();
@@ -138,7 +137,7 @@ class Player {
   setPlaying(isPlaying) {
     this.playing = isPlaying;
     setText(this.playButton, isPlaying ? "❚❚" : "▶");
-    this.playButton.setAttribute("aria-label", isPlaying ? "Stop" : "Play");
+    this.playButton.ariaLabel = this.playButton.title = isPlaying ? "Stop" : "Play";
   }
 
   nextSpeed() {

@@ -29,15 +29,11 @@ const needsLiveView = () =>
   );
 
 class ReplayScheduler {
-  /** `load(id)` returns a replay, or null. `showLive()` draws the live view. */
-  constructor(player, predict, { load, showLive }) {
-    Object.assign(this, { player, predict, load, showLive });
-    // Each transition creates a new object, so a timer or a request can tell whether its state still holds.
-    // `id` is the row. `endsAtLoss` is true for an automatic replay that was announced before any loss.
-    this.state = { name: LIVE };
-    this.seen = null; // by known row: {isComplete, wasPlayed}. Once it was played, it no longer starts by itself.
-    this.hidden = null; // when the latest replay has covered the live view, as {fromMs, untilMs}
-  }
+  // Each transition creates a new object, so a timer or a request can tell whether its state still holds.
+  // `id` is the row. `endsAtLoss` is true for an automatic replay that was announced before any loss.
+  state = { name: LIVE };
+  seen = null; // by known row: {isComplete, wasPlayed}. Once it was played, it no longer starts by itself.
+  hidden = null; // when the latest replay has covered the live view, as {fromMs, untilMs}
 
   /** True while a replay is about to begin. */
   get isReplayDue() {
@@ -63,7 +59,7 @@ class ReplayScheduler {
   /** Forget all rows, because a new cluster numbers its own from the start. */
   forget() {
     this.seen.clear();
-    this.predict.answers.clear();
+    predict.answers.clear();
     this.interrupt();
   }
 
@@ -74,7 +70,7 @@ class ReplayScheduler {
     if (!this.seen.has(id) || (this.seen.get(id).isComplete && !complete)) {
       this.seen.set(id, {});
       this.interrupt();
-      if (this.predict.isOn && questions) this.watch(id);
+      if (predict.isOn && questions) this.watch(id);
     }
     this.seen.get(id).isComplete = complete;
     if (this.state.id === id && this.state.name === INCOMPLETE && complete) this.watch(id);
@@ -85,7 +81,7 @@ class ReplayScheduler {
   /** Show a row's verdict and then its failover, unless the user is busy with another replay. */
   playByItself(id) {
     this.seen.get(id).wasPlayed = true;
-    if (still.matches || this.player.open || id !== currentFault()) return;
+    if (still.matches || player.open || id !== currentFault()) return;
     // Without fencing, a loss does not end the replay, because only the replay shows the two leaders.
     const automatic = { isAutomatic: true, endsAtLoss: !lostBy(id) && !present.values.cluster?.unsafe };
     const state = (this.state = { name: ANNOUNCED, id, ...automatic });
@@ -97,14 +93,14 @@ class ReplayScheduler {
   postpone(play) {
     const state = (this.state = { name: POSTPONED, play });
     setTimeout(() => this.state === state && this.interrupt(), POSTPONED_MAX_MS);
-    this.showLive();
+    showLive();
   }
 
   /** End an automatic replay that hides an outage or a loss, unless the user has stopped it. Start one that waits. */
   yieldToHarm() {
     if (this.state.name === POSTPONED && !needsLiveView()) this.state.play();
-    if (this.state.endsAtLoss && lostBy(this.state.id) && (this.player.playing || !this.player.open)) this.interrupt();
-    const isHiding = this.state.isAutomatic && this.player.playing && needsLiveView();
+    if (this.state.endsAtLoss && lostBy(this.state.id) && (player.playing || !player.open)) this.interrupt();
+    const isHiding = this.state.isAutomatic && player.playing && needsLiveView();
     this.hidesSinceMs = isHiding ? (this.hidesSinceMs ?? performance.now()) : null;
     if (isHiding && performance.now() - this.hidesSinceMs >= OUTAGE_MS) this.interrupt();
   }
@@ -114,9 +110,9 @@ class ReplayScheduler {
     const { happened, questions, complete } = faultOf(id);
     this.seen?.set(id, { isComplete: complete, wasPlayed: true });
     const enter = (name) => (this.state = { name, id, ...automatic });
-    if (this.predict.isOn && questions && !this.predict.answers.has(id)) {
+    if (predict.isOn && questions && !predict.answers.has(id)) {
       enter(ASKING);
-      this.predict.ask(id, happened, questions, () => this.watch(id));
+      predict.ask(id, happened, questions, () => this.watch(id));
     } else if (complete) this.show(enter(LOADING));
     else enter(INCOMPLETE);
   }
@@ -125,43 +121,42 @@ class ReplayScheduler {
   async show({ name, id, isAutomatic }) {
     const { automatic_ms, moved_ms = 0 } = faultOf(id);
     const state = (this.state = { ...this.state, movedMs: moved_ms });
-    const replay = await this.load(id);
+    const replay = await loadReplay(id);
     if (this.state !== state) return; // the user or a newer command has interrupted
     if (!replay) return void (name === LOADING && this.interrupt());
     // A stock producer may need a second or two to find the new leader, and its gap belongs to the failover.
     const untilMs = isAutomatic ? Math.max(automatic_ms + OUTCOME_MS, moved_ms + OUTCOME_MS, replay.gap_ms) : Infinity;
     const shown = { ...replay, id, steps: replay.steps.filter((step) => step.ms <= untilMs) };
     this.state = { ...state, name: SHOWN };
-    if (!this.player.open) this.hidden = { fromMs: nowMs() };
-    if (name === SHOWN) this.player.extend(shown);
-    else this.player.load(shown);
+    if (!player.open) this.hidden = { fromMs: nowMs() };
+    if (name === SHOWN) player.extend(shown);
+    else player.load(shown);
   }
 
   /** Handle the end of a replay. */
   finish() {
-    const { id } = this.player.replay;
-    this.predict.compare(id, faultOf(id).questions ?? [], () => live && this.leaveSoon());
+    const { id } = player.replay;
+    predict.compare(id, faultOf(id).questions ?? [], () => live && this.leaveSoon());
   }
 
   /** Return to the live view in a few seconds, if the replay has played to its end and the user leaves it there. */
   leaveSoon() {
-    const { player } = this;
     const { run } = player;
     setTimeout(() => player.open && player.isFinished && player.run === run && this.leave(), LAST_STEP_MS);
   }
 
   leave() {
     if (this.state.name === SHOWN) this.state = { name: LIVE };
-    this.player.close();
+    player.close();
     this.hidden = { ...this.hidden, untilMs: nowMs() };
-    this.showLive();
+    showLive();
   }
 
   /** Return to the live view and cancel what was about to be shown, because something newer has happened. */
   interrupt() {
     this.state = { name: LIVE };
-    this.predict.dismiss();
-    if (this.player.open) this.leave();
-    else this.showLive();
+    predict.dismiss();
+    if (player.open) this.leave();
+    else showLive();
   }
 }

@@ -1,19 +1,14 @@
 // Lists the faults and the stops. All recoveries have one time axis, so that a crash can be compared with a hang.
 "use strict";
 
-const PHASES = { detected: "detection", recovered: "recovery" };
+const PHASES = { "stage detected": "detection", "stage recovered": "recovery" };
 
 class Waterfall {
   /** `choose(id)` is called when the user selects a row to replay. */
   constructor(section, choose) {
-    this.choose = choose;
+    Object.assign(this, { section, choose });
     this.list = element("ol");
-    this.section = section;
-    this.legend = element(
-      "span",
-      { class: "legend", "aria-hidden": "true" },
-      Object.entries(PHASES).map(([name, text]) => element("span", {}, element("i", { class: `stage ${name}` }), text)),
-    );
+    this.legend = legendOf(PHASES);
     this.moments = element("p", { class: "moments" });
     const rows = element("div", { class: "rows" }, this.list);
     section.append(element("h2", { id: "faults-title" }, "Time to recover", this.legend), this.moments, rows);
@@ -52,6 +47,6 @@ class Waterfall {
     const row = item.firstChild ?? item.appendChild(button({ onclick: () => this.choose(id) }));
     const ariaLabel = `${title}, ${outcome}${lost && `, ${lost}`}: slow motion`;
     Object.assign(row, { ariaLabel, ariaCurrent: isChosen ? "true" : null, disabled: !complete });
-    row.replaceChildren(...Object.entries(cells).map(([kind, cell]) => element("span", { class: `row-${kind}` }, cell)));
+    row.replaceChildren(...Object.keys(cells).map((kind) => element("span", { class: `row-${kind}` }, cells[kind])));
   }
 }

@@ -34,7 +34,7 @@ class Writes {
     const longMs = Math.max(WAIT_MIN_MS, 5 * usualMs);
     const width = this.draw(topic, partitions, [toMs - LIVE_WINDOW_MS, toMs], longMs, labels);
     this.hand.hidden = true;
-    this.shownFault = null;
+    this.drawn = null; // so that a replay draws its own chart again
     if (still.matches) return;
     const way = (width * NEWS_EVERY_MS) / LIVE_WINDOW_MS;
     this.records.animate([{ transform: "none" }, { transform: `translateX(-${way}px)` }], {
@@ -44,14 +44,12 @@ class Writes {
   }
 
   /** Draw the writes around a fault, hiding everything later than `ms` after it, so that waits grow during playback. */
-  drawFault({ topic, acks: partitions, waited_ms }, ms, endMs) {
-    const size = `${this.drawing.clientWidth} ${this.drawing.clientHeight}`;
-    if (partitions !== this.shownFault || size !== this.shownSize) {
+  drawFault({ t0_ms, topic, acks: partitions, waited_ms }, ms, endMs) {
+    if (hasChanged(this, t0_ms, endMs, this.drawing.clientWidth, this.drawing.clientHeight)) {
       this.records.getAnimations().forEach((animation) => animation.cancel());
       const longMs = Math.max(WAIT_MIN_MS, endMs / 10);
       this.faultWidth = this.draw(topic, partitions, [-endMs / 40, endMs], longMs, ["fault", duration(endMs)]);
     }
-    [this.shownFault, this.shownSize] = [partitions, size];
     setText(this.rate, waited_ms !== null && ms >= waited_ms ? `longest wait ${duration(waited_ms)}` : "");
     this.hand.hidden = false;
     // The chart begins a fortieth of its range before the fault.
