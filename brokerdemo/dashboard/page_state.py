@@ -28,6 +28,7 @@ metrics that would count it.
 """
 
 import math
+import textwrap
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from itertools import count, takewhile
@@ -57,6 +58,8 @@ from brokerdemo.topic_partition import TopicPartition
 Values = dict[str, Any]
 
 CUT_OFF: Final = "cut off"
+LABEL_MAX: Final = 21
+"""The number of characters that fit above the last column of the projector view."""
 _STATES: Final = {Process.STARTING: "starting", Process.PAUSED: "paused", Process.DEAD: "dead"}
 _WITHOUT_LEADER: Final = (Cause.NO_LEADER, Cause.LEADER_GONE, Cause.LEADER_PAUSED, Cause.CUT_FROM_CLIENTS)
 """The causes of an outage in which no leader answers the clients."""
@@ -321,4 +324,4 @@ def fault_label(injected: FaultInjected) -> str | None:
     others = {peer for peer in injected.get("peers", ()) if isinstance(peer, str)}
     if injected["kind"] == "cut" and others > {"clients"}:
         return CUT_OFF
-    return fill(kind_of(injected).label, injected) or None
+    return textwrap.shorten(fill(kind_of(injected).label, injected), LABEL_MAX, placeholder=" …") or None

@@ -206,6 +206,7 @@ def test_a_killed_broker_is_shown_as_dead_before_it_is_detected() -> None:
         ([1, "coordination", "clients"], "cut off", True, True),
         (["coordination"], "cut from coordination", False, True),
         ([1], "cut from 1", False, False),
+        ([1, 2, 4, "coordination"], "cut from 1, 2, 4, …", False, True),
     ],
 )
 def test_only_a_fully_isolated_broker_is_away(peers: list[Any], text: str, away: bool, is_silent: bool) -> None:
