@@ -88,7 +88,7 @@ def _is_reason_for(subject: t.Statement, trouble: t.Condition) -> bool:
             return True
         case t.Availability("not writable"), t.Unwritable():
             return True
-        case t.Copying(), t.PartitionsAre(state=t.PartitionState.MOVING):
+        case t.Copying(), t.CopyProgress() | t.PartitionsAre(state=t.PartitionState.MOVING):
             return True
     return False
 

@@ -3,6 +3,7 @@
 headline      a `Headline`
 headline_ms   the time from which its countdown counts
 recent        [[time in ms, text], ...]    the latest changes, oldest first
+racks         by broker id, for those that have one
 remote        the ids of the brokers on other hosts
 """
 
@@ -73,6 +74,7 @@ class LiveView:
             "headline": headline(values, self.status, current, self._restart(now_ns)),
             "headline_ms": now_ns / NS_PER_MS,
             "recent": [(t_ns // NS_PER_MS, say(change, 2)) for t_ns, change in recent[-RECENT_MAX:]],
+            "racks": {broker["id"]: rack for broker in brokers if (rack := broker.get("rack"))},
             "remote": [broker["id"] for broker in brokers if not broker.get("local", True)],
         }
 

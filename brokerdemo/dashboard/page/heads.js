@@ -89,7 +89,8 @@ class BrokerHead extends SessionHead {
     if (step in RESTART_STEPS) return ["step", "", RESTART_STEPS[step]];
     if (at_ms >= sinceMs) return ["done", "", "✓ restarted"];
     if (this.sessionEnd) return ["ended", "session ", this.sessionEnd];
-    return ["", this.epoch ? `epoch ${this.epoch}` : "", ""];
+    const rack = present.values.racks?.[this.id];
+    return ["", rack ? `rack ${rack}` : this.epoch ? `epoch ${this.epoch}` : "", ""];
   }
 }
 

@@ -6,7 +6,7 @@
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
 // The keys of the values that are polled. They change all the time, but never the roles in the table.
-const SAMPLED = /^(log|truncated|stable|writes|group|consumer|taken|producer|demo|headline|recent|remote)/;
+const SAMPLED = /^(log|truncated|stable|writes|group|consumer|taken|producer|demo|headline|recent|racks|remote)/;
 const NOTICE_MS = 8000;
 
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0, isConnected: false };

@@ -118,3 +118,9 @@ def test_a_long_line_of_answers_gets_shorter_and_not_smaller(live, page):
         assert "…" in page.locator("#answers > span").evaluate("(text) => getComputedStyle(text, ':after').content")
         assert cut_texts(page) == []
         page.keyboard.press("f")
+
+
+def test_a_broker_has_its_rack_in_its_column(live, page):
+    live.view.status["brokers"][0]["rack"] = "<b>a"
+    live.show(0)
+    assert texts(page, "thead th:nth-of-type(1) .timer") == ["rack <b>a"]
