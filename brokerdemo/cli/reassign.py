@@ -456,6 +456,9 @@ async def _chosen(admin: AdminClient, words: list[str] | None, known: Collection
         named = [(topic, number) for topic, number in known if word in (topic, partition_name(topic, number))]
         if not named:
             name, what = word.partition("/")[0], f"no partition {word} here"
+            _, existing = await admin.cluster()
+            if any(word in (topic, partition_name(topic, number)) for topic, number in existing):
+                raise ClusterError(Code.NOT_FOUND, f"{word} is not being reassigned", "", STATUS)
             if name in await admin.topic_ids():
                 raise ClusterError(Code.NOT_FOUND, what, "", STATUS)
             why = await kafka_admin.why_missing(admin, name)

@@ -21,7 +21,7 @@ KAFKA_PORT = 9092
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo reset --yes         # run this before each test",
+            "brokerdemo reset --yes         # delete all records without asking",
             "brokerdemo reset --heal-only   # if a service keeps running between tests",
         )
     )(reset)
