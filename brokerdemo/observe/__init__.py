@@ -1,6 +1,6 @@
 """Defines the events of a cluster, and derives timelines, metrics and charts from them.
 
-    event_types.py, events.py   the type of each event, and the catalogue derived from the types
+    event_types.py, events.py   the type of each event, and functions that match and describe events
     fault_kinds.py              the catalogue of faults
     fault_report.py             the type of a fault's report
     model/                      the cluster's state, outages and faults, from which everything else here is derived

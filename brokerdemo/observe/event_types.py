@@ -1,4 +1,4 @@
-"""The type of every event in a cluster's event stream. `events.CATALOGUE` is derived from these types.
+"""The type of every event in a cluster's event stream.
 
 An event is a JSON object, and its field `event` says which type it has. Code that emits an event declares it as an
 `Event`, the union of all types. Code that reads events takes a `BaseEvent`, and narrows it with `is_a`:
@@ -1239,4 +1239,3 @@ def is_prober_exit(event: BaseEvent) -> bool:
 
 
 ELECTION_EVENTS: Final = names_of(ElectionEvent)
-LOST_BY: Final = get_args(LostBy)

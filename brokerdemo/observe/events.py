@@ -1,13 +1,7 @@
-"""The catalogue of events, and functions that validate, match and format events.
-
-`CATALOGUE` maps the name of each event to its `Kind`. It is derived from the types in `event_types` on first use, so
-that commands which read no events do not pay for importing them.
-"""
+"""Functions that match events, and that name and describe what is in them."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
-from functools import cache
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
+from typing import Any, Final, TypeAlias
 
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.plurals import some
@@ -17,65 +11,6 @@ JSON: TypeAlias = Mapping[str, Any]
 
 EVERY: Final = ("event", "t_ns", "source")
 """The fields that every event has. The supervisor adds `seq`."""
-
-
-@dataclass(frozen=True, slots=True)
-class Kind:
-    """An entry of the catalogue: who emits the event, its required and optional fields, and its meaning."""
-
-    by: str
-    fields: tuple[str, ...]
-    optional: tuple[str, ...]
-    meaning: str
-
-
-@cache
-def _catalogue() -> dict[str, Kind]:
-    from brokerdemo.observe.event_types import BY_SOURCE, name_of
-
-    def kind(source: str, event_type: Any) -> Kind:
-        fields = [field for field in event_type.__annotations__ if field not in ("seq", *EVERY)]
-        required = tuple(field for field in fields if field in event_type.__required_keys__)
-        optional = tuple(field for field in fields if field not in required)
-        return Kind(source, required, optional, " ".join((event_type.__doc__ or "").split()))
-
-    return {
-        name_of(event_type): kind(source, event_type)
-        for source, union in BY_SOURCE.items()
-        for event_type in get_args(union)
-    }
-
-
-if TYPE_CHECKING:
-    CATALOGUE: dict[str, Kind]
-else:
-
-    def __getattr__(name: str) -> object:
-        if name == "CATALOGUE":
-            return _catalogue()
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-
-
-def problems(event: Mapping[str, Any]) -> list[str]:
-    """Return a message for each way in which an event violates the catalogue.
-
-    An unknown event counts as a violation, because this function is meant for tests and debugging. Other readers must
-    ignore unknown events.
-    """
-    from brokerdemo.observe.event_types import LOST_BY
-
-    name = event.get("event")
-    messages = [f"no field {field!r}" for field in EVERY if field not in event]
-    # The default keeps a missing `t_ns` from being reported a second time.
-    if not isinstance(event.get("t_ns", 0), int):
-        messages.append("t_ns is not a whole number of nanoseconds")
-    kind = _catalogue().get(name) if isinstance(name, str) else None
-    if kind is None:
-        return [*messages, f"unknown event {name!r}"]
-    messages += [f"{name}: no field {field!r}" for field in kind.fields if field not in event]
-    if name == "broker_lost" and event.get("by") not in LOST_BY:
-        messages.append(f"broker_lost: by {event.get('by')!r} is none of {', '.join(LOST_BY)}")
-    return messages
 
 
 def matches(event: Mapping[str, Any], pattern: Mapping[str, Any]) -> bool:
