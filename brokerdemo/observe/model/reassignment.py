@@ -77,14 +77,10 @@ def _removed(change: PartitionChange) -> set[int]:
 def _joins(changes: Iterable[PartitionChange], new: set[tuple[TopicPartition, int]]) -> list[JSON]:
     """Return the event that shows each of the `new` replicas in its ISR. The leader's own is the most detailed."""
     joins: dict[tuple[TopicPartition, int], JSON] = {}
-    for key, _, after, evidence in changes:
+    for key, _, after, evidence in sorted(changes, key=lambda change: "size_bytes" not in change.evidence):
         for broker in after.isr if after else ():
-            is_first = (key, broker) not in joins or (
-                "size_bytes" in evidence and "size_bytes" not in joins[key, broker]
-            )
-            if (key, broker) in new and is_first:
-                joins[key, broker] = evidence
-    return list(joins.values())
+            joins.setdefault((key, broker), evidence)
+    return [joins[replica] for replica in new & joins.keys()]
 
 
 def _of_users(state: State) -> list[Partition]:
