@@ -179,8 +179,8 @@ def draw(timeline: Timeline) -> str:
     """Render a timeline's charts, or else its list, as SVG without scripts, fonts or links, for a README."""
     charts = timeline.charts
     stages = [stage for chart in charts for stage in chart]
-    tables = [Line("", "", row.replace(" ", _NO_BREAK)) for row in (*timeline.loads, *timeline.table)]
-    lines = [*tables, *(() if timeline.stages else timeline.lines)]
+    rows = [row for table in (timeline.loads, timeline.table) if table for row in (*table, "")]
+    lines = [*(Line("", "", row.replace(" ", _NO_BREAK)) for row in rows), *(() if timeline.stages else timeline.lines)]
     # A stop has no results if the cluster has no topic of a user.
     tag, (result, *notes) = timeline.tag, [*map(_said, timeline.results)] or [""]
     # Make the drawing wide enough for its longest text, because SVG text does not wrap.

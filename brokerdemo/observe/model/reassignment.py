@@ -89,8 +89,7 @@ def _of_users(state: State) -> list[Partition]:
 
 def _loads(before: State, after: State) -> list[BrokerLoad]:
     """Count each broker's replicas and leaderships of users' partitions."""
-    users = [_of_users(before), _of_users(after)]
-    held = [Counter(broker for partition in partitions for broker in partition.replicas) for partitions in users]
-    led = [Counter(partition.leader for partition in partitions) for partitions in users]
+    held = [Counter(broker for row in _of_users(state) for broker in row.replicas) for state in (before, after)]
+    led = [Counter(row.leader for row in _of_users(state)) for state in (before, after)]
     brokers = sorted({*held[0], *held[1], *after.brokers.keys() - after.removed})
     return [{"broker": b, "replicas": (held[0][b], held[1][b]), "leaders": (led[0][b], led[1][b])} for b in brokers]
