@@ -55,6 +55,8 @@ class ClusterState:
     """When each topic's replica assignment last changed, in milliseconds since the Unix epoch."""
     created_zxid: dict[str, int] = field(default_factory=dict)
     """The czxid of each topic's znode, which tells a topic from an earlier one with the same name."""
+    throttled: set[TopicPartition] = field(default_factory=set)
+    """The partitions whose move has a rate of its own."""
     stale_isr: dict[TopicPartition, set[int]] = field(default_factory=dict)
     """The registered brokers that an ISR lists from an earlier incarnation. The controller has yet to handle them."""
     last_leaders: dict[TopicPartition, tuple[int, int]] = field(default_factory=dict)
@@ -166,6 +168,8 @@ def _add_partitions(state: ClusterState, name: str, topic: TopicView, view: Cont
             cases[case] = partition, stale
         key = TopicPartition(name, number)
         state.partitions[key], stale = cases[case]
+        if assigned.throttle not in (None, znodes.UNTHROTTLED):
+            state.throttled.add(key)
         if stale:
             state.stale_isr[key] = stale
         if has_eligible_leaders and stored.last_leader is not None:

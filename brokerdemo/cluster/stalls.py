@@ -34,10 +34,17 @@ def topics_without_partitions(state: ClusterState) -> Iterator[TopicUnplaced]:
         yield TopicUnplaced(name, request.replication_factor, len(state.racks))
 
 
-def stalled_moves(state: ClusterState, live: Container[int], data_dirs: Mapping[int, Path]) -> list[PartitionsAre]:
-    """Return the reassignments that make no progress. `data_dirs` has the directories of this host's brokers."""
+def stalled_moves(
+    state: ClusterState, live: Container[int], data_dirs: Mapping[int, Path], *, has_throttles: bool = False
+) -> list[PartitionsAre]:
+    """Return the reassignments that make no progress. `data_dirs` has the directories of this host's brokers.
+
+    A throttled copy pauses for as long as its rate demands, so its pauses show nothing. `has_throttles` is True if a
+    setting may throttle any copy.
+    """
     moving = sorted(key for key, partition in state.partitions.items() if partition.moving)
-    stalls = grouped((_stall(state, key, live, data_dirs), str(key)) for key in moving)
+    watched = {key: {} if has_throttles or key in state.throttled else data_dirs for key in moving}
+    stalls = grouped((_stall(state, key, live, watched[key]), str(key)) for key in moving)
     return [PartitionsAre(names, *stall) for stall, names in stalls]
 
 
@@ -51,7 +58,7 @@ def _stall(
     if down := [broker for broker in copying if broker not in live]:
         return PartitionState.MOVE_LACKS_BROKER, (down[0],)
     if not data_dirs.keys() >= set(copying):
-        return None  # the progress of a broker on another host is unknown
+        return None  # the copy is throttled, or its broker is on another host
     written_s = [_last_write_s(data_dirs[broker] / f"{topic}-{number}") for broker in copying]
     if time.time() - max([state.assigned_ms.get(topic, 0) / 1000, *written_s]) < NO_PROGRESS_S:
         return None

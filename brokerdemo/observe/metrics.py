@@ -85,7 +85,7 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     # One value for each call of `steady` after a fault, or after a broker was restarted, added or removed.
     "balanced_ms": Metric(
         "ms",
-        "the last fault, or the last request to restart, add or remove a broker",
+        "the last fault, restart, addition or removal of a broker before each `steady`",
         "the last replica and the last leader have moved, and the load is even; 0 if none had to",
         "the scenario does not wait with `steady`, or the load stays uneven",
     ),

@@ -40,7 +40,7 @@ class Balancing(NamedTuple):
     def ms(self, events: Sequence[Event]) -> Value:
         """Compute `balanced_ms`."""
         if not self._is_even():
-            return "the load was still uneven when `steady` returned"
+            return "the load was still uneven when `steady` returned, which a short `within` can cause"
         moves_ns: list[int] = [event["t_ns"] for event in events if _is_move(event) and event["t_ns"] <= self.ended_ns]
         return round((max([self.began_ns, *moves_ns]) - self.began_ns) / NS_PER_MS, 3)
 

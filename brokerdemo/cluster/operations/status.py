@@ -36,10 +36,13 @@ from brokerdemo.observe.model.remedies import harmful_leaders, timers
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements.types import Condition, Missing
 from brokerdemo.observe.statements.wording import say
+from brokerdemo.settings.definitions import REASSIGN_THROTTLE_RATE, THROTTLED_RATE
 from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.znodes import UNTHROTTLED
 from coordination.connect_string import host_and_port
 
 STATUS_SCHEMA = "brokerdemo.status/1"
+RATES = [setting.name for setting in (REASSIGN_THROTTLE_RATE, *THROTTLED_RATE.values())]
 _IN_BETWEEN = (Process.STOPPING, Process.DEAD, Process.STARTING)
 
 
@@ -187,10 +190,13 @@ def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[Sch
 def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerStatus]) -> list[Condition]:
     live = {broker["id"] for broker in brokers if broker["state"] == "live"}
     data_dirs = {broker_id: broker.data_dir for broker_id, broker in context.brokers.by_id.items()}
+    applied = context.model.state.settings.applied.values()
+    rates = [of_znode[name] for of_znode in applied for name in RATES if name in of_znode]
+    has_throttles = any(str(rate) != str(UNTHROTTLED) for rate in rates)
     return [
         *([Missing.ELECTION] if state.is_master_foreign else []),
         *stalls.topics_without_partitions(state),
-        *stalls.stalled_moves(state, live, data_dirs),
+        *stalls.stalled_moves(state, live, data_dirs, has_throttles=has_throttles),
         *stalls.repeated_fencing(context.model, context.faults.session_timeout_ms),
     ]
 

@@ -9,6 +9,7 @@ are recorded as built-in metrics immediately. Recovery metrics are read after th
 waiting when the new leaders are already serving.
 """
 
+import math
 import random
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
@@ -71,7 +72,8 @@ class Cluster(ClusterObserver):
 
     Methods raise `ClusterError` if the cluster rejects the request, for example because the target does not exist.
     They raise `NotInTime` if the timeout `within` expires. With Kafka's timing, its default is at least 63 s.
-    A wait for something that needs a repair, such as the restart of a broker, ends after 10 s, and names the repair.
+    A wait for something that needs a repair, such as the restart of a broker, ends once it has needed it for that
+    default time, and names the repair.
     """
 
     def __init__(
@@ -675,6 +677,8 @@ class Cluster(ClusterObserver):
             within: The timeout.
         """
         self._require(FILES, "`fill`")
+        if not 0 <= megabytes < math.inf:
+            raise ClusterError(Code.USAGE, f"megabytes={megabytes} is not a size", "", "fill(topic, megabytes=10)")
         await self._ask(verbs.topics_describe(name=topic))
         with trio.move_on_after(self._timeout_ms(within) / 1000):
             return await filler.fill(parse_bootstrap(self.bootstrap), topic, megabytes * 1e6)

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import Any, cast
 
+import trio
+
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
@@ -36,6 +38,8 @@ class DefaultTimeout(str):
 WITHIN: str = DefaultTimeout("10s")
 LONGER: str = DefaultTimeout("20s")
 LONGEST: str = DefaultTimeout("60s")
+ELECTION_S = 2.0
+"""The time that `steady` allows for the return of leaders, after its delay."""
 
 
 class ClusterObserver:
@@ -164,20 +168,27 @@ class ClusterObserver:
         """Wait until every partition has a leader and a full ISR, and the controller has nothing left to do.
 
         The replicas of a lost broker have then moved, a new broker has its share, and the preferred replicas lead. A
-        broker may stay down if it has no replicas left.
+        broker that you have killed or paused may stay down if it has no replicas left.
 
         Args:
             within: The timeout.
             leaders: Whether to wait for the preferred replicas to lead again, which they do after
-                `leader.imbalance.check.interval.seconds`. That is not awaited either if `within` is too short for it.
+                `leader.imbalance.check.interval.seconds`. That is not awaited either if too little of `within` is left.
 
         Raises:
             NotInTime: If `within` expires, or the cluster needs a repair. The message says what is missing.
         """
-        leaders_within_ms = self._timeout_ms(within) if leaders else 0
+        deadline_s = trio.current_time() + self._timeout_ms(within) / 1000
+        leaders_within_ms: float | None = None
 
         async def look() -> list[str]:
-            return await self._not_settled(await self.refresh(), leaders_within_ms, may_be_down=True)
+            nonlocal leaders_within_ms
+            missing = await self._not_settled(await self.refresh(), leaders_within_ms or 0, may_be_down=True)
+            if missing or not leaders or leaders_within_ms is not None:
+                return missing
+            # Only the leaders can be left now. They are awaited if the remaining time suffices for their whole delay.
+            leaders_within_ms = max(0, deadline_s - ELECTION_S - trio.current_time()) * 1000
+            return await self._not_settled(self.view, leaders_within_ms, may_be_down=True)
 
         await self._wait(look, within, "replicas")
 

@@ -385,15 +385,16 @@ class View:
         """Describe each condition of the steady state that is not met. An empty list means the cluster is steady.
 
         In the steady state there is a controller, all brokers are live, every partition has a leader and a full ISR,
-        and no replicas are being moved. With `may_be_down`, a broker need not be live if it has no replicas and does
-        not return by itself.
+        and no replicas are being moved. With `may_be_down`, a broker need not be live if it has no replicas, and has
+        neither ended by itself nor will return by itself.
         """
         # Kafka's protocol does not tell clients who the controller is.
         missing = [] if self.controller is not None or self.status.get("external") else ["a controller"]
         down = {b["id"]: b["state"] for b in self.status.get("brokers", ()) if b["state"] != "live"}
         if down and may_be_down and not self.status.get("external"):
             holders = {broker for _name, row in self.partitions(internal=True) for broker in row["replicas"]}
-            awaited = holders | health.returning_brokers(self.status)
+            crashed = {broker["id"] for broker in self.status["brokers"] if "exit" in broker}
+            awaited = holders | crashed | health.returning_brokers(self.status)
             down = {broker: state for broker, state in down.items() if broker in awaited}
         if down:
             missing.append(f"brokers {', '.join(f'{broker} ({state})' for broker, state in down.items())} to be live")

@@ -4,8 +4,10 @@ import json
 import re
 import time
 from collections import Counter
+from functools import partial
 
 import pytest
+import trio
 
 from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
 from tests.brokerdemo.cli.conftest import stop_all_clusters
@@ -126,6 +128,30 @@ def test_a_drain_that_cannot_copy_ends_and_names_the_repair(cli, up):
     assert drained.code == 5
     assert "within" not in drained.err
     assert "brokerdemo heal" in drained.err
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("setting", ["", "reassign.throttle.rate=20kB/s"])
+def test_the_pause_of_a_throttled_copy_is_no_stall(cli, up, apply, setting):
+    up("-n 2 --topic t:1:1" + (f" --set {setting}" if setting else ""))
+    cli("produce t", (b"x" * 999 + b"\n") * 2_000)
+    late = cli("remove 1 --drain --within 13s") if setting else apply("--throttle 20kB/s --within 13s", t=[2])
+    assert late.code == 5
+    assert cli("status --json").json["stalls"] == []
+
+
+@pytest.mark.long
+@pytest.mark.brokers(n=3, topics={"t": (3, 3)}, session_timeout="8s")
+def test_steady_does_not_fail_for_leaders_that_cannot_return_in_time(brokers):
+    async def return_late(cluster):
+        async with trio.open_nursery() as nursery:
+            await cluster.kill(1)
+            nursery.start_soon(partial(cluster.steady, within="15s"))
+            await trio.sleep(6)  # the broker's time away
+            await cluster.restart(1)
+
+    trio.run(return_late, brokers.aio)
+    assert brokers.leader("t", 0) != 1
 
 
 @pytest.mark.long

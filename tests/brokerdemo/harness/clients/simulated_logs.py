@@ -89,7 +89,7 @@ class SimulatedLogs(Clients):
     async def now(self):
         return len(self._events)
 
-    async def refresh(self, within=None):
+    async def refresh(self, within=None, leaders=True):
         return self
 
     led = steady = refresh
