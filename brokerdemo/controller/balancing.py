@@ -16,6 +16,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from heapq import heappop, heappush
 
+ENOUGH_PASSES = 16  # of Bellman-Ford, after which a large cluster takes the first cycle that has formed
+
 
 @dataclass(slots=True)
 class Demand:
@@ -220,8 +222,7 @@ def _negative_cycle(nodes: Sequence[int | None], arcs: Sequence[_Arc]) -> list[_
     """Return a cycle of arcs whose total cost is negative, or [] if there is none. This is Bellman-Ford."""
     distance = dict.fromkeys(nodes, 0)
     arc_to: dict[int | None, _Arc] = {}
-    last_relaxed = None
-    for _ in nodes:
+    for passes in range(1, len(nodes) + 1):
         last_relaxed = None
         for arc in arcs:
             if distance[arc.source] + arc.cost < distance[arc.target]:
@@ -229,9 +230,18 @@ def _negative_cycle(nodes: Sequence[int | None], arcs: Sequence[_Arc]) -> list[_
                 arc_to[arc.target] = last_relaxed = arc
         if last_relaxed is None:
             return []
-    assert last_relaxed is not None
-    end = last_relaxed.target
-    for _ in nodes:  # this many steps back are guaranteed to end on the cycle
+        if passes >= min(len(nodes), ENOUGH_PASSES) and (cycle := _cycle_behind(last_relaxed.target, arc_to)):
+            return cycle
+    raise AssertionError("an arc that is relaxed in the last pass lies behind a cycle")
+
+
+def _cycle_behind(end: int | None, arc_to: Mapping[int | None, _Arc]) -> list[_Arc]:
+    """Return the cycle that following `arc_to` backwards from `end` runs into, or []. Its cost is negative."""
+    visited = set()
+    while end not in visited:
+        if end not in arc_to:
+            return []
+        visited.add(end)
         end = arc_to[end].source
     cycle = [arc_to[end]]
     while cycle[-1].source != end:
