@@ -12,7 +12,8 @@ Placement is deterministic. The first replica of a partition is its preferred le
 * Replicas, and then leaders, are as balanced as these rules allow: the sum of the squared broker loads is minimal, so
   loads differ by at most one where that is possible. Rack spread takes priority over balance.
 * A partition's second replica is its successor. Each leader has every other broker as a successor about equally often,
-  so that its partitions spread over all survivors when it dies.
+  so that its partitions spread over all survivors when it dies. A plan pursues this only in the partitions that get a
+  copy or another leader. All others keep their order.
 
 Each task chooses the replicas and then the leaders among them with `balancing.py`, and the successors with
 `successors.py`. A new topic starts from the draft of `dealing.py`.
@@ -20,7 +21,7 @@ Each task chooses the replicas and then the leaders among them with `balancing.p
 Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor.
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
@@ -105,7 +106,8 @@ def _place_new(count: int, factor: int, racks: Mapping[int, str], others: Loads)
     leaders = balance(demands, dict.fromkeys(racks, ""), others.leaders)
     first, *rest = [_led_by(leader, replicas) for replicas, (leader,) in zip(placed, leaders, strict=True)][::-1]
     # The first partition stays as it is, so that it is on brokers 1, 2 and 3 in a new cluster, as the manual says.
-    return spread_followers([Layout(first, kept=frozenset(first), keeps_order=True), *map(Layout, rest)], racks, others)
+    layouts = [Layout(first, kept=frozenset(first), keeps_order=True), *map(Layout, rest)]
+    return spread_followers(layouts, racks, others=others)
 
 
 def _draft_new(count: int, factor: int, racks: Mapping[int, str], others: Loads) -> list[tuple[int, ...]]:
@@ -134,6 +136,13 @@ class _Draft:
     def demand(self, live: frozenset[int]) -> Demand:
         kept = {broker for broker in self.positions if not isinstance(broker, Vacancy)} - self.movable
         return Demand(len(self.positions) - len(kept), live, kept, current=self.movable)
+
+    def needs_copy(self, replicas: tuple[int, ...]) -> bool:
+        return any(broker not in self.positions for broker in replicas)
+
+    def is_changed_by(self, replicas: tuple[int, ...]) -> bool:
+        """Return whether `replicas` has a new broker or leader. Another order of the followers is not worth a move."""
+        return self.needs_copy(replicas) or replicas[:1] != self.positions[:1]
 
     def layout(self, replicas: tuple[int, ...]) -> Layout:
         before = frozenset(broker for broker in self.positions if not isinstance(broker, Vacancy))
@@ -220,22 +229,29 @@ def _plan(drafts: Mapping[PartitionKey, _Draft], racks: Mapping[int, str]) -> Mo
     members = balance([drafts[key].demand(live) for key in keys], racks)
     placed = {key: _filled_with(brokers, drafts[key].positions) for key, brokers in zip(keys, members, strict=True)}
     fixed = {key for key in keys if drafts[key].keeps_leader}
-    # A plan that copies nothing leaves the followers alone, so that a balanced cluster needs no change.
-    has_copies = any(placed[key] != drafts[key].positions for key in keys)
-
-    def layouts() -> list[Layout]:
-        return [drafts[key].layout(placed[key]) for key in keys]
-
     placed |= _balance_leaders(placed, live, fixed)
-    if has_copies:
-        placed = dict(zip(keys, spread_followers(layouts(), racks, Loads()), strict=True))
-        placed = dict(zip(keys, spread_leaders(layouts(), racks), strict=True))
+    # A plan that copies nothing leaves the followers alone, so that a balanced cluster needs no change.
+    if any(drafts[key].needs_copy(placed[key]) for key in keys):
+        placed |= _spread_changed(spread_followers, drafts, placed, racks)
+        placed |= _spread_changed(spread_leaders, drafts, placed, racks)
         placed |= _balance_leaders(placed, live, fixed)
-        placed = dict(zip(keys, spread_followers(layouts(), racks, Loads()), strict=True))
-    changed = {key: replicas for key, replicas in placed.items() if replicas != drafts[key].positions}
+        placed |= _spread_changed(spread_followers, drafts, placed, racks)
+    changed = {key: replicas for key, replicas in placed.items() if drafts[key].is_changed_by(replicas)}
     copies = sum(broker not in drafts[key].positions for key, replicas in changed.items() for broker in replicas)
     vacancies = sum(isinstance(position, Vacancy) for key in changed for position in drafts[key].positions)
     return MovePlan(changed, moves=copies, lower_bound=vacancies)
+
+
+def _spread_changed(
+    spread: Callable[..., list[tuple[int, ...]]],
+    drafts: Mapping[PartitionKey, _Draft],
+    placed: Targets,
+    racks: Mapping[int, str],
+) -> Targets:
+    """Run a successor search on the partitions that the plan changes anyway. The others only count as load."""
+    layouts = {key: drafts[key].layout(each) for key, each in placed.items() if drafts[key].is_changed_by(each)}
+    settled = [each for key, each in placed.items() if key not in layouts]
+    return dict(zip(layouts, spread(list(layouts.values()), racks, settled=settled), strict=True))
 
 
 def _balance_leaders(placed: Targets, live: frozenset[int], fixed: AbstractSet[PartitionKey]) -> Targets:

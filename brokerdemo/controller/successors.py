@@ -75,21 +75,30 @@ Step = tuple[Layout, int, int]
 """A partition's layout, one of its followers, and the broker that takes the place of that follower."""
 
 
-def spread_followers(layouts: Sequence[Layout], racks: Mapping[int, str], others: Loads) -> list[tuple[int, ...]]:
+def spread_followers(
+    layouts: Sequence[Layout],
+    racks: Mapping[int, str],
+    *,
+    settled: Sequence[tuple[int, ...]] = (),
+    others: Loads | None = None,
+) -> list[tuple[int, ...]]:
     """Return the replicas of each partition, with its followers spread over the live brokers in `racks`.
 
-    Evenness among the `layouts` comes first, and then evenness together with the `others`, which do not change.
+    Evenness among the `layouts` and the `settled` partitions comes first, and then evenness together with the `others`.
+    Only the `layouts` change.
     """
     partitions: dict[Layout, list[int]] = defaultdict(list)
     for index, layout in enumerate(layouts):
         partitions[layout].append(index)
     for places in (SUCCESSOR, FURTHER_FOLLOWERS):
-        _Search(partitions, racks, others, places).run()
+        _Search(partitions, racks, settled, others or Loads(), places).run()
     placed = {index: layout.replicas for layout, indexes in partitions.items() for index in indexes}
     return [placed[index] for index in range(len(layouts))]
 
 
-def spread_leaders(layouts: Sequence[Layout], racks: Mapping[int, str]) -> list[tuple[int, ...]]:
+def spread_leaders(
+    layouts: Sequence[Layout], racks: Mapping[int, str], *, settled: Sequence[tuple[int, ...]]
+) -> list[tuple[int, ...]]:
     """Return the replicas of each partition, with the first ones exchanged so that each has all successors evenly.
 
     A new replica that takes the place of a leader needs this, because its partition's followers are already chosen. It
@@ -99,7 +108,8 @@ def spread_leaders(layouts: Sequence[Layout], racks: Mapping[int, str]) -> list[
         Layout(_mirror(replicas), before, kept.union(replicas[1:]), keeps_order=True)
         for replicas, before, kept, _ in layouts
     ]
-    return [_mirror(replicas) for replicas in spread_followers(mirrored, racks, Loads())]
+    spread = spread_followers(mirrored, racks, settled=[_mirror(replicas) for replicas in settled])
+    return [_mirror(replicas) for replicas in spread]
 
 
 def _mirror(replicas: tuple[int, ...]) -> tuple[int, ...]:
@@ -110,7 +120,12 @@ class _Search:
     """Evens out how often each broker has one of the `places` in the partitions of each leader."""
 
     def __init__(
-        self, partitions: dict[Layout, list[int]], racks: Mapping[int, str], others: Loads, places: slice
+        self,
+        partitions: dict[Layout, list[int]],
+        racks: Mapping[int, str],
+        settled: Sequence[tuple[int, ...]],
+        others: Loads,
+        places: slice,
     ) -> None:
         self._partitions = partitions  # grouped by layout, so that the search looks at equal partitions only once
         self._racks = racks
@@ -119,6 +134,7 @@ class _Search:
         self._places = places
         self._takes_detours = False
         self._own = Loads(layout.replicas for layout, indexes in partitions.items() for _ in indexes)
+        self._own.add(settled)
         self._own_pairs = self._own.successions if places == SUCCESSOR else self._own.copies
         self._other_pairs = others.successions if places == SUCCESSOR else others.copies
         # In a tie, the successor is the broker that leads fewer. No existing partition changes for so little.

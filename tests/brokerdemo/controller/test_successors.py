@@ -43,6 +43,11 @@ def successor_spread(partitions: Partitions, racks: Racks) -> int:
     )
 
 
+def bound_after_a_plan(partitions: int, brokers: int) -> float:
+    """A plan reorders only what it changes anyway, so it may leave the share of one leader and successor uneven."""
+    return 4 + partitions / (brokers * (brokers - 1))
+
+
 def topic(partitions: int, factor: int, racks: Racks) -> dict[tuple[str, int], tuple[int, ...]]:
     return {("t", number): replicas for number, replicas in assign_new_topic(partitions, factor, racks).items()}
 
@@ -122,7 +127,7 @@ def test_replacing_a_broker_keeps_successors_even(
     plan = replace_brokers(before, racks, {dead})
     assert plan.moves == sum(dead in replicas for replicas in before.values())
     assert spread((b for key, after in plan.assignments.items() for b in after if b not in before[key]), racks) <= 2
-    assert successor_spread((before | plan.assignments).values(), racks) <= 4
+    assert successor_spread((before | plan.assignments).values(), racks) <= bound_after_a_plan(partitions, brokers)
 
 
 @examples(50)
@@ -133,8 +138,32 @@ def test_a_share_for_a_new_broker_keeps_successors_even(brokers: int, factor: in
     plan = rebalance(before, racks)
     after = before | plan.assignments
     assert plan.moves == sum(brokers + 1 in replicas for replicas in after.values())
-    assert successor_spread(after.values(), racks) <= 4
+    assert successor_spread(after.values(), racks) <= bound_after_a_plan(partitions, brokers)
     assert not rebalance(after, racks).assignments
+
+
+@examples(50)
+@given(st.lists(st.permutations(range(1, 6)), min_size=1, max_size=30))
+def test_a_partition_that_gets_no_copy_and_no_other_leader_keeps_its_order(orders: list[list[int]]) -> None:
+    before = {("t", number): tuple(order[:3]) for number, order in enumerate(orders)}
+    for plan in (replace_brokers(before, racks_of(4), {5}), rebalance(before, racks_of(6))):
+        for key, after in plan.assignments.items():
+            assert set(after) != set(before[key]) or after[0] != before[key][0]
+
+
+def test_replacing_a_broker_leaves_a_topic_alone_that_was_placed_by_hand_on_others() -> None:
+    by_hand = {("own", p): tuple((p + turn) % 4 + 1 for turn in range(3)) for p in range(12)}
+    plan = replace_brokers(by_hand | {("other", 0): (1, 2, 5)}, racks_of(4), {5})
+    assert plan.assignments.keys() == {("other", 0)}
+
+
+def test_a_large_cluster_is_balanced_after_each_kind_of_plan() -> None:
+    before = topic(120, 3, racks_of(40))
+    replaced = before | replace_brokers(before, racks_of(39), {40}).assignments
+    joined = before | rebalance(before, racks_of(41)).assignments
+    for placed, brokers in ((before, 40), (replaced, 39), (joined, 41)):
+        assert spread((broker for replicas in placed.values() for broker in replicas), racks_of(brokers)) <= 1
+        assert spread((replicas[0] for replicas in placed.values()), racks_of(brokers)) <= 1
 
 
 def test_a_balanced_cluster_with_uneven_successors_is_left_alone() -> None:
