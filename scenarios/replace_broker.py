@@ -24,9 +24,9 @@ async def replace_broker(cluster: Cluster, megabytes: int = 24) -> None:
     """A broker dies with its disk, the survivors take over its replicas, and a new broker then gets its share.
 
     Each of the two reassignments copies about a quarter of all replicas. `reassign.throttle.rate` makes them take
-    longer, and leaves more of the machine to the producers.
+    longer, and leaves more of the machine to the producers. `copy_wait_ms` is their longest wait in the second one.
 
-    Watch for: the brokers end with equal numbers of replicas and leaders, and no more is copied than necessary.
+    Watch for: the brokers end with equal numbers of replicas and leaders, and `balanced_ms` follows the throttle.
     """
     await cluster.fill(await cluster.topic("ballast", partitions=6), megabytes=megabytes)
 

@@ -252,7 +252,7 @@ def _write(
     screen.out(f"{reply['znode']}  " + ("  ".join(written) or "is unchanged"))
     for applied in sorted(reply["applied"], key=lambda applied: float(applied["delay_ms"])):
         screen.out(f"  broker {applied['broker']}  {paint('applied', 'good')} after {applied['delay_ms']:.1f} ms")
-    for warning in reply.get("warning", "").splitlines():
+    for warning in [*reply.get("overrides", ()), *reply.get("warning", "").splitlines()]:
         screen.warn(warning)
     for name in reply["settings"]:
         if name in FURTHER_STEPS:

@@ -478,7 +478,9 @@ class ConfigSetReply(TypedDict):
     applied: list[AppliedSetting]
     rejected: list[RejectedSetting]
     warning: NotRequired[str]
-    """One line for each reason why a setting may lack its effect, such as a topic that keeps its own value."""
+    """One line for each reason why a setting may lack its effect, such as another that it does not fit."""
+    overrides: NotRequired[list[str]]
+    """Describes the values that win over the change, such as a topic's own."""
 
 
 # --- topics

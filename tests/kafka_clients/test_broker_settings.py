@@ -59,7 +59,9 @@ def test_group_timeouts_can_be_set_one_at_a_time(scope: str, prefix: str, broker
 def test_a_running_cluster_takes_the_variables_of_a_container(brokers: Brokers, run_command) -> None:
     config = ("--cluster", brokers.name, "config")
     ran = run_command(*config, "set", "cluster", "KAFKA_NUM_PARTITIONS=3", "KAFKA_JMX_PORT=9999")
-    assert (ran.returncode, ran.stderr) == (0, "warning: these settings have no effect here: KAFKA_JMX_PORT\n")
+    warning, further_step = ran.stderr.splitlines()
+    assert (ran.returncode, warning) == (0, "warning: these settings have no effect here: KAFKA_JMX_PORT")
+    assert further_step.startswith("  num.partitions applies to new topics")
     assert run_command(*config, "get", "cluster", "KAFKA_NUM_PARTITIONS").stdout == "3\n"
     assert run_command(*config, "unset", "cluster", "KAFKA_NUM_PARTITIONS").returncode == 0
     assert run_command(*config, "get").stderr == ""

@@ -26,6 +26,7 @@ BREAKS = {
     "Scenario.declared_behaviour": "`declared_behaviour`",
     "Scenario.up_fields": "`up_fields`",
     "Scenario.with_behaviour": "`with_behaviour`",
+    "threshold_judged": "`threshold_judged`",
 }
 """Each name or test of an example that is broken on purpose, and the words with which the changelog gives its step."""
 REPAIRED = "tests/brokerdemo/certify/test_examples.py"

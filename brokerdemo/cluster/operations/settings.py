@@ -172,7 +172,9 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     texts = {name: text if name in SETTINGS else shown_value(text) for name, text in config.items()}
     wanted = {name: None for name, value in asked.items() if value is None} | texts
     result = await _change(context, scope, wanted, timeout)
-    warnings = [result.get("warning", ""), *await _overrides(context, scope, wanted)]
+    warnings = [result.get("warning", "")]
+    if overrides := await _overrides(context, scope, wanted):
+        result["overrides"] = overrides
     if scope.partition(":")[0] in (CLUSTER, GROUP):
         conflicts = {rejected.reason for rejected in await _timing_conflicts(context, scope, wanted)}
         unreported = sorted(conflicts - {rejection["reason"] for rejection in result["rejected"]})

@@ -176,9 +176,10 @@ class Waiter:
                             if event is None:
                                 continue
                             seen.append(event)
-                            since = event.get("seq", since)
                             if matches(event):
                                 return event
+                            # Only now: a cancellation can still discard the `return`, and the event must come again.
+                            since = event.get("seq", since)
                     break  # the cluster has stopped
         raise (obstacles.error if obstacles else NotInTime)(waited_for, within_ms, list(seen))
 

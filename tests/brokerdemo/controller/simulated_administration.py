@@ -24,6 +24,7 @@ from brokerdemo.broker.serving.request_handlers import reassignments, topics
 from brokerdemo.cluster import cluster_state
 from brokerdemo.cluster.operations import drain
 from brokerdemo.cluster.operations import topics as topic_commands
+from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.reassignments import ReassignablePartition, ReassignableTopic
@@ -72,6 +73,10 @@ class CheckedZooKeeper(SimulatedZooKeeper):
         return results
 
 
+def request_within(ms: float) -> SimpleNamespace:
+    return SimpleNamespace(step=lambda *_: None, timeout=lambda _default_ms: Timeout(ms))
+
+
 class Supervisor:
     """A stand-in for `ClusterContext`, with the parts that a drain and a topic creation use."""
 
@@ -82,6 +87,7 @@ class Supervisor:
         self.remote_brokers = SimpleNamespace(lost=set())
         self.log = SimpleNamespace(last_seq=0, emit=lambda event: None, wait_change=self._wait_for_event)
         self.model = SimpleNamespace(state=SimpleNamespace(removed=frozenset()))
+        self.last_known = SimpleNamespace(partitions={})  # so it finds no obstacle: every fault here ends by itself
         self.reread_pause_s = 0.25
 
     @asynccontextmanager
@@ -202,7 +208,7 @@ class AdministeredCluster(Cluster):
             await trio.sleep(self.rng.choice((0, 0, 0.005, 0.1)))
 
     async def drain(self) -> None:
-        broker, request = self.rng.choice(sorted(self.members)), SimpleNamespace(step=lambda *_: None)
+        broker, request = self.rng.choice(sorted(self.members)), request_within(DRAIN_WITHIN_S * 1000)
         assignments = [
             assignment for topic in self.server.topics().values() for assignment in topic.partitions.values()
         ]
@@ -211,7 +217,7 @@ class AdministeredCluster(Cluster):
         # The controller may still place these partitions on the broker, before it learns of the drain.
         unplaced = sum(topic.request.partitions for topic in self.server.topics().values() if not topic.partitions)
         try:
-            async with drain.drained(self.supervisor, frozenset([broker]), DRAIN_WITHIN_S * 1000, request):
+            async with drain.drained(self.supervisor, frozenset([broker]), request):
                 # A drain moves only its own replicas, and a broker that shares their partitions can take none.
                 shared = Counter(
                     other

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 import trio
@@ -23,7 +22,7 @@ from brokerdemo.kafka.errors import KafkaError
 from tests.brokerdemo.histories import seeds
 from tests.simulation.system.trio_process import run_with_seed
 
-from .simulated_administration import AdministeredCluster, CheckedZooKeeper
+from .simulated_administration import AdministeredCluster, CheckedZooKeeper, request_within
 
 ACTIONS = """
 kill_a_broker kill_a_broker pause_a_broker pause_coordination add restart_one restart_all drain change_a_setting
@@ -163,6 +162,6 @@ async def test_a_drain_does_not_wait_for_a_broker_that_is_removed_meanwhile(auto
 
     monkeypatch.setattr(drain, "_mark", remove_and_mark)
     with pytest.raises(ClusterError) as raised:
-        async with drain.drained(cluster.supervisor, frozenset([3]), 60_000, Mock()):
+        async with drain.drained(cluster.supervisor, frozenset([3]), request_within(60_000)):
             pass
     assert raised.value.code == Code.CONFLICT

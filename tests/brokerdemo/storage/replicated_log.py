@@ -240,7 +240,7 @@ class History:
             self.kill(follower)
 
     def _fetch(self, follower: Broker, leader: Broker) -> None:
-        asked, responses = question(follower.replica), []
+        asked, responses = question(follower.replica, -1), []
         asked.partition_max_bytes = self.random.choice((1, 400))
         sender = ReplicaState(replica_id=follower.id, replica_epoch=follower.epoch)
         topics = [FetchTopic(topic_id=TOPIC_ID, partitions=[asked])]

@@ -1,6 +1,7 @@
 """A block ends its fault however it is left, and a wait or a check fails without evidence. No cluster starts here."""
 
-from contextlib import suppress
+from contextlib import aclosing, asynccontextmanager, suppress
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -10,7 +11,7 @@ from brokerdemo.harness.control.selected_request import NotStruck
 from brokerdemo.harness.observation import convergence
 from brokerdemo.harness.observation.convergence import Activity
 from brokerdemo.harness.observation.view import Fault, View
-from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
+from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered, Obstacles, Waiter
 from tests.brokerdemo.cli.conftest import FAULT, STATUS
 from tests.brokerdemo.harness.control.fake_supervisor import Supervisor
 
@@ -98,3 +99,23 @@ async def test_a_busy_cluster_has_not_converged(work, activity, problem, supervi
     monkeypatch.setattr(convergence, "unfinished", lambda *_: work)
     with pytest.raises(AssertionError, match=problem):
         await convergence.converged(Cluster(supervisor), Activity([], 0.1), within_s=2)
+
+
+async def test_a_wait_does_not_lose_an_event_that_arrives_as_it_looks_for_obstacles(autojump_clock):
+    @asynccontextmanager
+    async def request(call):
+        async def answers():
+            await trio.sleep(0.4 if trio.current_time() < 0.1 else 0)
+            if call.arguments["since"] < 1:
+                yield {"event": {"seq": 1}}
+            await trio.sleep_forever()
+
+        async with aclosing(answers()) as stream:
+            yield stream
+        await trio.sleep(0.2)  # closing the connection
+
+    async def find(_left_ms):
+        return ""
+
+    waiter, obstacles = Waiter(SimpleNamespace(request=request)), Obstacles(find, grace_ms=10_000)
+    assert await waiter.event(lambda event: True, since=0, within_ms=5_000, waited_for="it", obstacles=obstacles)
