@@ -8,7 +8,7 @@
     moments.py                  the names of the three moments of a recovery
     metrics.py                  the metrics of a scenario's run
     event_line.py               formats an event as a line of text
-    timeline.py                 what a fault's timeline shows: the charts (*_chart.py) and the list (incident.py)
+    timeline.py                 what a fault's timeline shows: its charts (fault_chart.py) and the list (incident.py)
     waterfall.py                draws a timeline as text or SVG
     sequence_diagram.py         draws messages between processes, such as those from request_diagram.py
     logs.py, visible_text.py    logging, and escaping of control characters
