@@ -36,7 +36,7 @@ def partitions_of(topics: Iterable["TopicStatus"]) -> dict[str, "PartitionStatus
 
 def degraded(partitions: Collection["PartitionStatus"]) -> tuple[int, int]:
     """Return the number of under-replicated partitions and the number of offline partitions."""
-    under = sum(1 for partition in partitions if set(partition["replicas"]) - set(partition["isr"]))
+    under = sum(1 for partition in partitions if Partition().with_json(partition).lagging)
     return under, sum(1 for partition in partitions if partition["leader"] < 0)
 
 

@@ -3,6 +3,7 @@
 Any Kafka client can begin a move, and so can the controller. It is therefore recognised by the changes of partitions.
 """
 
+from collections.abc import Sequence
 from itertools import count
 from math import inf
 from typing import Final
@@ -16,6 +17,7 @@ from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Action, AssignmentPlanned, BaseEvent, is_a
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerChange, Partition, PartitionChange, Process
+from brokerdemo.observe.model.outages import LATE_NS
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
 
@@ -41,6 +43,8 @@ class Moves:
         """The brokers that were added to the running cluster, and have not received their share yet."""
         self._is_requested = False
         """True if the controller has planned moves that a user has asked for, and has yet to write them."""
+        self._planned: set[str] = set()
+        """The partitions whose moves the controller has planned, and has yet to write."""
 
     def listen(self, event: BaseEvent, update: Update) -> None:
         state = self._model.state
@@ -50,6 +54,11 @@ class Moves:
             is_share_of_new = event["reason"] == "broker_joined" and not self._new_brokers.isdisjoint(event["brokers"])
             self._is_requested = event["reason"] == "requested" or is_share_of_new
             self._new_brokers.difference_update(event["brokers"])
+            self._planned = set(event.get("moving", event["partitions"]))
+        begun = [change for change in update.changes if isinstance(change, PartitionChange) and _adds_replicas(change)]
+        if unplanned := [change for change in begun if self._is_unplanned(change)]:
+            self._note("reassign", self._began_ns(unplanned, event["t_ns"]), is_of_client=True)
+        self._planned.difference_update(str(change.key) for change in begun)
         for change in update.changes:
             if isinstance(change, BrokerChange) and change.before is None:
                 self._new_brokers.add(change.broker)
@@ -58,11 +67,27 @@ class Moves:
             elif isinstance(change, PartitionChange) and change.is_takeover:
                 self._changed_ns = max(self._changed_ns, event["t_ns"])
 
-    def _note(self, action: Action, t_ns: int) -> None:
+    def _is_unplanned(self, change: PartitionChange) -> bool:
+        """Return True if a client has begun this move. Its broker writes the topic's znode without the controller."""
+        state = self._model.state
+        # The plans of a controller on another host are not known.
+        is_remote = state.controller is not None and state.broker(state.controller.broker).process is Process.REMOTE
+        return not is_remote and change.key.topic != PROBER_TOPIC and str(change.key) not in self._planned
+
+    def _began_ns(self, begun: Sequence[PartitionChange], read_ns: int) -> int:
+        """Date a client's move. The controller may have elected its leaders before a read of the znodes found it."""
+        preferred = {(key, after.target[0]) for key, _before, after, _evidence in begun if after}
+        recent = (each for each in self._model.changes_since(read_ns - LATE_NS) if isinstance(each, PartitionChange))
+        elections = (change for change in recent if (change.key, change.elected) in preferred)
+        early = (change for change in elections if _is_early_handover(change, self._model.state))
+        return min([read_ns, *(change.evidence["t_ns"] for change in early)])
+
+    def _note(self, action: Action, t_ns: int, *, is_of_client: bool = False) -> None:
         """Add a change to the move in progress, or begin a move with it."""
         self._changed_ns = max(self._changed_ns, t_ns)
         drained = sorted(+self._brokers.drains) if action == "reassign" else []
-        is_requested = action == "reassign" and (self._is_requested or bool(drained) or not self._model.incident)
+        is_of_user = is_of_client or self._is_requested or bool(drained) or not self._model.incident
+        is_requested = action == "reassign" and is_of_user
         self._is_requested &= not is_requested
         if (latest := self._latest) is not None and _is_in_progress(latest):
             is_larger = is_requested or (action == "reassign" and latest.began["action"] == "elect")
@@ -89,6 +114,17 @@ class Moves:
 
 def _is_in_progress(move: Stop) -> bool:
     return move.moved_ns == move.over_ns == inf
+
+
+def _adds_replicas(change: PartitionChange) -> bool:
+    before, after = change.before, change.after
+    return bool(before and after and before.is_assigned and set(after.adding) - set(before.replicas))
+
+
+def _is_early_handover(election: PartitionChange, state: State) -> bool:
+    """Return True if a live leader has handed over to a replica that was not known to be the preferred one."""
+    _key, before, after, _evidence = election
+    return bool(before and after and state.broker(before.leader).state == "live" and after.leader != after.target[0])
 
 
 def _action_of(change: PartitionChange, state: State) -> Action | None:

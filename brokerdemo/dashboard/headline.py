@@ -110,11 +110,9 @@ def select(
 ) -> tuple[t.Statement | RestartProgress, list[t.Condition]]:
     """Return the statement for the title, and the conditions below it. Users' producers displace the prober."""
     model, total = health.as_model(status), len(health.partitions_of(status["topics"]))
-    # Like Kafka's metric, the page does not call a partition under-replicated while its new replica fills.
-    moves = {(move.subjects, move.brokers) for move in conditions.moving(model)}
-    behind = (lag for lag in conditions.under_replicated(model) if (lag.subjects, lag.brokers) not in moves)
+    lags = conditions.under_replicated(model)
     # A removed broker has no column. Like `status`, the page says that it still has replicas instead.
-    behind = (lag._replace(brokers=tuple(sorted(set(lag.brokers) - model.removed))) for lag in behind)
+    behind = (lag._replace(brokers=tuple(sorted(set(lag.brokers) - model.removed))) for lag in lags)
     troubles = [*health.unhealthy(status, model), *health.on_removed_brokers(model, model.removed)]
     troubles += (lag for lag in behind if lag.brokers)
     stalled = health.stalled(status)

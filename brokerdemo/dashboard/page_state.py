@@ -283,8 +283,7 @@ def _problems_of(state: State, key: TopicPartition, partition: Partition, cause:
     metrics = {
         "OfflinePartitionsCount": cause is not None and cause.effect == "offline",
         "UnderMinIsrPartitionCount": is_led and len(partition.isr) < min_isr,
-        # As in Kafka, a new replica that is still being filled does not count.
-        "UnderReplicatedPartitions": is_led and len(partition.isr) < len(partition.original or partition.replicas),
+        "UnderReplicatedPartitions": is_led and bool(partition.lagging),
         "ReassigningPartitions": is_led and partition.moving,
     }
     counts = [name for name, is_counted in metrics.items() if is_counted]

@@ -294,7 +294,7 @@ def _about_partitions(e: BaseEvent) -> str | None:
     if is_a(e, ev.ReplicasCopying):
         return copy_progress.describe(e["progress"])
     if is_a(e, ev.ReplicaMovesFinished):
-        return f"replicas of {_partitions(e['partitions'])} have moved, and are in sync"
+        return f"the reassignment of {_partitions(e['partitions'])} has ended"
     return None
 
 

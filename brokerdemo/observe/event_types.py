@@ -973,7 +973,7 @@ class ReplicaMovesScheduled(OfBroker, Inferable):
 
 
 class ReplicaMovesFinished(FromController):
-    """The moved replicas are in sync, and the old replicas were removed."""
+    """Reassignments have ended: they are complete, or were cancelled."""
 
     event: Literal["replica_moves_finished"]
     partitions: list[str]

@@ -12,6 +12,7 @@ from brokerdemo.observe.events import in_display_order, is_internal, partition_n
 from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.moments import WRITABLE
+from brokerdemo.observe.statements.measurements import awaits_failover
 from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
 from brokerdemo.plurals import plural, some
 
@@ -79,11 +80,8 @@ def has_chart(fault: FaultReport) -> bool:
     # One bar would show how long a broker was away. Example: a partition is offline until a restart after 12 s.
     if fault.get("awaited_broker"):
         return False
-    if fault["stages_ms"].get("detected") is not None:
-        return True
-    # Nothing was detected. If a signal is still in effect, the chart shows which stages are missing.
-    # A fault of a link or a disk need not cause a failover at all.
-    return not kind_of(fault).affects_link_or_disk and not fault.get("recovered") and fault.get("healed_ms") is None
+    # If nothing was detected yet, the chart shows which stages are missing.
+    return fault["stages_ms"].get("detected") is not None or awaits_failover(fault)
 
 
 def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:

@@ -207,6 +207,8 @@ class Reassignment(TypedDict):
     copied: int
     copied_bytes: int | None
     """The number of those that are complete, and their size if it is known."""
+    cancelled: int
+    """The number of new replicas that were dropped again, because their move was cancelled or replaced."""
     destinations: list[int]
     removed_from: list[int]
     unpreferred: int

@@ -93,23 +93,19 @@ def _is_step_of_restart(observed: Observed, turns: Sequence[Absence], failed: se
 
 def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that `timeline` lists."""
-    return _without_replay_steps(summary_of(model.history_between(begin_ns, end_ns), model.state))
+    return list(filter(_is_listed, summary_of(model.history_between(begin_ns, end_ns), model.state)))
 
 
 def all_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Observed]:
     """Return the changes in a period that `timeline --verbose` lists: each step, also of internal topics."""
     history, state = model.history_between(begin_ns, end_ns), model.state
     dated = dated_in(history, state)
-    return _without_replay_steps(merged_in([*dated, *new_coordinators(dated, state)], history, state))
+    return list(filter(_is_listed, merged_in([*dated, *new_coordinators(dated, state)], history, state)))
 
 
 def listed_changes(model: ClusterModel, begin_ns: int) -> list[Observed]:
     """Return the changes since `begin_ns` that the live page lists: each step, but few of internal topics."""
-    return _without_replay_steps(observed_in(model.history_between(begin_ns, inf), model.state))
-
-
-def _without_replay_steps(changes: list[Observed]) -> list[Observed]:
-    return [observed for observed in changes if not _is_for_replays(observed)]
+    return list(filter(_is_listed, observed_in(model.history_between(begin_ns, inf), model.state)))
 
 
 def rows_of(model: ClusterModel, changes: list[Observed], first: Member | None = None) -> list[Row]:
@@ -148,13 +144,13 @@ def _is_in_chart(observed: Observed, fault: Fault) -> bool:
     return False
 
 
-def _is_for_replays(observed: Observed) -> bool:
-    """Return True for a step that only a replay shows, because in a list another row implies it."""
+def _is_listed(observed: Observed) -> bool:
+    """Return False for a step that only a replay shows, because in a list another row implies it."""
     match observed.statement:
         # A list has the outcome of each election instead: `RoleChanged` or `LeaderChanged`.
         case t.Voted() | t.ReplicaChanged(step=t.ReplicaStep.LEADS):
-            return True
+            return False
         case t.ProcessChanged(step=t.ProcessStep.EXITED):
             # A kill has its fault's row. An `expected` exit has none, as the supervisor was stopping the process.
-            return observed.evidence.get("signal") == "SIGKILL" and not observed.evidence.get("expected")
-    return False
+            return observed.evidence.get("signal") != "SIGKILL" or bool(observed.evidence.get("expected"))
+    return True

@@ -44,8 +44,10 @@ def _reached(name: str, moves: Reassignment) -> str:
         case "copied" if moves["copied"]:
             size = "the logs" if moves["copied_bytes"] is None else readable_bytes(moves["copied_bytes"])
             return f"{size} to {processes_name(moves['destinations'])}"
-        case "copied" | "in_sync" if not moves["copied"]:
-            return "none: the moves were cancelled"
+        case "copied":
+            return "none"
+        case "in_sync" if moves["cancelled"]:
+            return f"{moves['copied']} joined, {moves['cancelled']} cancelled or replaced"
         case "in_sync":
             return "the new replicas have joined the ISRs"
         case "deleted":
@@ -55,7 +57,8 @@ def _reached(name: str, moves: Reassignment) -> str:
 
 def _pending(name: str, moves: Reassignment) -> str:
     if name == "copied":
-        return f"{moves['copied']} of {moves['replicas'] + moves['internal_replicas']} replicas so far"
+        total = moves["replicas"] + moves["internal_replicas"] - moves["cancelled"]
+        return f"{moves['copied']} of {total} replicas so far"
     if name == "leaders" and moves["removed_ns"] is not None:
         return f"{plural(moves['unpreferred'], 'partition')} without the preferred leader"
     return "not yet"

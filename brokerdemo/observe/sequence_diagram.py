@@ -174,11 +174,6 @@ def _escape(text: str) -> str:
     return escape(visible_line(text))
 
 
-def image_source(messages: Sequence[Message]) -> str:
-    """Return the diagram as a data URL. Embedding it as an image isolates its styles from those of the page."""
-    return "data:image/svg+xml;base64," + base64.b64encode(draw(messages).encode()).decode()
-
-
 @dataclass(frozen=True, slots=True)
 class Section:
     """A section of an HTML page: a heading, preformatted text, and a diagram if there are `messages`."""
@@ -212,7 +207,9 @@ def page(title: str, sections: Iterable[Section], verdict: str = "") -> str:
             parts.append("<pre>" + "\n".join(map(_escape, section.text.split("\n"))) + "</pre>")
         if section.messages:
             description = _escape("Sequence diagram: " + "; ".join(message.text for message in section.messages))
-            parts.append(f'<img src="{image_source(section.messages)}" alt="{description}">')
+            # Embedding the diagram as an image isolates its styles from those of the page.
+            image = base64.b64encode(draw(section.messages).encode()).decode()
+            parts.append(f'<img src="data:image/svg+xml;base64,{image}" alt="{description}">')
     return (
         '<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n<link rel="icon" href="data:,">\n'

@@ -25,7 +25,6 @@ from brokerdemo.cluster.replies import (
     TopicStatus,
 )
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.listeners import PLAINTEXT, added_listeners
 from brokerdemo.observe.event_types import FaultInjected
 from brokerdemo.observe.fault_kinds import details_of
@@ -132,10 +131,10 @@ def as_served(context: ClusterContext, read: ClusterState) -> ClusterState:
 
 def degraded(known: State) -> Degraded:
     """Count the user partitions, and those among them that are under-replicated or offline."""
-    partitions = [partition for key, partition in known.partitions.items() if key.topic not in OWN_TOPICS]
+    partitions = known.user_partitions().values()
     return {
         "partitions": len(partitions),
-        "under_replicated": sum(1 for partition in partitions if set(partition.replicas) - set(partition.isr)),
+        "under_replicated": sum(1 for partition in partitions if partition.lagging),
         "offline": sum(1 for partition in partitions if not has_leader(known, partition)),
     }
 

@@ -365,7 +365,7 @@ class ClusterModel:
         """Return the fault with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
         fault = self.latest[-1] if name == "last" and self.latest else self.faults.get(name)
         if fault is None:
-            raise _not_found("fault", name, list(self.faults), "brokerdemo kill random")
+            raise self._not_found(f"no fault {name!r}", "brokerdemo kill random")
         return fault
 
     @property
@@ -377,9 +377,14 @@ class ClusterModel:
         """Return the stop with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
         stop = self.last_stop if name == "last" else self.stops.get(name)
         if stop is None:
-            names = [stop.id for stop in self.stops.values() if not stop.is_sequel]
-            raise _not_found("stop", name, names, "brokerdemo restart all --rolling")
+            raise self._not_found(f"no stop or move {name!r}", "brokerdemo restart all --rolling")
         return stop
+
+    def _not_found(self, what: str, do: str) -> ClusterError:
+        known = list(self.faults), [stop.id for stop in self.stops.values() if not stop.is_sequel]
+        faults, stops = (", ".join(ids if len(ids) <= 8 else [ids[0], "...", *ids[-6:]]) for ids in known)
+        why = f"faults of this cluster: {faults or 'none so far'}" + (f"; stops and moves: {stops}" if stops else "")
+        return ClusterError(Code.NOT_FOUND, what, why, do)
 
     def member(self, name: str) -> Fault | Stop:
         """Return the stop with this id, or else what `fault` returns."""
@@ -428,11 +433,6 @@ class ClusterModel:
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         known = self.state.broker(broker)
         return is_hit or bool(self.state.faults.of(broker)) or known.is_fenced or known.state == "paused"
-
-
-def _not_found(noun: str, name: str, known: list[str], do: str) -> ClusterError:
-    names = ", ".join(known if len(known) <= 8 else [known[0], "...", *known[-6:]]) or "none so far"
-    return ClusterError(Code.NOT_FOUND, f"no {noun} {name!r}", f"{noun}s of this cluster: {names}", do)
 
 
 def _apply_to_named_fault(fault: Fault, event: BaseEvent, update: Update) -> None:

@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import Final
 
 from brokerdemo.durations import NS_PER_S
+from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.injections import may_stall_writes
@@ -49,9 +50,9 @@ class Disruptions:
 
     def is_cut_off(self, client_id: str) -> bool:
         """Return True if this incident is not over, and a client is cut from every broker that runs."""
-        state, ends = self._state, ("clients", f"client:{client_id}")
+        state, faults, ends = self._state, self._state.faults.values(), ("clients", f"client:{client_id}")
         running = [broker for broker, known in state.brokers.items() if known.is_running]
-        is_cut = bool(running) and all(any(state.faults.are_cut(broker, end) for end in ends) for broker in running)
+        is_cut = bool(running) and all(any(are_cut(faults, broker, end) for end in ends) for broker in running)
         # The cut of a client also applies to the brokers that were started after it.
         is_cut |= any("part_of" in fault and fault["kind"] == "cut" for fault in state.faults.of(f"client:{client_id}"))
         return is_cut and self.now_ns < self.over_ns

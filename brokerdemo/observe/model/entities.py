@@ -184,6 +184,12 @@ class Partition(NamedTuple):
         return tuple(broker for broker in self.replicas if broker not in self.removing)
 
     @property
+    def lagging(self) -> tuple[int, ...]:
+        """The replicas that make the partition under-replicated. As in Kafka, one that is being added never does."""
+        is_under_replicated = len(self.isr) < len(self.replicas) - len(self.adding)
+        return tuple(sorted(set(self.replicas) - {*self.isr, *self.adding})) if is_under_replicated else ()
+
+    @property
     def is_served(self) -> bool:
         """True if the elected leader has taken over."""
         return self.has_started(self.leader)

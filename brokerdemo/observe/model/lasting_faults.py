@@ -1,7 +1,7 @@
 """The faults that last until they are healed: those of links and disks, and pauses."""
 
 from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.fault_kinds import are_cut, kind_of
+from brokerdemo.observe.fault_kinds import kind_of
 
 
 class LastingFaults(dict[str, ev.FaultInjected]):
@@ -10,10 +10,6 @@ class LastingFaults(dict[str, ev.FaultInjected]):
     def of(self, process: int | str) -> list[ev.FaultInjected]:
         """Return the lasting faults of a process, including those that name it as the other end of a link."""
         return [fault for fault in self.values() if process in (fault["target"], *fault.get("peers", ()))]
-
-    def are_cut(self, one: int | str, other: int | str) -> bool:
-        """Return True if the link between two processes is cut, in any direction."""
-        return are_cut(self.values(), one, other)
 
     def heal(self, fault: str) -> ev.FaultInjected | None:
         """Remove a fault and return it, or None if it was not in effect."""

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.event_types import BaseEvent, OutageEffect, WritesResumed, WritesStalled, is_a, is_prober_exit
+from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,
@@ -92,7 +93,7 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
     leader = state.broker(partition.leader)
     if not _serves(state, partition):
         return Cause.LEADER_PAUSED if has_leader(state, partition) else Cause.LEADER_GONE
-    if state.faults and state.faults.are_cut(partition.leader, "clients"):
+    if state.faults and are_cut(state.faults.values(), partition.leader, "clients"):
         return Cause.CUT_FROM_CLIENTS
     if len(partition.isr) < state.settings.min_isr(key, partition):
         return Cause.TOO_FEW_IN_SYNC
@@ -108,7 +109,7 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
 def can_copy(state: State, partition: Partition, broker: int) -> bool:
     """Return True if a replica can fetch from the leader. A fenced broker can, unless it has missed an election."""
     known = state.broker(broker)
-    is_cut = bool(state.faults) and state.faults.are_cut(partition.leader, broker)
+    is_cut = bool(state.faults) and are_cut(state.faults.values(), partition.leader, broker)
     # A fenced broker has lost contact with the coordination service, so it does not learn of a new leader.
     return known.is_running and not is_cut and (not known.is_fenced or partition.has_started(broker))
 

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 from math import inf
 
 from brokerdemo.durations import NS_PER_MS
@@ -9,7 +10,7 @@ from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import BrokerLoad, Reassignment
 from brokerdemo.observe.model.cluster_model import ClusterModel
-from brokerdemo.observe.model.entities import Partition, PartitionChange
+from brokerdemo.observe.model.entities import PartitionChange
 from brokerdemo.observe.model.history import time_of
 from brokerdemo.observe.model.state import State
 from brokerdemo.topic_partition import TopicPartition
@@ -30,37 +31,44 @@ def reassignments_of(model: ClusterModel, begin_ns: int, end_ns: float = inf) ->
             moving.add(change.key)
         elif change.after is None or not change.after.moving:
             moving.discard(change.key)
-    if not rounds:
-        return []
+    moves_ns = [stop.t0_ns for stop in model.stops.values() if stop.began["action"] == "reassign"]
     # The first one starts from the state before the period, in which a lost broker still has its leaderships.
-    bounds_ns = [begin_ns, *(time_of(changes[0]) for changes in rounds[1:]), end_ns]
-    states = [model.state if t_ns == inf else model.state_before(int(t_ns)) for t_ns in bounds_ns]
-    return list(map(_reassignment, rounds, states, states[1:]))
+    bounds_ns: list[float] = [begin_ns]
+    for earlier_ns, first_ns in pairwise(time_of(changes[0]) for changes in rounds):
+        # A client's move may begin with an election, just before its new replicas are known.
+        bounds_ns.append(max((t_ns for t_ns in moves_ns if earlier_ns < t_ns <= first_ns), default=first_ns))
+    bounds_ns.append(end_ns)
+    states = (model.state if t_ns == inf else model.state_before(int(t_ns)) for t_ns in bounds_ns)
+    periods = zip(rounds, pairwise(states), bounds_ns[1:], strict=False)
+    return [_reassignment(changes, before, after, until_ns) for changes, (before, after), until_ns in periods]
 
 
-def _reassignment(changes: Sequence[PartitionChange], before: State, after: State) -> Reassignment:
+def _reassignment(changes: Sequence[PartitionChange], before: State, after: State, until_ns: float) -> Reassignment:
     began_ns = time_of(changes[0])
     new = {(change.key, broker) for change in changes for broker in _added(change)}
-    joins = _joins(changes, new)
-    removals = [change for change in changes if _removed(change)]
-    takeovers = [change for change in changes if change.is_takeover and change.key.topic not in OWN_TOPICS]
+    kept = {(key, broker) for key, broker in new if broker in after.partition(key).replicas}
+    joins = _joins(changes, kept)
+    removed_ns = {(change.key, broker): time_of(change) for change in changes for broker in _removed(change)}
+    own = (change for change in changes if time_of(change) < until_ns and change.key.topic not in OWN_TOPICS)
+    takeovers_ns = [time_of(change) for change in own if change.is_takeover]
     is_copying = any(set(partition.adding) - set(partition.isr) for partition in after.partitions.values())
     is_moving = any(partition.moving for partition in after.partitions.values())
-    unpreferred = sum(partition.replicas[:1] != (partition.leader,) for partition in _of_users(after))
+    unpreferred = sum(partition.replicas[:1] != (partition.leader,) for partition in after.user_partitions().values())
     sizes = [join.get("size_bytes") for join in joins]
     caught_up_ns = [join["t_ns"] - round(join.get("write_ms", 0) * NS_PER_MS) for join in joins]
     return {
         "began_ns": began_ns,
         "copied_ns": None if is_copying else max([began_ns, *caught_up_ns]),
         "in_sync_ns": None if is_copying else max([began_ns, *(join["t_ns"] for join in joins)]),
-        "removed_ns": None if is_moving else max([began_ns, *map(time_of, removals)]),
-        "leaders_ns": None if is_moving or unpreferred else max([began_ns, *map(time_of, removals + takeovers)]),
+        "removed_ns": None if is_moving else max([began_ns, *removed_ns.values()]),
+        "leaders_ns": None if is_moving or unpreferred else max([began_ns, *removed_ns.values(), *takeovers_ns]),
         "replicas": sum(key.topic not in OWN_TOPICS for key, _broker in new),
         "internal_replicas": sum(key.topic in OWN_TOPICS for key, _broker in new),
         "copied": len(joins),
         "copied_bytes": None if None in sizes else sum(filter(None, sizes)),
-        "destinations": sorted({broker for _key, broker in new}),
-        "removed_from": sorted({broker for change in removals for broker in _removed(change)}),
+        "cancelled": len(new - kept),
+        "destinations": sorted({broker for _key, broker in kept}),
+        "removed_from": sorted({broker for _key, broker in removed_ns.keys() - (new - kept)}),
         "unpreferred": unpreferred,
         "brokers": _loads(before, after),
     }
@@ -83,13 +91,10 @@ def _joins(changes: Iterable[PartitionChange], new: set[tuple[TopicPartition, in
     return [joins[replica] for replica in new & joins.keys()]
 
 
-def _of_users(state: State) -> list[Partition]:
-    return [partition for key, partition in state.partitions.items() if key.topic not in OWN_TOPICS]
-
-
 def _loads(before: State, after: State) -> list[BrokerLoad]:
     """Count each broker's replicas and leaderships of users' partitions."""
-    held = [Counter(broker for row in _of_users(state) for broker in row.replicas) for state in (before, after)]
-    led = [Counter(row.leader for row in _of_users(state)) for state in (before, after)]
+    users = [state.user_partitions().values() for state in (before, after)]
+    held = [Counter(broker for row in rows for broker in row.replicas) for rows in users]
+    led = [Counter(row.leader for row in rows) for rows in users]
     brokers = sorted({*held[0], *held[1], *after.brokers.keys() - after.removed})
     return [{"broker": b, "replicas": (held[0][b], held[1][b]), "leaders": (led[0][b], led[1][b])} for b in brokers]

@@ -81,6 +81,10 @@ class State:
         """Return a partition. One that no event has named has no replicas and no leader."""
         return self.partitions.get(key, _NEW_PARTITION)
 
+    def user_partitions(self) -> dict[TopicPartition, Partition]:
+        """Return the partitions of users' topics, in order."""
+        return {key: self.partitions[key] for key in sorted(self.partitions) if key.topic not in OWN_TOPICS}
+
     @property
     def has_user_topics(self) -> bool:
         return any(key.topic not in OWN_TOPICS for key in self.partitions)

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from math import inf
 
 from brokerdemo.durations import ms_since
-from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.broker_stops import BrokerStop, StopAction, TopicOutage
 from brokerdemo.observe.event_types import BaseEvent, is_a
@@ -99,11 +98,10 @@ class Stop(Member):
 
     def add(self, began: ev.StopBegan, state: State) -> None:
         """Add the brokers of one turn."""
-        users = [(key, partition) for key, partition in state.partitions.items() if key.topic not in OWN_TOPICS]
         action, t_ns = began["action"], began["t_ns"]
         if action in ("restart", "remove", "pause"):
             for broker in began["brokers"]:
-                held = frozenset(key for key, partition in users if broker in partition.replicas)
+                held = frozenset(key for key, row in state.user_partitions().items() if broker in row.replicas)
                 down_ns = t_ns if action == "pause" else None
                 self.absences.append(Absence(broker, action, t_ns, state.broker(broker).pid, held, down_ns))
         self.next_ns, self.hides_waits = inf, action == "pause"

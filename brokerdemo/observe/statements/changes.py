@@ -28,9 +28,11 @@ TOGETHER_NS: Final = 50 * NS_PER_MS
 SLOW_GAP_NS: Final = 2 * NS_PER_S
 """Slow writes belong to one period unless they are further apart than this."""
 
-_BROKER_STEPS: Final = {
+_PROCESS_STEPS: Final = {
     "broker_continued": ProcessStep.RESUMED,
     "controller_resigned": ProcessStep.RESIGNED,
+    "coordination_resumed": ProcessStep.CONNECTED,
+    "coordination_suspended": ProcessStep.DISCONNECTED,
     "disk_failed": ProcessStep.DISK_FAILED,
     "session_expired": ProcessStep.FOUND_SESSION_ENDED,
     "session_given_up": ProcessStep.GAVE_UP_SESSION,
@@ -212,12 +214,8 @@ def _of_event(event: BaseEvent, state: State) -> Listed | None:
     # The exit of the prober gets no row: it is no part of the cluster that clients use.
     if is_a(event, ev.ProcessExited) and ("broker" in event or event["process"].startswith("coordination")):
         return t.ProcessChanged((event.get("broker", event["process"]),), ProcessStep.EXITED)
-    if is_a(event, ev.BrokerContinued | ev.ControllerResigned | ev.DiskFailed | ev.SessionExpired | ev.SessionGivenUp):
-        return t.ProcessChanged((event["broker"],), _BROKER_STEPS[event["event"]])
-    if is_a(event, ev.CoordinationSuspended):
-        return t.ProcessChanged(("the supervisor",), ProcessStep.DISCONNECTED)
-    if is_a(event, ev.CoordinationResumed):
-        return t.ProcessChanged(("the supervisor",), ProcessStep.CONNECTED)
+    if step := _PROCESS_STEPS.get(event["event"]):
+        return t.ProcessChanged((event.get("broker", "the supervisor"),), step)
     # For an external cluster, this event only tells the model the `min.insync.replicas` that was read from a topic.
     if is_a(event, ev.ConfigApplied) and not state.is_external:
         is_internal_topic = event["znode"].removeprefix(TOPIC_CONFIGS) in OWN_TOPICS

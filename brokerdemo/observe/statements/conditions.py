@@ -3,7 +3,7 @@
 from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
-from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
+from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Outage
 from brokerdemo.observe.events import is_internal
 from brokerdemo.observe.model.entities import NO_LEADER, Broker, Partition, Process
@@ -11,7 +11,6 @@ from brokerdemo.observe.model.outages import Cause, cause_of
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import why
-from brokerdemo.topic_partition import TopicPartition
 
 _K = TypeVar("_K", bound=Hashable)
 _V = TypeVar("_V")
@@ -86,7 +85,7 @@ def unwritable(state: State) -> list[t.Unwritable]:
     """Return the user partitions that take no writes with `acks=all`, except those that `offline` returns."""
     reasons = (
         ((cause.effect, why(cause, state.settings.min_isr(key, partition))), str(key))
-        for key, partition in _users(state)
+        for key, partition in state.user_partitions().items()
         if (cause := cause_of(state, key, partition)) and not _awaited(state, partition)
     )
     return [t.Unwritable(names, effect, reason) for (effect, reason), names in grouped(reasons)]
@@ -101,7 +100,8 @@ def would_block(
     Leave out the partitions that are `known`. Return None if there is no other.
     """
     needed: dict[str, set[int]] = {}
-    for key, partition in [*_users(state), *((key, state.partitions[key]) for key in state.groups_by_partition())]:
+    for key in [*state.user_partitions(), *state.groups_by_partition()]:
+        partition = state.partitions[key]
         is_writable = cause_of(state, key, partition) in (None, Cause.TAKING_OVER)
         members = set(partition.isr).intersection(brokers)
         left = len(partition.isr) - (len(members) if is_removal else 1)
@@ -127,17 +127,11 @@ def of_outages(outages: Iterable[Outage]) -> list[t.Unwritable | t.PartitionsAre
 
 def under_replicated(state: State) -> list[t.PartitionsAre]:
     """Return the user partitions that have a leader, but lack an in-sync replica."""
-    led = ((key, partition) for key, partition in _users(state) if partition.leader != NO_LEADER)
-    missing = ((tuple(sorted(set(partition.replicas) - set(partition.isr))), str(key)) for key, partition in led)
+    missing = ((row.lagging, str(key)) for key, row in state.user_partitions().items() if row.leader != NO_LEADER)
     return [t.PartitionsAre(names, t.PartitionState.UNDER_REPLICATED, brokers) for brokers, names in grouped(missing)]
 
 
 def moving(state: State) -> list[t.PartitionsAre]:
     """Return the user partitions that are being reassigned, grouped by the brokers that get a new replica."""
-    adding = ((tuple(sorted(partition.adding)), str(key)) for key, partition in _users(state))
+    adding = ((tuple(sorted(partition.adding)), str(key)) for key, partition in state.user_partitions().items())
     return [t.PartitionsAre(names, t.PartitionState.MOVING, to) for to, names in grouped(adding)]
-
-
-def _users(state: State) -> list[tuple[TopicPartition, Partition]]:
-    """Return the partitions of users' topics, in order."""
-    return sorted((key, partition) for key, partition in state.partitions.items() if key.topic not in OWN_TOPICS)

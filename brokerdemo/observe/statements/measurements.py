@@ -88,14 +88,14 @@ def _verdict_from_stages(reports: Sequence[FaultReport]) -> tuple[RecoveryVerdic
     """Judge faults after which the partitions are not checked, such as request faults."""
     # A stage is None if it was not reached. Without any stage, a failover is either still ahead or not needed.
     stages_ms = [_since_first(reports, report, ms) for report in reports for ms in report["stages_ms"].values() if ms]
-    if not stages_ms and not any(map(_awaits_failover, reports)):
+    if not stages_ms and not any(map(awaits_failover, reports)):
         return RecoveryVerdict.NO_FAILOVER, None
     if all(map(_has_leaders_that_take_writes, reports)):
         return RecoveryVerdict.RECOVERED, max(stages_ms, default=None)
     return RecoveryVerdict.NOT_RECOVERED, None
 
 
-def _awaits_failover(report: FaultReport) -> bool:
+def awaits_failover(report: FaultReport) -> bool:
     """Return True for a signal that is still in effect, without a recovery. A link or a disk need not cause one."""
     return not report.get("recovered") and report.get("healed_ms") is None and not kind_of(report).affects_link_or_disk
 

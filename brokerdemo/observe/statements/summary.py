@@ -31,7 +31,8 @@ class _Move(NamedTuple):
     old: tuple[int, ...]
     new: tuple[int, ...]
     began_ns: int
-    ended: BaseEvent
+    ended_ns: int
+    evidence: BaseEvent
     elections: list[t.LeaderChanged]
     """The changes of its leader that get no row of their own. `_without_steps_of` adds them."""
 
@@ -111,7 +112,7 @@ def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
             old, began_ns = began.pop(key, (before.original or before.replicas, event["t_ns"]))
             # The sets are equal after a cancellation, a mere reordering, or a change of only the leader or the ISR.
             if set(old) != set(after.replicas):
-                yield _Move(str(key), old, after.replicas, began_ns, event, [])
+                yield _Move(str(key), old, after.replicas, began_ns, event["t_ns"], event, [])
 
 
 def _without_steps_of(moves: Sequence[_Move], dated: Sequence[Observed]) -> Iterator[Observed]:
@@ -128,17 +129,13 @@ def _without_steps_of(moves: Sequence[_Move], dated: Sequence[Observed]) -> Iter
                 out.difference_update(names)
             case t.LeaderChanged((name,)) | t.ReplicaChanged((name,)):
                 during = (
-                    m for m in by_partition[name] if m.began_ns - BURST_NS <= observed.t_ns <= _end_ns(m) + BURST_NS
+                    m for m in by_partition[name] if m.began_ns - BURST_NS <= observed.t_ns <= m.ended_ns + BURST_NS
                 )
                 if own := next((move for move in during if _is_step_of(move, change, is_out=name in out)), None):
                     if isinstance(change, t.LeaderChanged):
                         own.elections.append(change)
                     continue
         yield observed
-
-
-def _end_ns(move: _Move) -> int:
-    return move.ended["t_ns"]
 
 
 def _is_step_of(move: _Move, change: t.LeaderChanged | t.ReplicaChanged, *, is_out: bool) -> bool:
@@ -169,13 +166,13 @@ def _reassignments(moves: Sequence[_Move]) -> Iterator[Observed]:
         is_one_way = left.isdisjoint(broker for move in plan for broker in move.new if broker not in move.old)
         rows = [plan] if is_one_way else [same for _, same in grouped(((move.old, move.new), move) for move in plan)]
         for row in rows:
-            last = max(row, key=_end_ns)
+            last = max(row, key=lambda move: move.ended_ns)
             leaders = tuple(
                 t.MovedLeader(move.partition, change.old, change.new) for move in row for change in move.elections
             )
             replicas = tuple(t.MovedReplicas(move.old, move.new) for move in row)
             statement = t.Reassigned(tuple(move.partition for move in row), replicas, leaders)
-            yield Observed(_end_ns(last), statement, last.ended)
+            yield Observed(last.ended_ns, statement, last.evidence)
 
 
 def _plans(moves: Sequence[_Move]) -> list[tuple[_Move, ...]]:
@@ -195,8 +192,8 @@ def _split_by_end(plan: Sequence[_Move]) -> list[tuple[_Move, ...]]:
     Example: demo/0 moves within 200 ms, but demo/2 waits 12 s for a broker that is cut off. These are two rows.
     """
     parts: list[list[_Move]] = []
-    for move in sorted(plan, key=_end_ns):
-        if not parts or _end_ns(move) - _end_ns(parts[-1][-1]) > ONE_PLAN_NS:
+    for move in sorted(plan, key=lambda move: move.ended_ns):
+        if not parts or move.ended_ns - parts[-1][-1].ended_ns > ONE_PLAN_NS:
             parts.append([])
         parts[-1].append(move)
     return [tuple(sorted(part, key=lambda move: move.began_ns)) for part in parts]

@@ -114,7 +114,8 @@ class Lecture:
     def _is_healthy(self) -> bool:
         status, now = self._client.call("status"), time.monotonic()
         is_written = all(now - max(self.witness.acks(name), default=0) < LATE_S for name in self.witness.partitions)
-        return is_written and not health.problems(status) and not health.under_replicated(status)
+        is_in_sync = not health.under_replicated(status) and not conditions.moving(health.as_model(status))
+        return is_written and not health.problems(status) and is_in_sync
 
     def step(self, command: str, pause_s: float) -> None:
         """Run a command, let `pause_s` pass, and take a snapshot."""

@@ -55,7 +55,7 @@ def test_a_restart_has_a_result_and_takes_no_fault_id(run, cli):
     assert run("kill 1 --no-wait --json").json["fault"] == f"f{int(last[1:]) + 1}"
     assert "stops" not in run("restart dead --json").json
     assert cli("restart coordination --new-port").code == 2
-    assert "stops of this cluster: s1, s2" in cli("timeline s9").err
+    assert "stops and moves: s1, s2" in cli("timeline s9").err
     run("pause 1 --no-wait")
     run("kill 1 -s TERM --no-wait")
     assert "stopped_ns" in run("restart 1 --json").json["restarted"][0], "it had yet to shut down"

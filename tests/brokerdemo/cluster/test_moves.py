@@ -1,14 +1,19 @@
 """Which changes of partitions the supervisor takes for a move, in an invented cluster with t/0 on brokers 1, 2, 3."""
 
+import re
 from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from brokerdemo.cluster import health
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.moves import Moves
-from tests.brokerdemo.observe.recorded import Log
+from brokerdemo.errors import ClusterError
+from brokerdemo.observe import event_line
+from brokerdemo.observe.statements.conditions import under_replicated
+from tests.brokerdemo.observe.recorded import Log, text_of
 
 
 class Cluster(Log):
@@ -27,8 +32,26 @@ class Cluster(Log):
 
     def assign(self, ms, replicas, topic="t", **plan):
         if plan:
-            self.add(ms, "assignment_planned", 4, controller_epoch=1, moves=1, lower_bound=1, partitions=[], **plan)
+            self.add(
+                ms,
+                "assignment_planned",
+                4,
+                controller_epoch=1,
+                moves=1,
+                lower_bound=1,
+                partitions=[f"{topic}/0"],
+                **plan,
+            )
         self.add(ms, "assignment_written", 4, controller_epoch=1, partitions=[], replicas=[[topic, 0, replicas]])
+
+    def read(self, ms, replicas, adding, removing):
+        """Have the supervisor find a move that a client has begun."""
+        stored = self.model.state.partitions["t", 0].to_json(0)
+        moving = {"replicas": replicas, "adding": adding, "removing": removing}
+        self.add(ms, "znodes_read", partitions={"t/0": stored | moving})
+
+    def timeline(self, name):
+        return " ".join(text_of(self.log.model, name).split())
 
     def kill_and_restart_the_leader(self):
         self.fail_over(0, 1, 2, [2, 3])
@@ -76,3 +99,54 @@ async def test_a_reassignment_lasts_until_the_old_replica_is_dropped(reason, bro
     cluster.set_isr(4_000, [1, 2, broker])
     cluster.assign(4_000, [1, 2, broker])
     assert await cluster.moves() == [(*move, True)]
+
+
+@pytest.mark.parametrize("has_dead_broker", [False, True])
+async def test_a_second_plan_leaves_the_report_of_the_first_unchanged(has_dead_broker, cluster):
+    cluster.start(-100, 5)
+    if has_dead_broker:  # both plans then belong to its incident
+        cluster.fail_over(-50, 3, 1, [1, 2])
+    cluster.read(0, [1, 4, 3, 2], [4], [2])
+    cluster.set_isr(1_000, [1, 4] if has_dead_broker else [1, 4, 3])
+    cluster.assign(1_000, [1, 4, 3])
+    await cluster.moves()
+    cluster.elect(9_000, 4, [1, 4] if has_dead_broker else [1, 4, 3])
+    cluster.read(9_030, [4, 5, 3, 1], [5], [1])
+    assert [move[:2] for move in await cluster.moves()] == [("reassign", False)] * 2
+    assert re.search(r"\+1.0\d s LEADERS \S+ the preferred replicas lead", cluster.timeline("m1"))
+    assert cluster.log.model.last_stop.id == "m2"
+    assert "0 of 1 replicas so far" in cluster.timeline("m2")
+    assert "in sync again: after" not in cluster.timeline("m2")
+
+
+@pytest.mark.parametrize(
+    ("kept", "in_sync", "deleted"),
+    [([1, 2, 3], "0 joined, 2 cancelled", "none"), ([1, 2, 4], "1 joined, 1 cancelled", "the replicas on broker 3 ")],
+)
+async def test_the_chart_counts_cancelled_moves_and_deletes_only_old_replicas(kept, in_sync, deleted, cluster):
+    cluster.read(0, [1, 4, 5, 2, 3], [4, 5], [2, 3])
+    cluster.set_isr(1_000, kept)
+    cluster.assign(1_000, kept)
+    cluster.add(1_000, "replica_moves_finished", 4, partitions=["t/0"])
+    await cluster.moves()
+    assert re.search(rf"IN SYNC \S+ {in_sync} or replaced .* DELETED \S+ {deleted}", cluster.timeline("m1"))
+    assert event_line.sentence(cluster.events[-1]) == "the reassignment of t/0 has ended"
+
+
+@pytest.mark.parametrize("name", ["x", "f9", "m9"])
+async def test_an_unknown_id_is_answered_with_those_of_faults_and_moves(name, cluster):
+    cluster.read(0, [1, 2, 4, 3], [4], [3])
+    cluster.inject(100, "kill", 2)
+    find = cluster.log.model.stop if name == "m9" else cluster.log.model.fault
+    with pytest.raises(ClusterError) as raised:
+        find(name)
+    assert raised.value.why == "faults of this cluster: f1; stops and moves: m1"
+
+
+@pytest.mark.parametrize(("isr", "lagging"), [([1, 2, 3], []), ([1, 3], [(2,)])])
+async def test_a_replica_that_is_being_added_is_not_under_replicated(isr, lagging, cluster):
+    cluster.read(0, [1, 2, 4, 3], [4], [3])
+    cluster.set_isr(100, isr)
+    state = cluster.model.state
+    assert [condition.brokers for condition in under_replicated(state)] == lagging
+    assert health.degraded([state.partitions["t", 0].to_json(0)]) == (len(lagging), 0)
