@@ -64,17 +64,17 @@ class Cluster(Log):
 
 
 @pytest.fixture
-async def cluster(nursery, autojump_clock):
+async def cluster(nursery):
     return Cluster(nursery)
 
 
-async def test_a_start_a_new_topic_and_a_failover_are_no_moves(cluster):
+async def test_a_start_a_new_topic_and_a_failover_are_no_moves(cluster, autojump_clock):
     cluster.assign(-100, [1, 2], topic="new")
     cluster.kill_and_restart_the_leader()
     assert await cluster.moves() == []
 
 
-async def test_the_return_of_a_leader_is_a_sequel(cluster):
+async def test_the_return_of_a_leader_is_a_sequel(cluster, autojump_clock):
     cluster.kill_and_restart_the_leader()
     cluster.elect(60_000, 1, [1, 2, 3])
     assert await cluster.moves() == [("elect", True, True)]
@@ -90,7 +90,9 @@ async def test_the_return_of_a_leader_is_a_sequel(cluster):
         ("broker_joined", 5, [], ("reassign", False)),
     ],
 )
-async def test_a_reassignment_lasts_until_the_old_replica_is_dropped(reason, broker, drained, move, cluster):
+async def test_a_reassignment_lasts_until_the_old_replica_is_dropped(
+    reason, broker, drained, move, cluster, autojump_clock
+):
     cluster.kill_and_restart_the_leader()
     cluster.start(2_000, 5)
     cluster.drains.update(drained)
@@ -102,7 +104,7 @@ async def test_a_reassignment_lasts_until_the_old_replica_is_dropped(reason, bro
 
 
 @pytest.mark.parametrize("has_dead_broker", [False, True])
-async def test_a_second_plan_leaves_the_report_of_the_first_unchanged(has_dead_broker, cluster):
+async def test_a_second_plan_leaves_the_report_of_the_first_unchanged(has_dead_broker, cluster, autojump_clock):
     cluster.start(-100, 5)
     if has_dead_broker:  # both plans then belong to its incident
         cluster.fail_over(-50, 3, 1, [1, 2])
@@ -123,7 +125,9 @@ async def test_a_second_plan_leaves_the_report_of_the_first_unchanged(has_dead_b
     ("kept", "in_sync", "deleted"),
     [([1, 2, 3], "0 joined, 2 cancelled", "none"), ([1, 2, 4], "1 joined, 1 cancelled", "the replicas on broker 3 ")],
 )
-async def test_the_chart_counts_cancelled_moves_and_deletes_only_old_replicas(kept, in_sync, deleted, cluster):
+async def test_the_chart_counts_cancelled_moves_and_deletes_only_old_replicas(
+    kept, in_sync, deleted, cluster, autojump_clock
+):
     cluster.read(0, [1, 4, 5, 2, 3], [4, 5], [2, 3])
     cluster.set_isr(1_000, kept)
     cluster.assign(1_000, kept)
@@ -134,7 +138,7 @@ async def test_the_chart_counts_cancelled_moves_and_deletes_only_old_replicas(ke
 
 
 @pytest.mark.parametrize("name", ["x", "f9", "m9"])
-async def test_an_unknown_id_is_answered_with_those_of_faults_and_moves(name, cluster):
+async def test_an_unknown_id_is_answered_with_those_of_faults_and_moves(name, cluster, autojump_clock):
     cluster.read(0, [1, 2, 4, 3], [4], [3])
     cluster.inject(100, "kill", 2)
     find = cluster.log.model.stop if name == "m9" else cluster.log.model.fault
@@ -144,7 +148,7 @@ async def test_an_unknown_id_is_answered_with_those_of_faults_and_moves(name, cl
 
 
 @pytest.mark.parametrize(("isr", "lagging"), [([1, 2, 3], []), ([1, 3], [(2,)])])
-async def test_a_replica_that_is_being_added_is_not_under_replicated(isr, lagging, cluster):
+async def test_a_replica_that_is_being_added_is_not_under_replicated(isr, lagging, cluster, autojump_clock):
     cluster.read(0, [1, 2, 4, 3], [4], [3])
     cluster.set_isr(100, isr)
     state = cluster.model.state
