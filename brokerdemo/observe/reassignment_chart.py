@@ -44,14 +44,14 @@ def _reached(name: str, moves: Reassignment) -> str:
         case "copied" if moves["copied"]:
             size = "the logs" if moves["copied_bytes"] is None else readable_bytes(moves["copied_bytes"])
             return f"{size} to {processes_name(moves['destinations'])}"
-        case "copied":
-            return "none"
         case "in_sync" if moves["cancelled"]:
             return f"{moves['copied']} joined, {moves['cancelled']} cancelled or replaced"
         case "in_sync":
             return "the new replicas have joined the ISRs"
-        case "deleted":
-            return f"the replicas on {processes_name(moves['removed_from'])}" if moves["removed_from"] else "none"
+        case "deleted" if moves["removed_from"]:
+            return f"{'some' if moves['cancelled'] else 'the'} replicas on {processes_name(moves['removed_from'])}"
+        case "copied" | "deleted":
+            return "none"
     return "the preferred replicas lead"
 
 

@@ -123,7 +123,7 @@ async def test_a_second_plan_leaves_the_report_of_the_first_unchanged(has_dead_b
 
 @pytest.mark.parametrize(
     ("kept", "in_sync", "deleted"),
-    [([1, 2, 3], "0 joined, 2 cancelled", "none"), ([1, 2, 4], "1 joined, 1 cancelled", "the replicas on broker 3 ")],
+    [([1, 2, 3], "0 joined, 2 cancelled", "none"), ([1, 2, 4], "1 joined, 1 cancelled", "some replicas on broker 3 ")],
 )
 async def test_the_chart_counts_cancelled_moves_and_deletes_only_old_replicas(
     kept, in_sync, deleted, cluster, autojump_clock
