@@ -4,14 +4,14 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from operator import attrgetter
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias, cast
 
 from brokerdemo import znodes
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe import event_types as ev
 from brokerdemo.observe.event_types import BaseEvent, is_a
-from brokerdemo.observe.events import is_internal, partition_of
+from brokerdemo.observe.events import JSON, is_internal, partition_of
 from brokerdemo.observe.model import entities
 from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns
@@ -215,7 +215,7 @@ def _of_event(event: BaseEvent, state: State) -> Listed | None:
     if is_a(event, ev.ProcessExited) and ("broker" in event or event["process"].startswith("coordination")):
         return t.ProcessChanged((event.get("broker", event["process"]),), ProcessStep.EXITED)
     if step := _PROCESS_STEPS.get(event["event"]):
-        return t.ProcessChanged((event.get("broker", "the supervisor"),), step)
+        return t.ProcessChanged((cast("JSON", event).get("broker", "the supervisor"),), step)
     # For an external cluster, this event only tells the model the `min.insync.replicas` that was read from a topic.
     if is_a(event, ev.ConfigApplied) and not state.is_external:
         is_internal_topic = event["znode"].removeprefix(TOPIC_CONFIGS) in OWN_TOPICS
