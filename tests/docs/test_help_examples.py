@@ -3,6 +3,7 @@
 import io
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -88,9 +89,11 @@ ADDRESS = re.compile(r"\d+\.\d+\.\d+\.\d+(:\d+)?|\b[a-z][\w.-]*:\d{4,5}\b|--(?:p
 
 UP = "brokerdemo down --all -y --force; brokerdemo up -d --load 0 --session-timeout 3s --topic demo:6:3"
 ORDERS = f"{UP} --topic orders:3:3 --topic invoices:1:3 && seq 10 | brokerdemo produce orders"
+WATCHED = ORDERS.replace("up -d", "up -d --log-requests")
 GROUP = f"{ORDERS} && brokerdemo consume orders -g billing -e"
 SERVED = "coordination cli create /config x && coordination cli create /app && coordination cli set /config y"
 DATA = f"{SERVED} && cp -r ../server data && mkdir backup && cp -r data/version-2 backup"
+BASELINE = f"mkdir ../main && cp -r {shlex.quote(str(ROOT))}/{{brokerdemo,coordination,scenarios}} ../main"
 PREPARED = {
     # What a command's examples take for granted. The longest match counts.
     "brokerdemo": ORDERS,
@@ -103,8 +106,10 @@ PREPARED = {
     "brokerdemo reassign apply": f"{ORDERS} && brokerdemo reassign plan --brokers 2-5 > plan.json",
     "brokerdemo reassign cancel": "brokerdemo up -d --topic orders:1:3 && brokerdemo kill 5",
     "brokerdemo topics alter": f"{ORDERS} && brokerdemo config set topic:orders segment=1h",
-    "brokerdemo watch end": f"{ORDERS} && brokerdemo watch begin && seq 10 | brokerdemo produce orders",
-    **{f"brokerdemo {word}": "" for word in ("certify", "down", "explore", "remove", "run", "scenario", "up")},
+    "brokerdemo watch": WATCHED,
+    "brokerdemo watch end": f"{WATCHED} && brokerdemo watch begin && seq 10 | brokerdemo produce orders",
+    **{f"brokerdemo {word}": "" for word in ("certify", "down", "explore", "remove", "run", "up")},
+    "brokerdemo scenario": BASELINE,
     "coordination": SERVED,
     **{f"coordination {word}": DATA for word in ("doctor", "log", "snapshot")},
 }
@@ -137,7 +142,6 @@ UNTIL_INTERRUPTED = {
 EXIT_CODES = {
     # The examples for which another result than success is right here.
     "brokerdemo exercise check": 10,  # nobody has solved the exercise
-    "coordination snapshot diff backup/version-2/snapshot.7 data": 6,  # the tree has changed since
     "coordination elect /scheduler": 3,  # the leader has ended
     "coordination discovery resolve shop": 3,  # so has the instance
 }
@@ -225,7 +229,6 @@ class Shell:
 def shell(tmp_path: Path) -> Iterator[Shell]:
     directory = tmp_path / "work"
     directory.mkdir()
-    (tmp_path / "main").symlink_to(ROOT)
     for name, text in FILES.items():
         (directory / name).write_text(text)
     for name in PROGRAMS:

@@ -255,10 +255,8 @@ def test_the_headlines_tell_of_a_reassignment(lesson, page):
     with lesson.start("A reassignment under load"):
         lesson.says(r"Broker 4 fills its new replica of demo/0: offset \d{1,4} of", "reassignment-1")
         lesson.says(r"Broker 4 fills its new replica of demo/0: offset \d{5} of", "reassignment-2")
-        assert re.search(
-            r"Copying demo/0 from broker \d to broker 4: .* done, .* left", page.locator("body").inner_text()
-        )
         lesson.says("Reassignment: broker 3 loses its replica of demo/0", "reassignment-3")
+    assert re.search(r"Copying demo/0 from broker \d to broker 4: .* done, .* left", lesson.headlines())
     assert "broker 4 joins the ISR of demo/0" in page.locator("#recent").inner_text()
     assert not re.search("prober|not writable|under-replicated", lesson.headlines())
 
