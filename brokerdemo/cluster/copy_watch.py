@@ -19,8 +19,9 @@ from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.topic_partition import TopicPartition
 
-FIRST_AFTER_S: Final = 0.2
-"""Most copies of a demo are over sooner, and cause no event."""
+QUIET_S: Final = 0.8
+"""Most copies are over sooner. Measuring would only slow them down."""
+FIRST_RATE_S: Final = 0.2
 INTERVAL_S: Final = 1.0
 COPIES_IN_EVENT: Final = 3
 
@@ -46,8 +47,9 @@ class CopyWatch:
         while True:
             await self._has_copies.wait()
             self._has_copies = trio.Event()
-            await self.measure()  # the start of the first rate
-            await trio.sleep(FIRST_AFTER_S)
+            await trio.sleep(QUIET_S)
+            await self.measure()
+            await trio.sleep(FIRST_RATE_S)
             while progress := await self.measure():
                 if progress != self._emitted:
                     brief: Progress = {**progress, "copies": progress["copies"][:COPIES_IN_EVENT]}

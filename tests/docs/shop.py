@@ -13,8 +13,10 @@ consumer = Consumer({**settings, **group, "auto.offset.reset": "earliest", "enab
 consumer.subscribe(["orders"])
 while not stopped:
     if (order := consumer.poll(0.1)) is not None and order.error() is None:
-        producer.produce("invoices", b"invoice for " + order.value())
+        errors = []
+        producer.produce("invoices", b"invoice for " + order.value(), on_delivery=lambda error, _: errors.append(error))
         producer.flush()
+        assert errors == [None], errors
         consumer.commit(order)
 consumer.close()
 """
