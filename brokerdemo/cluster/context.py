@@ -94,7 +94,7 @@ class ClusterContext:
         self.partition_checks = PartitionChecks(log, self.coordination, self.prober)
         self.demo_clients = DemoClients(self.brokers, paths.state_dir / "demo-clients.log", nursery)
         self.sampler = Sampler(self.brokers, self.demo_clients.backlogs)
-        self.copies = CopyWatch(self.brokers)
+        self.copies = CopyWatch(self.brokers, self.coordination)
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [self.partition_checks.listen, self.sampler.listen, self.copies.listen, self.faults.listen]
         log.listeners.append(Moves(self.brokers, nursery).listen)

@@ -12,9 +12,10 @@ from typing import Final
 
 import trio
 
+from brokerdemo.cluster.coordination_client import CoordinationClient
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.copy_progress import Meter, Progress, Route
-from brokerdemo.observe.event_types import BaseEvent, ReplicasCopying
+from brokerdemo.observe.event_types import BaseEvent, FollowerStarted, ReplicasCopying, is_a
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.topic_partition import TopicPartition
@@ -22,6 +23,7 @@ from brokerdemo.topic_partition import TopicPartition
 QUIET_S: Final = 0.8
 """Most copies are over sooner. Measuring would only slow them down."""
 FIRST_RATE_S: Final = 0.2
+READ_PAUSE_S: Final = 0.25
 INTERVAL_S: Final = 1.0
 COPIES_IN_EVENT: Final = 3
 
@@ -29,18 +31,32 @@ COPIES_IN_EVENT: Final = 3
 class CopyWatch:
     """Follows the copies of one cluster. `listen` must see every event."""
 
-    def __init__(self, brokers: LocalBrokers) -> None:
+    def __init__(self, brokers: LocalBrokers, coordination: CoordinationClient) -> None:
         self._brokers = brokers
+        self._coordination = coordination
+        self._has_unknown_replica = trio.Event()
         self._has_copies = trio.Event()
         self._emitted: Progress | None = None
         self._has_emitted = trio.lowlevel.ParkingLot()
         self._meter = Meter()
         self._measuring = trio.Lock()
 
-    def listen(self, _event: BaseEvent, update: Update) -> None:
+    def listen(self, event: BaseEvent, update: Update) -> None:
         for change in update.changes:
-            if isinstance(change, PartitionChange) and change.after and change.after.adding:
+            if not isinstance(change, PartitionChange) or change.after is None:
+                continue
+            if change.after.adding:
                 self._has_copies.set()
+            elif is_a(event, FollowerStarted) and event["broker"] not in change.after.replicas:
+                self._has_unknown_replica.set()
+
+    async def discover(self) -> None:
+        """Read the znodes when a new replica appears. A move that a Kafka client has begun causes no other event."""
+        while True:
+            await self._has_unknown_replica.wait()
+            self._has_unknown_replica = trio.Event()
+            await self._coordination.read_or_last_known()
+            await trio.sleep(READ_PAUSE_S + self._coordination.reread_pause_s)
 
     async def run(self) -> None:
         """Emit the progress once a second, if it has changed."""

@@ -147,6 +147,7 @@ class Supervisor:
                 background.start_soon(context.partition_checks.run)
                 background.start_soon(context.sampler.run)
                 background.start_soon(context.copies.run)
+                background.start_soon(context.copies.discover)
                 nursery.start_soon(self._handle_signals)
                 nursery.start_soon(trio.serve_listeners, server.serve, [listener])
                 nursery.start_soon(self._start, pipe)

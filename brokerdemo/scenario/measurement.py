@@ -13,7 +13,7 @@ import trio
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError
 from brokerdemo.harness.clients.watch import WatchStart
-from brokerdemo.harness.observation.view import Restarted
+from brokerdemo.harness.observation.view import Restarted, View
 from brokerdemo.harness.observation.waiting import Event, NotInTime
 from brokerdemo.observe import metrics
 from brokerdemo.observe.event_types import RecordsChecked
@@ -84,7 +84,7 @@ class Measurement:
         unhealed = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
         for fault in cluster.awaited:
             self._note(metrics.of_moments(unhealed[fault]), fault)
-        spreads = balance.spreads(await cluster.refresh())
+        ended = await cluster.refresh()
         cluster._is_cleaning_up = True
         check = await self._heal()
         for fault in cluster.awaited:
@@ -100,10 +100,10 @@ class Measurement:
         self.ended_ns = time.monotonic_ns()
         own_events = [event for event in events if event["seq"] > self._since]
         counts = metrics.of_cluster(story, self._leaders) | await self._record_counts(own_events)
-        counts["copied_bytes"] = self._copied_bytes(events, ended_ns)
+        counts["copied_bytes"] = self._copied_bytes(events, ended, ended_ns)
         if story and story[0]["seq"] > self._since + 1:
             counts = dict.fromkeys(counts, "the run had more events than the supervisor keeps")
-        self._note(counts | spreads, "")
+        self._note(counts | balance.spreads(ended), "")
         for balancing in cluster._balancings:
             self._note({"balanced_ms": balancing.ms(story)}, "")
         for fault in dict.fromkeys(injected):
@@ -127,14 +127,14 @@ class Measurement:
         )
         findings.judge(run, self._scenario, seen)
 
-    def _copied_bytes(self, events: Sequence[Event], ended_ns: int) -> metrics.Value:
+    def _copied_bytes(self, events: Sequence[Event], ended: View, ended_ns: int) -> metrics.Value:
         if self._cluster.external:
             return metrics.BUILT_IN["copied_bytes"].missing
-        if not any(event["event"] == "assignment_planned" and event["moves"] for event in events):
+        if any(row.get("adding") for _name, row in ended.partitions(internal=True)):
+            return "at the end, replicas were still being copied; wait with `await cluster.steady()`"
+        if not any(event["event"] == "replica_moves_finished" and event["partitions"] for event in events):
             return 0
         moves = reassignments_of(ClusterModel(events, self._cluster._past.state.copy()), self._since_ns, ended_ns)
-        if any(move["copied_ns"] is None for move in moves):
-            return "at the end, replicas were still being copied; wait with `await cluster.steady()`"
         sizes = [move["copied_bytes"] for move in moves]
         return "the size of a copy is not known" if None in sizes else sum(filter(None, sizes))
 

@@ -9,6 +9,8 @@ from functools import partial
 import pytest
 import trio
 
+from brokerdemo.client.admin import connected
+from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
 from tests.brokerdemo.cli.conftest import stop_all_clusters
 
@@ -152,6 +154,16 @@ def test_steady_does_not_fail_for_leaders_that_cannot_return_in_time(brokers):
 
     trio.run(return_late, brokers.aio)
     assert brokers.leader("t", 0) != 1
+
+
+@pytest.mark.long
+@pytest.mark.brokers(n=2, topics={"t": (1, 1)}, session_timeout="8s")
+async def test_the_move_of_a_kafka_client_is_seen_without_a_command(brokers):
+    await brokers.aio.fill("t", megabytes=3)
+    other = 3 - brokers.aio.leader("t", 0)
+    async with connected(parse_bootstrap(brokers.aio.bootstrap)) as admin:
+        await admin.move({("t", 0): [other]}, 500_000)
+    assert (await brokers.aio.event("replicas_copying"))["progress"]["destinations"] == [other]
 
 
 @pytest.mark.long
