@@ -125,6 +125,7 @@ async def _partitions(admin: AdminClient) -> dict[str, list[dict[str, Any]]]:
             "partition": number, "leader": partition.leader_id, "leader_epoch": partition.leader_epoch,
             "replicas": list(partition.replica_nodes), "isr": list(partition.isr_nodes),
             "adding": move.adding_replicas if move else [], "removing": move.removing_replicas if move else [],
+            "waiting_for": [],
         })  # fmt: skip
     return topics
 
