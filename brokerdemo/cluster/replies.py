@@ -478,7 +478,7 @@ class ConfigSetReply(TypedDict):
     applied: list[AppliedSetting]
     rejected: list[RejectedSetting]
     warning: NotRequired[str]
-    """One line for each reason why a setting may lack its effect, such as another that it does not fit."""
+    """One line for each setting that is ignored, or that conflicts with another."""
     overrides: NotRequired[list[str]]
     """Describes the values that win over the change, such as a topic's own."""
 

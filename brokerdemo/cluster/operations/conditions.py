@@ -62,14 +62,7 @@ def with_copy_progress(handler: Handler[Reply]) -> Handler[Reply]:
             if pace.is_due(trio.current_time()):
                 request.step(*describe(progress).split(" ", 1))
 
-    async def reporting(context: ClusterContext, request: Request) -> Reply:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(stream, context, request)
-            result = await handler(context, request)
-            nursery.cancel_scope.cancel()
-        return result
-
-    return reporting
+    return _with_side_task(handler, stream)
 
 
 def unless_coordination_hangs(handler: Handler[Reply]) -> Handler[Reply]:
@@ -93,14 +86,20 @@ def unless_coordination_hangs(handler: Handler[Reply]) -> Handler[Reply]:
                 what = f"{request.verb.replace('_', ' ')}: the coordination service does not answer"
                 raise ClusterError(Code.UNHEALTHY, what, why, do)
 
-    async def guarded(context: ClusterContext, request: Request) -> Reply:
+    return _with_side_task(handler, watch)
+
+
+def _with_side_task(handler: Handler[Reply], task: Handler[None]) -> Handler[Reply]:
+    """Wrap a handler so that `task` runs beside it, and is cancelled when the handler returns."""
+
+    async def both(context: ClusterContext, request: Request) -> Reply:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch, context, request)
+            nursery.start_soon(task, context, request)
             result = await handler(context, request)
             nursery.cancel_scope.cancel()
         return result
 
-    return guarded
+    return both
 
 
 def after_timed_outage(handler: Handler[Reply]) -> Handler[Reply]:

@@ -94,7 +94,7 @@ def test_the_status_of_held_up_moves_has_their_sizes(cli, up, apply, is_external
     assert total in cli("status").out
 
 
-@pytest.mark.long
+@pytest.mark.processes
 def test_a_drain_shows_its_progress_and_the_timeline_its_stages(cli, up):
     up("-n 3 --topic t:3:2 --set reassign.throttle.rate=500000")
     cli("produce t", (b"x" * 999 + b"\n") * 4_000)
@@ -178,7 +178,7 @@ def test_a_command_whose_effect_needs_a_further_step_names_it(cli, up, apply):
     assert "does not lead t/0 yet" in apply(t=replicas[::-1]).err
 
 
-@pytest.mark.long
+@pytest.mark.processes
 def test_racks_appear_beside_replicas(cli, up, apply):
     up("-n 3 --racks tundra,savanna --topic t:1:2 --set auto.replica.rebalance.enable=false")
     applied = apply(t=[1, 3])
