@@ -112,8 +112,10 @@ def test_a_stale_name_is_noticed(citation: str) -> None:
 
 
 def test_every_command_is_listed() -> None:
-    page = PAGES["docs/commands.md"]
-    tables = [table_in("docs/commands.md", line) for line in page.splitlines() if line.startswith("| command |")]
+    page = PAGES["docs/reference/commands.md"]
+    tables = [
+        table_in("docs/reference/commands.md", line) for line in page.splitlines() if line.startswith("| command |")
+    ]
     named = [[name for row in table for name in re.findall(r"`(\w+)`", row.split("|")[1])] for table in tables]
     assert [sorted(names) for names in named] == [sorted(BROKERDEMO), sorted(["serve", *COORDINATION])]
 

@@ -66,7 +66,7 @@ class ReplicationInvariants(Observer):
     * So has every eligible leader replica.
     * A kill loses nothing, and a power cut loses nothing that was synced or that `flush.messages=1` covers.
     * A committed record is given up only when the last replica that had it while in the ISR has lost it in a power cut
-      or with its disk, or when an operator elects a replica that lacks it. That is the guarantee of docs/storage.md.
+      or with its disk, or when an operator elects a replica that lacks it. That is the guarantee of docs/durability.md.
       With `like_kafka`, it is also given up when the last leader has lost it, and is elected as the last resort.
 
     Attributes:
