@@ -1,7 +1,7 @@
 """The standard ZooKeeper recipes for trio programs, modelled on the ZooKeeper documentation, Curator and kazoo.
 
 Each recipe's module keeps its decision logic in plain functions next to the class. The shared building blocks are in
-`base`. docs/recipes.md has an example of every recipe.
+`base`. docs/client.md has an example of every recipe.
 """
 
 from coordination.client.exactly_once import RetryPolicy

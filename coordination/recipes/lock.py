@@ -21,7 +21,7 @@ class Grant(Block):
     cancelled and SessionExpiredError is raised; if another client deletes the lock's znode, NoNodeError is raised.
 
     A paused process does not notice that its session has expired. Any resource that the block writes to must therefore
-    reject a `fencing_token` lower than the highest that it has seen (see docs/recipes.md).
+    reject a `fencing_token` lower than the highest that it has seen (see docs/client.md).
 
     Tasks that share one object queue up locally, so the object has at most one znode on the server.
     """

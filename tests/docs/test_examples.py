@@ -17,19 +17,18 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 from tests.docs.pages import PAGES, ROOT, blocks
 from tests.docs.shop import SHOP
 
-TEST_PAGES = ("testing.md", "testing-zookeeper.md", "security.md", "faults.md", "explore.md")
+TEST_PAGES = ("testing.md", "testing-zookeeper.md", "operations.md", "faults.md", "explore.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/tour/test_readme.py",
     "certify.md": "tests/brokerdemo/certify/test_examples.py",
     "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
     "experiments.md": "tests/docs/test_experiments.py",
-    "discovery.md": "tests/coordination/recipes/test_docs.py",
-    "guarantees.md": "tests/docs/test_examples.py",
+    "tools.md": "tests/coordination/recipes/test_docs.py",
+    "consensus.md": "tests/docs/test_examples.py",
     "containers.md": "tests/docs/test_containers.py",
     "docker.md": "tests/deploy/test_testcontainers.py",
     "external.md": "tests/peers/test_external.py",
-    "recipes.md": "tests/coordination/recipes/test_docs.py",
 }
 
 
@@ -204,10 +203,10 @@ def test_the_experiments_show_the_guarantees(tmp_path: Path) -> None:
     """Run the page's code in one program, and compare its output with the page's."""
     path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
     environment = os.environ | {"BROKERDEMO_HOME": str(tmp_path), "PATH": path}
-    up = re.search(r"^    (brokerdemo up .*)", PAGES["guarantees.md"], re.MULTILINE)[1]
+    up = re.search(r"^    (brokerdemo up .*)", PAGES["consensus.md"], re.MULTILINE)[1]
     subprocess.run([*up.split(), "-d", "--base-port", "auto"], env=environment, check=True, capture_output=True)
     try:
-        code = "\n".join(blocks("guarantees.md"))
+        code = "\n".join(blocks("consensus.md"))
         done = subprocess.run(["python", "-c", code], env=environment, capture_output=True, text=True)
     finally:
         subprocess.run(["brokerdemo", "down", "--force"], env=environment, capture_output=True)
@@ -216,5 +215,5 @@ def test_the_experiments_show_the_guarantees(tmp_path: Path) -> None:
     def in_round_trips(text: str) -> str:
         return re.sub(r"(\d+) ms", lambda ms: f"{int(ms[1]) // 600} round trips", text)
 
-    shown = [line for text in blocks("guarantees.md", "text") if "│" not in text for line in text.splitlines()]
+    shown = [line for text in blocks("consensus.md", "text") if "│" not in text for line in text.splitlines()]
     assert in_round_trips(done.stdout).splitlines() == list(map(in_round_trips, shown))

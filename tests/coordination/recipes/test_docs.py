@@ -1,4 +1,4 @@
-"""Runs the examples in docs/recipes.md and docs/discovery.md, and compares their output with the pages."""
+"""Runs the examples of recipes and service discovery in the manual, and compares their output with the pages."""
 
 import json
 import re
@@ -13,13 +13,14 @@ import coordination
 from coordination import discovery, recipes
 
 DOCS = Path(__file__).parents[3] / "docs"
+EXAMPLE = re.compile(r"```python\n(.*?)```(?:\n\n```text\n(.*?)```)?", re.DOTALL)
 NAMES = {"coordination": coordination, "trio": trio, "json": json, **vars(recipes), **vars(discovery)}
 
 
 def examples() -> Iterator[object]:
-    for page in ("recipes.md", "discovery.md"):
+    for page, heading in (("client.md", "## Recipes"), ("tools.md", "## Service discovery")):
         text = (DOCS / page).read_text()
-        for found in re.finditer(r"```python\n(.*?)```(?:\n\n```text\n(.*?)```)?", text, re.DOTALL):
+        for found in EXAMPLE.finditer(text, text.index(heading)):
             line = text.count("\n", 0, found.start()) + 1
             yield pytest.param(found[1], found[2], id=f"{page}:{line}")
 

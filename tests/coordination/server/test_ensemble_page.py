@@ -1,4 +1,4 @@
-"""Runs the commands of docs/ensemble.md in order, as a reader would type them."""
+"""Runs the commands for an ensemble in docs/operations.md in order, as a reader would type them."""
 
 import os
 import re
@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).parents[3] / "docs" / "ensemble.md"
+PAGE = Path(__file__).parents[3] / "docs" / "operations.md"
 PORTS = ("218", "288", "388")
-"""The prefixes of the ports in docs/ensemble.md. The last digit of each port is the member's id."""
+"""The prefixes of the ports in docs/operations.md. The last digit of each port is the member's id."""
 
 
 def free_prefixes() -> dict[str, str]:
