@@ -45,6 +45,6 @@ def server(binaries: Path) -> Iterator[tuple[str, dict[str, str]]]:
 
 
 def example_options(address: str) -> list[str]:
-    """Return the options with which docs/explore.md explores the example."""
+    """Return the options with which docs/services.md explores the example."""
     commands = ["--setup", str(EXAMPLE / "setup.sh"), "--check", str(EXAMPLE / "check.sh")]
     return ["--topic", "orders:2", "--feed", "12", "--destination", address, *commands]

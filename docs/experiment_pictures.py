@@ -1,4 +1,4 @@
-"""Run the recipes of experiments.md and save their pictures: `make pictures`. Needs an idle machine."""
+"""Run the recipes of scenarios.md and save their pictures: `make pictures`. Needs an idle machine."""
 
 import os
 import re
@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parent
-PAGE = (DOCS / "experiments.md").read_text(encoding="utf-8")
+PAGE = (DOCS / "scenarios.md").read_text(encoding="utf-8")
 COMMANDS = {
     "timeouts": "timeouts.py --vary session-timeout=500ms,1s,2s,3s",
     "gate": "kill_master --against ../main --threshold writable_ms:ratio<1.3",
@@ -32,7 +32,7 @@ def change_the_rule(checkout: Path) -> None:
     before, after = re.findall(r"^[-+]( .*leader = .*)$", PAGE, re.MULTILINE)
     elections = checkout / "brokerdemo" / "controller" / "elections.py"
     source = elections.read_text(encoding="utf-8")
-    assert before in source, "experiments.md shows a line that elections.py no longer has"
+    assert before in source, "scenarios.md shows a line that elections.py no longer has"
     elections.write_text(source.replace(before, after), encoding="utf-8")
 
 

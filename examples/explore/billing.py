@@ -1,4 +1,4 @@
-"""Writes an invoice for each order, and has one bug. docs/explore.md finds and fixes it."""
+"""Writes an invoice for each order, and has one bug. docs/services.md finds and fixes it."""
 
 import sys
 from contextlib import suppress

@@ -1,6 +1,5 @@
-"""Runs the Testcontainers example of docs/docker.md, with an image that is built from this checkout."""
+"""Runs the Testcontainers example of docs/containers.md, with an image that is built from this checkout."""
 
-import re
 import shutil
 import subprocess
 import sys
@@ -8,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.docs.pages import ROOT, blocks
 
 
 @pytest.mark.peers
@@ -18,7 +17,7 @@ def test_the_example_passes(tmp_path: Path) -> None:
     if not shutil.which("docker") or subprocess.run(["docker", "version"], capture_output=True).returncode:
         pytest.skip("needs a Docker Engine")
     subprocess.run(["docker", "build", "--quiet", "--tag", "brokerdemo", ROOT], check=True)
-    (example,) = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/docker.md").read_text(), re.DOTALL | re.MULTILINE)
+    (example,) = (code for code in blocks("containers.md") if "DockerContainer" in code)
     (tmp_path / "test_example.py").write_text(example)
     done = subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -49,7 +49,8 @@ def test_the_commands(number, check, output, tmp_path):
 
 def test_the_fixture_and_the_fault_test(tmp_path: Path, monkeypatch):
     (tmp_path / "pytest.ini").write_text("")
-    (tmp_path / "test_it.py").write_text("\n".join([*blocks("containers.md"), OLD_TEST]))
+    examples = [code for code in blocks("containers.md") if "DockerContainer" not in code]  # tests/deploy runs that
+    (tmp_path / "test_it.py").write_text("\n".join([*examples, OLD_TEST]))
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
     _, out = run(tmp_path, *PLAIN)
     assert "2 passed" in out

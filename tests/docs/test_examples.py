@@ -17,17 +17,15 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 from tests.docs.pages import PAGES, ROOT, blocks
 from tests.docs.shop import SHOP
 
-TEST_PAGES = ("testing.md", "testing-zookeeper.md", "operations.md", "faults.md", "explore.md")
+TEST_PAGES = ("testing.md", "testing-zookeeper.md", "operations.md", "faults.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/tour/test_readme.py",
-    "certify.md": "tests/brokerdemo/certify/test_examples.py",
+    "services.md": "tests/brokerdemo/certify/test_examples.py",
     "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
-    "experiments.md": "tests/docs/test_experiments.py",
     "tools.md": "tests/coordination/recipes/test_docs.py",
     "consensus.md": "tests/docs/test_examples.py",
     "containers.md": "tests/docs/test_containers.py",
-    "docker.md": "tests/deploy/test_testcontainers.py",
     "external.md": "tests/peers/test_external.py",
 }
 
@@ -75,6 +73,7 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     (tmp_path / "pytest.ini").write_text("")
     (tmp_path / "conftest.py").write_text(CONFTEST)
     examples = [code for page in TEST_PAGES for code in blocks(page) if TRIO not in code]
+    examples += [code for code in blocks("services.md") if "(brokers)" in code]
     # Tests in one module share clusters. Only an example that overrides `brokers_arguments` needs a separate module.
     for code in examples:
         with (tmp_path / ("test_override.py" if "brokers_arguments" in code else "test_others.py")).open("a") as module:
@@ -184,7 +183,7 @@ def test_the_systemd_unit_starts_a_server_that_reports_readiness(tmp_path: Path)
     [("java", "junit/src/test/java/OrdersTest.java"), ("go", "go/orders_test.go"), ("js", "node/orders.test.js")],
 )
 def test_other_languages_page_matches_the_example_files(language: str, file: str) -> None:
-    assert blocks("other-languages.md", language) == [(ROOT / "examples" / file).read_text()]
+    assert blocks("containers.md", language) == [(ROOT / "examples" / file).read_text()]
 
 
 # The defaults of group.min.session.timeout.ms, group.max.session.timeout.ms and transaction.max.timeout.ms.

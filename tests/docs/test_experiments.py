@@ -1,4 +1,4 @@
-"""The recipes of experiments.md come to the results that the page states."""
+"""The recipes of scenarios.md come to the results that the page states."""
 
 import json
 

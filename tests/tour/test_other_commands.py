@@ -106,7 +106,7 @@ def test_an_exercise_fails_until_it_is_solved(brokerdemo):
 
 
 def test_certify_passes_the_consumer_of_the_manual(brokerdemo):
-    (source,) = (block for block in blocks("certify.md") if block.startswith("# billing.py"))
+    (source,) = (block for block in blocks("services.md") if block.startswith("# billing.py"))
     Path("billing.py").write_text(source)
     result = brokerdemo(
         "certify 'python billing.py {bootstrap}' --topic orders --feed 100/s --fault kill_leader --json"

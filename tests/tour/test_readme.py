@@ -49,5 +49,5 @@ def test_the_examples_print_what_the_readme_shows(up, brokerdemo):
 
 def test_the_line_of_certify_is_the_one_that_its_guide_tests():
     (command,) = re.findall(r"`(brokerdemo certify .*?)`", PAGES["README.md"])
-    assert f"\n    {command}\n" in PAGES["certify.md"]
+    assert f"\n    {command}\n" in PAGES["services.md"]
     assert shlex.split(command)[2] == "shop --bootstrap {bootstrap}"

@@ -1,4 +1,4 @@
-"""End-to-end tests of `brokerdemo certify` with the example in docs/certify.md, and with planted bugs."""
+"""End-to-end tests of `brokerdemo certify` with the example in docs/services.md, and with planted bugs."""
 
 import json
 import re
@@ -13,8 +13,9 @@ import pytest
 from bench import verdicts
 from brokerdemo.certify.faults import TITLES
 
-# This test also runs beside the manual of the latest release, which has the example in certify-requests.md.
-PAGES = sorted((Path(__file__).parents[3] / "docs").glob("certify*.md"))
+# This test also runs beside the manual of the latest release, which has the example in certify.md.
+DOCS = Path(__file__).parents[3] / "docs"
+PAGES = [*DOCS.glob("certify.md"), *DOCS.glob("services.md")]
 
 
 @pytest.fixture

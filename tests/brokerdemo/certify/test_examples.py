@@ -1,11 +1,11 @@
-"""Runs the examples of docs/certify.md, each with a service of its shape."""
+"""Runs the examples of docs/services.md, each with a service of its shape."""
 
 import sys
 from functools import partial
 
 import pytest
 
-from tests.docs.pages import blocks
+from tests.docs.pages import PAGES, blocks
 
 CONSUMER = """
 import io, json, os, signal, sqlite3
@@ -82,11 +82,13 @@ class Orders(BaseHTTPRequestHandler):
 HTTPServer(("127.0.0.1", int(sys.argv[2])), Orders).serve_forever()
 """
 SERVICES = dict.fromkeys(("shop", "totals", "shipping", "billing", "cashier", "archive"), CONSUMER) | {"api": API}
+# This file also runs beside the manual of the latest release, which has the examples in certify.md.
+PAGE = "certify.md" if "certify.md" in PAGES else "services.md"
 
 
 def example_for(service):
     """Return the test function of the example that certifies a service."""
-    (source,) = (block for block in blocks("certify.md") if f'certify("{service}' in block)
+    (source,) = (block for block in blocks(PAGE) if f'certify("{service}' in block)
     exec(source, names := {})
     return next(function for name, function in names.items() if name.startswith("test_"))
 
@@ -101,7 +103,7 @@ def _services(tmp_path, monkeypatch):
 
 
 def test_each_example_has_a_service():
-    assert len({*map(example_for, SERVICES)}) == sum("def test_" in block for block in blocks("certify.md"))
+    assert len({*map(example_for, SERVICES)}) == sum("(certify):" in block for block in blocks(PAGE))
 
 
 @pytest.mark.processes

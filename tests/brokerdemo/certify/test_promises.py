@@ -1,4 +1,4 @@
-"""The promises of docs/certify.md, with simulated services. Most tests feed slowly, which keeps them cheap."""
+"""The promises of docs/services.md, with simulated services. Most tests feed slowly, which keeps them cheap."""
 
 import json
 from itertools import pairwise

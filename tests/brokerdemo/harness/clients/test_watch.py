@@ -1,4 +1,4 @@
-"""The promises of `watch` in docs/testing.md and docs/judging.md, with simulated clients."""
+"""The promises of `watch` in docs/testing.md and docs/services.md, with simulated clients."""
 
 import pytest
 import trio
