@@ -73,8 +73,8 @@ SIMULATED_PARTS := seeds-1 broker-breakages server-breakages recipe-seeds recipe
 # Further seeds and exhaustive searches, which only the nightly workflow runs.
 NIGHTLY_PARTS := seeds-2 recipe-seeds-2 random-faults explore-ourselves
 LONG.dashboard := tests/brokerdemo/dashboard/
-LONG.explore := tests/brokerdemo/explore/ -k 'not test_ourselves'
-LONG.explore-ourselves := tests/brokerdemo/explore/test_ourselves.py
+LONG.explore := tests/brokerdemo/testing/explore/ -k 'not test_ourselves'
+LONG.explore-ourselves := tests/brokerdemo/testing/explore/test_ourselves.py
 LONG.explore-bugs := tests/brokerdemo/test_corpora.py -k explore_finds
 LONG.explore-healthy := tests/brokerdemo/test_corpora.py -k explore_passes
 LONG.certify-corpus := tests/brokerdemo/test_corpora.py -k certify_finds

@@ -15,7 +15,7 @@ import time
 from collections import defaultdict
 
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 
 GOALS_MS = {"run -- true": 2000, "reset after a kill": 1000}
 

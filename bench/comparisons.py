@@ -46,7 +46,7 @@ def copy_of_checkout(directory: Path, delay_ms: float = 0) -> Path:
     for package in ("brokerdemo", "coordination", "scenarios"):
         shutil.copytree(ROOT / package, directory / package)
     if delay_ms:
-        with (directory / "brokerdemo" / "controller" / "elections.py").open("a") as file:
+        with (directory / "brokerdemo/broker/core/controller/elections.py").open("a") as file:
             file.write(DELAY.format(seconds=delay_ms / 1000))
     return directory
 

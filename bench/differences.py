@@ -25,9 +25,9 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench import kafka_peer
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.errors import Code
-from brokerdemo.external.commands import ExternalOptions
-from brokerdemo.external.observer import Observer
+from brokerdemo.cluster.external.commands import ExternalOptions
+from brokerdemo.cluster.external.observer import Observer
+from brokerdemo.common.errors import Code
 from coordination.testing import apache
 
 TOPIC = GROUP = "orders"

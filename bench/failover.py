@@ -25,7 +25,7 @@ from typing import Any
 from bench.kafka_client import Writer, lost_and_duplicates
 from bench.load import load_average, percentile, rss_mib
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 
 COMMAND_TIMEOUT_S = 90
 SESSION_TIMEOUT_MS = 1500

@@ -21,7 +21,7 @@ from pathlib import Path
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 
-from brokerdemo.external.commands import COMMANDS
+from brokerdemo.cluster.external.commands import COMMANDS
 from coordination.testing import apache
 from coordination.testing.process import Process
 

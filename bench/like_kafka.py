@@ -26,7 +26,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench import differences, relays
-from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, partition_of
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, partition_of
 from coordination.testing import apache
 
 FAULTS = ("kill", "second_kill", "pause", "stop", "rolling")

@@ -27,8 +27,8 @@ from bench import kafka_peer
 from bench.failover import running
 from bench.kafka_client import FailedSend
 from bench.load import load_average, spread
-from brokerdemo.client.admin import AdminClient, connected
-from brokerdemo.client.client_config import parse_bootstrap
+from brokerdemo.kafka.client.admin import AdminClient, connected
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from coordination.testing import apache
 
 T = TypeVar("T")

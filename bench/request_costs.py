@@ -32,7 +32,7 @@ from bench.failover import Cluster
 from bench.kafka_peer import JVM, with_kraft
 from bench.load import load_average
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 from coordination.testing import apache
 
 SETTINGS = {"group.initial.rebalance.delay.ms": "0"}

@@ -18,11 +18,11 @@ import trio
 import coordination
 from bench.every_request import APIS, LEADER, PARTITIONS, REPLICAS, Client, build
 from bench.failover import Cluster
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.client_connection import ClientConnection
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 
 RESPONSE_TIMEOUT_S = 0.6
 """A little longer than a broker holds a request for an election."""

@@ -15,7 +15,7 @@ GC_THRESHOLD = 50_000
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command and return its exit code (see `brokerdemo.errors.Code`)."""
+    """Run one command and return its exit code (see `brokerdemo.common.errors.Code`)."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         # Until the CLI installs its own handler, let Ctrl-C exit silently instead of printing an import traceback.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -31,8 +31,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 7
     command = args[0] if args else ""
     if command == "broker":
+        from brokerdemo.broker.settings.startup import parse
         from brokerdemo.cluster import state_dir
-        from brokerdemo.settings.startup import parse
 
         options, log_level = parse(args[1:], state_dir.home)
         from brokerdemo.broker.main import run

@@ -30,7 +30,7 @@ def prepare(directory: Path) -> Path:
 
 def change_the_rule(checkout: Path) -> None:
     before, after = re.findall(r"^[-+]( .*leader = .*)$", PAGE, re.MULTILINE)
-    elections = checkout / "brokerdemo" / "controller" / "elections.py"
+    elections = checkout / "brokerdemo/broker/core/controller/elections.py"
     source = elections.read_text(encoding="utf-8")
     assert before in source, "scenarios.md shows a line that elections.py no longer has"
     elections.write_text(source.replace(before, after), encoding="utf-8")

@@ -21,9 +21,9 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.observe.timeline import summary_of
 from brokerdemo.observe.waterfall import draw
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 
 DOCS = Path(__file__).parent
 RUNS = 5

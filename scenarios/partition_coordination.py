@@ -1,7 +1,6 @@
 """The leader of the coordination ensemble is cut off from the other two servers."""
 
-from brokerdemo.errors import ClusterError
-from brokerdemo.scenario import Cluster, scenario
+from brokerdemo.scenario import Cluster, ClusterError, scenario
 
 
 @scenario(

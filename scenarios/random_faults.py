@@ -5,13 +5,12 @@ from contextlib import asynccontextmanager, suppress
 
 import trio
 
-from brokerdemo.client import admin
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.observation.convergence import converged, observe
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from brokerdemo.kafka.client import admin
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.scenario import Cluster, NotInTime, scenario
+from brokerdemo.scenario import Cluster, ClusterError, Code, NotInTime, scenario
+from brokerdemo.testing.harness.observation.convergence import converged, observe
 
 ROUNDS = 2
 FAULTS_PER_ROUND = 6

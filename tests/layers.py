@@ -1,6 +1,7 @@
 """The import layers of both packages."""
 
 # From the bottom up. A package or module imports only from the layers below its own, so there can be no cycle.
+# A module belongs to the longest name that it begins with.
 LAYERS = {
     "coordination": [
         "durations errors exception_groups faults ports process_guard properties secret tls_connection",
@@ -15,17 +16,24 @@ LAYERS = {
         "__main__",
     ],
     "brokerdemo": [
-        "durations errors internal_topics listeners plurals redaction syntax_trees topic_partition version znode_value",
-        "__init__ copy_progress kafka znodes",
-        "observe",
-        "client controller coordinator judge migrations replication",
-        "prober storage",
-        "settings",
+        "version",
+        "__init__ common",
+        # The brokers.
+        "kafka",
+        "broker.znode_value kafka.client",
+        "broker.znodes",
+        "broker.core broker.migrations",
+        "broker.storage",
+        "broker.settings",
         "broker",
+        # Running and watching a cluster.
+        "cluster.prober observe",
         "cluster",
-        "dashboard external",
-        "harness",
-        "certify exercise explore scenario",
+        "cluster.external dashboard",
+        # The tools that test with it.
+        "testing testing.judge",
+        "testing.harness",
+        "exercise scenario testing.certify testing.explore",
         "cli pytest_plugin",
         "__main__",
     ],

@@ -28,15 +28,15 @@ from mutmut.mutation.mutators import mutation_operators
 
 EXPLORE_TESTS = ["baseline", "causes", "controls", "moments", "outcomes", "points", "process_faults", "run", "states"]
 EXPLORE_TESTS += ["long_waits", "not_tried", "outages", "shapes", "timed_commit", "transcripts", "waits", "zookeeper*"]
-TESTS = ["tests/brokerdemo/judge", "tests/brokerdemo/certify/test_outcome.py"]
-TESTS += [file for name in EXPLORE_TESTS for file in sorted(glob(f"tests/brokerdemo/explore/test_{name}.py"))]
+TESTS = ["tests/brokerdemo/testing/judge", "tests/brokerdemo/testing/certify/test_outcome.py"]
+TESTS += [file for name in EXPLORE_TESTS for file in sorted(glob(f"tests/brokerdemo/testing/explore/test_{name}.py"))]
 OPTIONS = ["-xq", "--noconftest", "--assert=plain", "--tb=no", "--capture=no", "--timeout=0", "-pno:logging"]
 OPTIONS += ["--disable-plugin-autoload", "-ptrio", "-ptimeout", "-pno:cacheprovider", "-pno:unraisableexception"]
-OPTIONS += ["--ignore=tests/brokerdemo/judge/test_reference_model.py"]  # it needs more than CPU_SECONDS_MAX
+OPTIONS += ["--ignore=tests/brokerdemo/testing/judge/test_reference_model.py"]  # it needs more than CPU_SECONDS_MAX
 CACHE = Path(".pytest_cache/killed-mutants")
 CPU_SECONDS_MAX = 0.6
 """A test that needs more is taken to loop forever. The slowest one takes a quarter of this."""
-IMPORTED_AGAIN = re.compile(r"tests\.|brokerdemo\.(judge|explore|certify|harness)")
+IMPORTED_AGAIN = re.compile(r"tests\.|brokerdemo\.testing\.")
 WORDING = re.compile(r"[a-z][,:;]? [a-z]")
 
 

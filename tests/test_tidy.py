@@ -35,56 +35,54 @@ SANS_IO = (
     "coordination.tree",
     "coordination.processors",
     "coordination.zab",
-    "brokerdemo.listeners",
-    "brokerdemo.znode_value",
-    "brokerdemo.znodes",
-    "brokerdemo.controller",
-    "brokerdemo.coordinator",
+    "brokerdemo.common.listeners",
+    "brokerdemo.broker.znode_value",
+    "brokerdemo.broker.znodes",
+    "brokerdemo.broker.core",
     "brokerdemo.kafka",
-    "brokerdemo.replication",
-    "brokerdemo.client.consumer",
-    "brokerdemo.client.partitions",
-    "brokerdemo.client.producer",
-    "brokerdemo.judge",
-    "brokerdemo.certify.ledger",
+    "brokerdemo.kafka.client.consumer",
+    "brokerdemo.kafka.client.partitions",
+    "brokerdemo.kafka.client.producer",
+    "brokerdemo.testing.judge",
+    "brokerdemo.testing.certify.ledger",
     "brokerdemo.observe.model",
-    "brokerdemo.external.guards",
-    "brokerdemo.external.quorum",
-    "brokerdemo.external.reconciler",
-    "brokerdemo.external.stop_log",
-    "brokerdemo.explore.activity",
-    "brokerdemo.explore.broker_outage",
-    "brokerdemo.explore.clean_run_problems",
-    "brokerdemo.explore.clean_runs",
-    "brokerdemo.explore.confirmation",
-    "brokerdemo.explore.description",
-    "brokerdemo.explore.destination",
-    "brokerdemo.explore.evidence",
-    "brokerdemo.explore.feeding",
-    "brokerdemo.explore.finishing",
-    "brokerdemo.explore.grace_timer",
-    "brokerdemo.explore.kafka_observations",
-    "brokerdemo.explore.long_waits",
-    "brokerdemo.explore.offers",
-    "brokerdemo.explore.outcomes",
-    "brokerdemo.explore.plan",
-    "brokerdemo.explore.points",
-    "brokerdemo.explore.process_faults",
-    "brokerdemo.explore.progress",
-    "brokerdemo.explore.run",
-    "brokerdemo.explore.run_context",
-    "brokerdemo.explore.run_input",
-    "brokerdemo.explore.run_output",
-    "brokerdemo.explore.zookeeper.causes",
-    "brokerdemo.explore.zookeeper.clean_runs",
-    "brokerdemo.explore.zookeeper.points",
-    "brokerdemo.explore.zookeeper.repeated_writes",
-    "brokerdemo.explore.zookeeper.run",
-    "brokerdemo.explore.zookeeper.tree",
-    "brokerdemo.harness.zookeeper.history",
-    "brokerdemo.harness.zookeeper.points",
-    "brokerdemo.prober.history",
-    "brokerdemo.prober.producer",
+    "brokerdemo.cluster.external.guards",
+    "brokerdemo.cluster.external.quorum",
+    "brokerdemo.cluster.external.reconciler",
+    "brokerdemo.cluster.external.stop_log",
+    "brokerdemo.testing.explore.activity",
+    "brokerdemo.testing.explore.broker_outage",
+    "brokerdemo.testing.explore.clean_run_problems",
+    "brokerdemo.testing.explore.clean_runs",
+    "brokerdemo.testing.explore.confirmation",
+    "brokerdemo.testing.explore.description",
+    "brokerdemo.testing.explore.destination",
+    "brokerdemo.testing.explore.evidence",
+    "brokerdemo.testing.explore.feeding",
+    "brokerdemo.testing.explore.finishing",
+    "brokerdemo.testing.explore.grace_timer",
+    "brokerdemo.testing.explore.kafka_observations",
+    "brokerdemo.testing.explore.long_waits",
+    "brokerdemo.testing.explore.offers",
+    "brokerdemo.testing.explore.outcomes",
+    "brokerdemo.testing.explore.plan",
+    "brokerdemo.testing.explore.points",
+    "brokerdemo.testing.explore.process_faults",
+    "brokerdemo.testing.explore.progress",
+    "brokerdemo.testing.explore.run",
+    "brokerdemo.testing.explore.run_context",
+    "brokerdemo.testing.explore.run_input",
+    "brokerdemo.testing.explore.run_output",
+    "brokerdemo.testing.explore.zookeeper.causes",
+    "brokerdemo.testing.explore.zookeeper.clean_runs",
+    "brokerdemo.testing.explore.zookeeper.points",
+    "brokerdemo.testing.explore.zookeeper.repeated_writes",
+    "brokerdemo.testing.explore.zookeeper.run",
+    "brokerdemo.testing.explore.zookeeper.tree",
+    "brokerdemo.testing.harness.zookeeper.history",
+    "brokerdemo.testing.harness.zookeeper.points",
+    "brokerdemo.cluster.prober.history",
+    "brokerdemo.cluster.prober.producer",
 )
 WORLD = {"asyncio", "kazoo", "logging", "os", "random", "secrets", "select", "socket", "structlog", "subprocess"} | {
     "threading",
@@ -105,7 +103,15 @@ MODULES = dict(modules())
 
 
 def package_of(module: str) -> str:
-    return ".".join(f"{module}.__init__".split(".")[:2])
+    parts = f"{module}.__init__".split(".")
+    inner, outer = ".".join(parts[:3]), ".".join(parts[:2])
+    return inner if inner in LAYER_OF else outer
+
+
+def is_sans_io(module: str) -> bool:
+    """A core includes the modules inside it, except those that have a layer of their own, such as `kafka.client`."""
+    in_its_layer = [core for core in SANS_IO if package_of(core) == package_of(module)]
+    return any(f"{module}.".startswith(f"{core}.") for core in in_its_layer)
 
 
 @functools.cache
@@ -165,12 +171,13 @@ def test_brokerdemo_does_not_import_the_internals_of_the_coordination_server() -
 
 def test_cores_import_only_cores() -> None:
     plain_values = (
-        "brokerdemo.durations",
-        "brokerdemo.errors",
-        "brokerdemo.internal_topics",
-        "brokerdemo.observe.event_types",
-        "brokerdemo.plurals",
-        "brokerdemo.topic_partition",
+        "brokerdemo.common.durations",
+        "brokerdemo.common.errors",
+        "brokerdemo.common.internal_topics",
+        "brokerdemo.common.event_types",
+        "brokerdemo.common.listeners",
+        "brokerdemo.common.plurals",
+        "brokerdemo.common.topic_partition",
     )
     cores = {package for package in LAYER_OF if package in SANS_IO}
     imported = {target for module, target, _ in arrows() if package_of(module) in cores}
@@ -192,7 +199,7 @@ def test_sans_io_packages_do_no_io() -> None:
     wrong = [
         f"{MODULES[module].relative_to(ROOT)}:{line} imports {target}"
         for module in MODULES
-        if any(f"{module}.".startswith(f"{core}.") for core in SANS_IO)
+        if is_sans_io(module)
         for target, line in imports_of(module)
         if target.split(".")[0] in WORLD
     ]
@@ -237,9 +244,16 @@ def test_prose_names_only_files_that_exist() -> None:
 
 def test_the_folders_of_the_tests_mirror_the_packages() -> None:
     folders = {
-        test.parent for package in ("coordination", "brokerdemo") for test in ROOT.glob(f"tests/{package}/*/*.py")
+        test.parent for package in ("coordination", "brokerdemo") for test in ROOT.glob(f"tests/{package}/*/**/*.py")
     }
-    assert {".".join(folder.parts[-2:]) for folder in folders} - MODULES.keys() == set()
+    packages = {".".join(folder.relative_to(ROOT / "tests").parts[:3]) for folder in folders}
+    assert packages - MODULES.keys() == set()
+
+
+def test_each_core_of_the_broker_has_a_shell_of_the_same_name() -> None:
+    cores = {module.split(".")[3] for module in MODULES if module.startswith("brokerdemo.broker.core.")}
+    assert cores == {"controller", "coordinator", "replication"}
+    assert {f"brokerdemo.broker.{core}" for core in cores} <= MODULES.keys()
 
 
 def test_every_package_is_in_a_layer() -> None:
@@ -252,8 +266,10 @@ def test_asserts_are_on() -> None:
 
 
 def test_code_that_runs_inside_a_users_test_does_not_use_a_clock_that_it_can_freeze() -> None:
-    """Use `brokerdemo.client.real_time` instead."""
-    inside = [module for module in MODULES if package_of(module) in ("brokerdemo.harness", "brokerdemo.pytest_plugin")]
+    """Use `brokerdemo.kafka.client.real_time` instead."""
+    inside = [
+        module for module in MODULES if package_of(module) in ("brokerdemo.testing.harness", "brokerdemo.pytest_plugin")
+    ]
     assert [module for module in inside if "time" in dict(imports_of(module))] == []
 
 

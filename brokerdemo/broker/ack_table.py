@@ -21,8 +21,8 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.produce import ACKS_ALL
-from brokerdemo.topic_partition import PartitionKey
 
 ENTRIES_MAX: Final = 250_000
 """Once a table is full, its broker counts no further leader epochs. Only the entries in use take up memory."""

@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING
 import trio
 
 from brokerdemo.broker.ack_table import AckTableWriter
-from brokerdemo.observe import logs
+from brokerdemo.common import logs
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import BrokerEvent, ControllerEvent
-    from brokerdemo.observe.samples import BrokerSample, Writes
+    from brokerdemo.common.event_types import BrokerEvent, ControllerEvent
+    from brokerdemo.common.samples import BrokerSample, Writes
 
 # A supervisor that leaves this many events unread is hung. The broker continues, and drops the oldest events.
 QUEUED_LINES_MAX = 100_000

@@ -32,17 +32,17 @@ from pathlib import Path
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import read_config
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.config.settings_watch import ConfigWatch
 from brokerdemo.broker.controller.controller_loop import ControllerLoop
-from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
-from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
-from brokerdemo.broker.coordinators.transaction_coordinator_service import (
+from brokerdemo.broker.coordinator.broker_requests import BrokerRequests
+from brokerdemo.broker.coordinator.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.coordinator.transaction_coordinator_service import (
     TransactionCoordinatorService,
 )
-from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
+from brokerdemo.broker.coordinator.transaction_verifier import TransactionVerifier
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.controlled_shutdown import hand_over
 from brokerdemo.broker.membership.data_directory import LOCK_FILE, OWNER_FILE, DataDirectory, ForeignDirectoryError
@@ -56,22 +56,17 @@ from brokerdemo.broker.membership.registration import (
 )
 from brokerdemo.broker.membership.watchdog import Watchdog
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache
-from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
-from brokerdemo.broker.replicas.replica_manager import ReplicaManager
-from brokerdemo.broker.replicas.stray_logs import delete_stray_logs
+from brokerdemo.broker.migrations import migrate
+from brokerdemo.broker.replication.metadata_watch import MetadataWatch
+from brokerdemo.broker.replication.replica_manager import ReplicaManager
+from brokerdemo.broker.replication.stray_logs import delete_stray_logs
 from brokerdemo.broker.sample import sample_of
 from brokerdemo.broker.serving import listener
 from brokerdemo.broker.serving.hanging_transactions import HangingTransactions
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_log import RequestLog
 from brokerdemo.broker.serving.sasl_tls_connection import Security
-from brokerdemo.broker.timers import Timers
-from brokerdemo.errors import Code, errno_name
-from brokerdemo.listeners import PLAINTEXT, is_loopback
-from brokerdemo.migrations import migrate
-from brokerdemo.observe import logs
-from brokerdemo.observe.event_types import DiskFailed
-from brokerdemo.settings.definitions import (
+from brokerdemo.broker.settings.definitions import (
     ADVERTISED_LISTENERS,
     BROKER_RACK,
     LOG_LEVEL,
@@ -80,9 +75,14 @@ from brokerdemo.settings.definitions import (
     check_listeners,
     start_values,
 )
-from brokerdemo.settings.model import BROKER, Settings
-from brokerdemo.settings.startup import StartSettings
-from brokerdemo.znodes import Worker
+from brokerdemo.broker.settings.model import BROKER, Settings
+from brokerdemo.broker.settings.startup import StartSettings
+from brokerdemo.broker.timers import Timers
+from brokerdemo.broker.znodes import Worker
+from brokerdemo.common import logs
+from brokerdemo.common.errors import Code, errno_name
+from brokerdemo.common.event_types import DiskFailed
+from brokerdemo.common.listeners import PLAINTEXT, is_loopback
 from coordination.durable_file import replace_file
 from coordination.exception_groups import first_leaf
 from coordination.storage.directory_lock import DirectoryLock

@@ -6,19 +6,19 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from brokerdemo.broker.ack_table import AckTableWriter
-from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
-from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.coordinator.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.core.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
+from brokerdemo.broker.core.replication.partition import Role
+from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import monotonic_ms
-from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
-from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.samples import EPOCHS_MAX
 from brokerdemo.kafka.client_ids import is_internal_client
-from brokerdemo.observe.events import partition_name
-from brokerdemo.observe.samples import EPOCHS_MAX
-from brokerdemo.replication.partition import Role
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.samples import BrokerLogs, BrokerSample, GroupSample, LogSample
+    from brokerdemo.common.samples import BrokerLogs, BrokerSample, GroupSample, LogSample
 
 OVERDUE_SHARE: Final = 0.4
 OVERDUE_MS: Final = 7_000

@@ -18,9 +18,9 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from brokerdemo import redaction
 from brokerdemo.cli import COMMANDS, screen, signals
-from brokerdemo.errors import ClusterError, Code, cause
+from brokerdemo.common import redaction
+from brokerdemo.common.errors import ClusterError, Code, cause
 
 _FLAGS = ("--no-color", "--ascii", "--quiet", "-q", redaction.OPTION)
 

@@ -13,10 +13,10 @@ from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import as_model, harmful_leaders, lines_of, orphan_lines
 from brokerdemo.cluster.up_options import BROKERS_MAX
-from brokerdemo.errors import ClusterError
-from brokerdemo.observe.events import JSON, describe_given_up
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.events import JSON, describe_given_up
+from brokerdemo.common.plurals import some
 from brokerdemo.observe.statements.conditions import offline
-from brokerdemo.plurals import some
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status

@@ -19,8 +19,8 @@ from brokerdemo.cluster.up_options import TopicSpec, parse_load
 
 # The functions import the rest themselves, so that the other commands do not have to load it.
 if TYPE_CHECKING:
-    from brokerdemo.certify.outcome import Outcome
-    from brokerdemo.certify.report import Report
+    from brokerdemo.testing.certify.outcome import Outcome
+    from brokerdemo.testing.certify.report import Report
 
 FEED_FROM_RATE = "100/s"
 _HELP_SECTIONS = {
@@ -38,7 +38,7 @@ class _CommandWithFaults(TyperCommand):
     """A command whose help lists the faults. They are imported only when the help is shown."""
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
-        from brokerdemo.certify.faults import TITLES
+        from brokerdemo.testing.certify.faults import TITLES
 
         with formatter.section("Values of --fault"):
             formatter.write_dl(list(TITLES.items()))
@@ -110,13 +110,13 @@ def certify(
     With --reads or --writes, it tries four faults with Apache Kafka's timing, and counts the outputs of each input.
     Otherwise it tries all faults, with quick failovers.
     """
-    from brokerdemo.certify import certification
-    from brokerdemo.certify.faults import TITLES
-    from brokerdemo.certify.options import CertifyOptions, for_service
-    from brokerdemo.certify.report import Report
-    from brokerdemo.harness.clients.watch import expectations, parse_expect
-    from brokerdemo.harness.control.cluster_spec import ClusterSpec
-    from brokerdemo.harness.programs.service_spec import ServiceSpec
+    from brokerdemo.testing.certify import certification
+    from brokerdemo.testing.certify.faults import TITLES
+    from brokerdemo.testing.certify.options import CertifyOptions, for_service
+    from brokerdemo.testing.certify.report import Report
+    from brokerdemo.testing.harness.clients.watch import expectations, parse_expect
+    from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+    from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 
     program_options.check_commands(command, check, feed_command, encode, decode)
     if external := external_flags.parse():
@@ -194,9 +194,9 @@ def certify(
 
 def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], None]) -> None:
     """Run the certification, and print each fault's row when it is known. Save JUnit XML also after an error."""
-    from brokerdemo.certify import certification
-    from brokerdemo.external.supervisor import DrillInterrupted
+    from brokerdemo.cluster.external.supervisor import DrillInterrupted
     from brokerdemo.observe.junit import junit_xml
+    from brokerdemo.testing.certify import certification
 
     print_line(report.opening())
     print_line(report.header())

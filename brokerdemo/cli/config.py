@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated, cast
 
 import typer
 
+from brokerdemo.broker.settings.names import NAME
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.settings.names import NAME
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
@@ -114,7 +114,7 @@ def _warn_of_rejections(reply: "ConfigGetReply") -> None:
     """Say which values of a znode the brokers have rejected, and where they now use different ones."""
     if "rejected" not in reply:
         return
-    from brokerdemo.observe.events import describe_rejection
+    from brokerdemo.common.events import describe_rejection
     from brokerdemo.observe.fault_kinds import processes_name
     from brokerdemo.observe.statements.conditions import grouped  # slow to import
 
@@ -186,7 +186,9 @@ def set_(
 
 
 def _shown(settings: Mapping[str, str]) -> dict[str, str]:
-    from brokerdemo.settings.assignments import shown_settings  # most commands do not need the settings' definitions
+    from brokerdemo.broker.settings.assignments import (
+        shown_settings,  # most commands do not need the settings' definitions
+    )
 
     return shown_settings(settings)
 
@@ -197,9 +199,9 @@ def _pasted(scope: str, argument: str) -> dict[str, str]:
     starts_as_pair = re.match(rf"\s*{NAME}\s*=", argument)
     if is_one_line and (starts_as_pair or ": " not in argument):
         return {}
-    from brokerdemo.settings.assignments import as_written, select, unreadable_error
-    from brokerdemo.settings.definitions import SETTINGS
-    from brokerdemo.settings.pasted import read_pasted
+    from brokerdemo.broker.settings.assignments import as_written, select, unreadable_error
+    from brokerdemo.broker.settings.definitions import SETTINGS
+    from brokerdemo.broker.settings.pasted import read_pasted
 
     pasted, kind = read_pasted(argument), scope.partition(":")[0]
     if starts_as_pair and len(pasted.settings) < 2:
@@ -221,8 +223,8 @@ def unset(
     as_json: opt.Json = False,
 ) -> None:
     """Remove settings, restoring their inherited or default values."""
-    from brokerdemo.settings.assignments import stored_name
-    from brokerdemo.settings.definitions import SETTINGS
+    from brokerdemo.broker.settings.assignments import stored_name
+    from brokerdemo.broker.settings.definitions import SETTINGS
 
     scope, keys = _with_scope(scope, keys or ())
     if not keys:

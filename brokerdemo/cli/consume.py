@@ -19,14 +19,14 @@ from brokerdemo.cli import kafka_client, screen, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.screen import ReaderGone
-from brokerdemo.client.connection import Connections
-from brokerdemo.client.consumer import Begin, Consumer, Place, Reset
-from brokerdemo.client.event_loops import fetch_all
-from brokerdemo.client.group_member import GroupMember
-from brokerdemo.durations import parse_ms
+from brokerdemo.common.durations import parse_ms
+from brokerdemo.common.plurals import plural
+from brokerdemo.common.visible_text import visible_lines
+from brokerdemo.kafka.client.connection import Connections
+from brokerdemo.kafka.client.consumer import Begin, Consumer, Place, Reset
+from brokerdemo.kafka.client.event_loops import fetch_all
+from brokerdemo.kafka.client.group_member import GroupMember
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.observe.visible_text import visible_lines
-from brokerdemo.plurals import plural
 from coordination.closed_pipes import check_reader
 
 

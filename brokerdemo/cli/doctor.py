@@ -21,8 +21,8 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.data_directories import reopen_command
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.plurals import plural
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import plural
 
 Level = Literal["ok", "warn", "fail"]
 

@@ -15,8 +15,8 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes.host import start_time
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.plurals import plural
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import plural
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import DownReply

@@ -18,7 +18,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.report_files import write_report
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe import event_line
 
 if TYPE_CHECKING:

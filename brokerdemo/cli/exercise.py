@@ -18,13 +18,13 @@ from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import noun_for, plural
 from brokerdemo.exercise import texts
 from brokerdemo.exercise.markdown import wrapped
 from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, ProgressFile, class_report
 from brokerdemo.exercise.texts import Exercise
 from brokerdemo.observe import sequence_diagram
-from brokerdemo.plurals import noun_for, plural
 
 WIDTH_MAX = 100
 OUTPUT_LINES_SHOWN = 10

@@ -14,15 +14,15 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import chosen_behaviour
-from brokerdemo.judge.verdict import ACCEPTABLE
-from brokerdemo.redaction import shown_command
+from brokerdemo.common.redaction import shown_command
+from brokerdemo.testing.judge.verdict import ACCEPTABLE
 
 if TYPE_CHECKING:
     from brokerdemo.cli.explore_options import Options
-    from brokerdemo.explore.description import Description
-    from brokerdemo.explore.exploration import Exploration
-    from brokerdemo.explore.outcomes import Outcome
-    from brokerdemo.explore.progress import ProgressEstimator
+    from brokerdemo.testing.explore.description import Description
+    from brokerdemo.testing.explore.exploration import Exploration
+    from brokerdemo.testing.explore.outcomes import Outcome
+    from brokerdemo.testing.explore.progress import ProgressEstimator
 
 BAR_WIDTH = 24
 _STARTING = "running the program without a fault ..."
@@ -253,7 +253,7 @@ def explore(
             uses ZooKeeper.
     """
     from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
-    from brokerdemo.explore import report
+    from brokerdemo.testing.explore import report
 
     if fault:
         raise opt.usage("--fault names a fault of certify, and explore has points", "--list, and then --at POINT")
@@ -291,7 +291,7 @@ def explore(
 
 def _with_expectations(reads: list[str], writes: list[str], expect: list[str]) -> tuple[list[str], list[str]]:
     """Return `--reads` and `--writes` with the topics of `--expect`. An input that is also an output is not fed."""
-    from brokerdemo.harness.clients.watch import parse_expect
+    from brokerdemo.testing.harness.clients.watch import parse_expect
 
     pairs = [parse_expect(text) for text in expect]
     outputs = [output for output, _ in pairs]
@@ -300,7 +300,7 @@ def _with_expectations(reads: list[str], writes: list[str], expect: list[str]) -
 
 
 def _warn_about_variables(exploration: "Exploration") -> None:
-    from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
+    from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
 
     if os.environ.get("ZOOKEEPER_CONNECT"):
         screen.warn("$ZOOKEEPER_CONNECT is set, but the program gets a temporary server with an empty tree instead")
@@ -329,8 +329,8 @@ def _show_rewritten_commands(exploration: "Exploration") -> None:
 
 def _list(exploration: "Exploration", *, as_json: bool) -> None:
     """Make the clean runs, and print the points that are left to try."""
-    from brokerdemo.explore import report
-    from brokerdemo.explore.exploration import explore
+    from brokerdemo.testing.explore import report
+    from brokerdemo.testing.explore.exploration import explore
 
     with cleaning_up_first(_STOPPED):
         screen.say(_STARTING)
@@ -347,8 +347,8 @@ def _list(exploration: "Exploration", *, as_json: bool) -> None:
 def _explore(exploration: "Exploration", options: "Options", junit: str, *, as_json: bool) -> None:
     """Run the exploration, and print and save its result, also if it is interrupted."""
     from brokerdemo.cli.explore_options import save_progress
-    from brokerdemo.explore import report
-    from brokerdemo.explore.exploration import explore
+    from brokerdemo.testing.explore import report
+    from brokerdemo.testing.explore.exploration import explore
 
     display = _Display(exploration, as_json=as_json)
 
@@ -386,7 +386,7 @@ class _Display:
         return self._progress is not None
 
     def show(self, outcome: "Outcome[Description] | None") -> None:
-        from brokerdemo.explore.progress import ProgressEstimator
+        from brokerdemo.testing.explore.progress import ProgressEstimator
 
         exploration, now_s = self._exploration, time.monotonic()
         self._draw_bar("")
@@ -406,15 +406,15 @@ class _Display:
         self._draw_bar(f"[{'#' * filled:<{BAR_WIDTH}}] {self._progress.line(now_s)}")
 
     def _show_introduction(self, *heading: str) -> None:
-        from brokerdemo.explore import report
+        from brokerdemo.testing.explore import report
 
         for line in (*heading, *report.introduction(self._exploration)):
             self._print(screen.look().paint(line, "dim"))
         self._print("")
 
     def _show_outcome(self, outcome: "Outcome[Description]") -> None:
-        from brokerdemo.explore import report
         from brokerdemo.observe.sequence_diagram import render
+        from brokerdemo.testing.explore import report
 
         look, below = screen.look(), list(outcome.run.details)
         if self._exploration.is_failure(outcome) and not self._has_drawn:
@@ -434,7 +434,7 @@ class _Display:
             sys.stderr.flush()
 
     def finish(self) -> None:
-        from brokerdemo.explore import report
+        from brokerdemo.testing.explore import report
 
         exploration = self._exploration
         self._draw_bar("")

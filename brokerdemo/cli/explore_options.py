@@ -10,28 +10,28 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from brokerdemo.broker.settings.assignments import parse_assignments
 from brokerdemo.cli import program_options
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.up_settings import Setting, chosen_behaviour
-from brokerdemo.client.connection import Address
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore import saved_progress
-from brokerdemo.explore.clean_runs import CleanRuns
-from brokerdemo.explore.destination import DESTINATION, parse_destination, parse_point
-from brokerdemo.explore.execution import STOP_WITHIN_S, Subject
-from brokerdemo.explore.exploration import Exploration
-from brokerdemo.explore.outcomes import split_accepted
-from brokerdemo.explore.plan import Plan
-from brokerdemo.explore.saved_progress import SavedProgress
-from brokerdemo.explore.service_input import ServiceInput
-from brokerdemo.harness.control.cluster_spec import ClusterSpec
-from brokerdemo.harness.programs.service_spec import ServiceSpec
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.listeners import LOOPBACK
+from brokerdemo.kafka.client.connection import Address
 from brokerdemo.kafka.request_faults import INPUT, Point
-from brokerdemo.listeners import LOOPBACK
-from brokerdemo.settings.assignments import parse_assignments
+from brokerdemo.testing.explore import saved_progress
+from brokerdemo.testing.explore.clean_runs import CleanRuns
+from brokerdemo.testing.explore.destination import DESTINATION, parse_destination, parse_point
+from brokerdemo.testing.explore.execution import STOP_WITHIN_S, Subject
+from brokerdemo.testing.explore.exploration import Exploration
+from brokerdemo.testing.explore.outcomes import split_accepted
+from brokerdemo.testing.explore.plan import Plan
+from brokerdemo.testing.explore.saved_progress import SavedProgress
+from brokerdemo.testing.explore.service_input import ServiceInput
+from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 
 BROKERS = 3
 SESSION_TIMEOUT_MS = 10_000

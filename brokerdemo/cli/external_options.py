@@ -7,7 +7,7 @@ import typer
 from brokerdemo.cli import shared_options as opt
 
 if TYPE_CHECKING:
-    from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.cluster.external.commands import ExternalOptions
 
 
 def _option(name: str, does: str, metavar: str = "CMD") -> Any:
@@ -45,7 +45,7 @@ class ExternalFlags(NamedTuple):
 
     def parse(self) -> "ExternalOptions | None":
         """Return the external cluster, or None without `--bootstrap`. Raises ClusterError (usage)."""
-        from brokerdemo.external.commands import ExternalOptions
+        from brokerdemo.cluster.external.commands import ExternalOptions
 
         if self.bootstrap:
             return ExternalOptions(**self._replace(shared=self.shared is not False)._asdict())

@@ -13,17 +13,17 @@ from brokerdemo.cli import kafka_admin, kafka_client, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.consume import begin_at
-from brokerdemo.client.admin import AdminClient, GroupDescription, Member, Unavailable
-from brokerdemo.client.consumer import Begin, Place
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
+from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.groups import ListedGroup
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
+from brokerdemo.kafka.client.admin import AdminClient, GroupDescription, Member, Unavailable
+from brokerdemo.kafka.client.consumer import Begin, Place
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.events import partition_name
-from brokerdemo.plurals import plural, some
-from brokerdemo.topic_partition import PartitionKey
 
 Name = Annotated[str, typer.Argument(metavar="GROUP", help="Consumer group id.", show_default=False)]
 Ends = dict[PartitionKey, int | Unavailable]

@@ -8,7 +8,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status

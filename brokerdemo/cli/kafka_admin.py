@@ -12,16 +12,16 @@ from typing import Any, TypeVar
 
 import trio
 
+from brokerdemo.broker.settings.assignments import as_changes, as_texts
 from brokerdemo.cli import kafka_client, waits
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.client.admin import SOON_S, AdminClient
 from brokerdemo.cluster.waiting import Timeout, wait_until
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.plurals import some
 from brokerdemo.kafka.api.configs import ConfigSource, DescribeConfigsResourceResult, DescribeConfigsSynonym
+from brokerdemo.kafka.client.admin import SOON_S, AdminClient
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.plurals import some
-from brokerdemo.settings.assignments import as_changes, as_texts
 
 T = TypeVar("T")
 

@@ -11,20 +11,20 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
+from brokerdemo.broker.znodes import check_topic_name
 from brokerdemo.cli import screen, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
-from brokerdemo.client.client_config import SERVER_KEYS, ClientConfig, parse_bootstrap
-from brokerdemo.client.connection import Address, ConnectionEnded, Connections
-from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.errors import ClusterError, Code, cause
+from brokerdemo.common.errors import ClusterError, Code, cause
+from brokerdemo.common.plurals import plural
 from brokerdemo.kafka.api.metadata import MetadataResponseTopic
+from brokerdemo.kafka.client.client_config import SERVER_KEYS, ClientConfig, parse_bootstrap
+from brokerdemo.kafka.client.connection import Address, ConnectionEnded, Connections
+from brokerdemo.kafka.client.security_settings import Login
 from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.plurals import plural
-from brokerdemo.znodes import check_topic_name
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import leaves
 

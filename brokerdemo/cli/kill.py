@@ -11,7 +11,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
 from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import damage_of, process_name
 
 if TYPE_CHECKING:

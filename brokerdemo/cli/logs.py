@@ -19,8 +19,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.events import find_place, time_of_day
 from brokerdemo.cluster import state_dir
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.visible_text import visible_line
 
 FOLLOW_EVERY_S = 0.1
 _LEVELS = ("debug", "info", "warning", "error")

@@ -16,16 +16,16 @@ import typer
 from brokerdemo.cli import kafka_client, screen, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
-from brokerdemo.client.connection import Connections
-from brokerdemo.client.event_loops import ProducerLoop
-from brokerdemo.client.partitions import leaders_of, partition_of
-from brokerdemo.client.producer import Producer, Report
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import plural, some
 from brokerdemo.kafka.api.metadata import MetadataResponseTopic
+from brokerdemo.kafka.client.connection import Connections
+from brokerdemo.kafka.client.event_loops import ProducerLoop
+from brokerdemo.kafka.client.partitions import leaders_of, partition_of
+from brokerdemo.kafka.client.producer import Producer, Report
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.plurals import plural, some
 from coordination.text_files import LineSplitter, TextFileError
 
 CHUNK_BYTES = 1 << 16

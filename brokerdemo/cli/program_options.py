@@ -14,12 +14,12 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields, warn_of_ignored_settings
 from brokerdemo.cluster.up_options import UpOptions, by_precedence
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.judge.verdict import ACCEPTABLE, Verdict
-from brokerdemo.redaction import shown_command
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.redaction import shown_command
+from brokerdemo.testing.judge.verdict import ACCEPTABLE, Verdict
 
 if TYPE_CHECKING:
-    from brokerdemo.harness.programs.feed import Feed
+    from brokerdemo.testing.harness.programs.feed import Feed
 
 
 COMMAND = typer.Argument(
@@ -93,7 +93,7 @@ class ListenerFlags(NamedTuple):
 
 def check_commands(command: str, *others: str) -> None:
     """Raise ClusterError (usage) if a command cannot be parsed, and warn if `python` would be uvx's interpreter."""
-    from brokerdemo.harness.programs.program import parse_command, uses_our_python
+    from brokerdemo.testing.harness.programs.program import parse_command, uses_our_python
 
     for line in filter(None, [command or " ", *others]):
         parse_command(line)
@@ -136,7 +136,7 @@ def cluster_options(
 
 def feed(path: str, key_delimiter: str) -> "Feed":
     """Return the feed that `--feed-from` describes, or a feed of plain numbers. Raises ClusterError (usage)."""
-    from brokerdemo.harness.programs.feed import Feed
+    from brokerdemo.testing.harness.programs.feed import Feed
 
     if key_delimiter and not path:
         raise opt.usage(

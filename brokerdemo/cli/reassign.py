@@ -14,22 +14,22 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from brokerdemo.broker.core.controller.placement import MovePlan, spread_evenly
 from brokerdemo.cli import kafka_admin, reassign_throttle, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
 from brokerdemo.cli.reassign_progress import Follower, Gauge, Moving, local_status
 from brokerdemo.cli.topics import say_unelected, shared_rack
-from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.up_options import parse_broker_ids
 from brokerdemo.cluster.waiting import LAST_CHECK_S, Timeout, wait_until
-from brokerdemo.controller.placement import MovePlan, spread_evenly
-from brokerdemo.copy_progress import Progress, amounts_of, describe, readable_bytes
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.copy_progress import Progress, amounts_of, describe, readable_bytes
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.topic_partition import PartitionKey
+from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.events import partition_name
-from brokerdemo.plurals import plural, some
-from brokerdemo.topic_partition import PartitionKey
 from coordination.text_files import FILE_BYTES_MAX, TextFileError, parse_json, read_bytes, read_stream
 
 if TYPE_CHECKING:

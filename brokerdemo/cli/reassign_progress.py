@@ -13,11 +13,13 @@ import trio
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.waiting import Obstacle
-from brokerdemo.copy_progress import Meter, Pace, Progress, Route, describe
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.copy_progress import Meter, Pace, Progress, Route, describe
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 from brokerdemo.kafka.api.metadata import (
     DESCRIBE_LOG_DIRS,
     DescribableLogDirTopic,
@@ -25,11 +27,9 @@ from brokerdemo.kafka.api.metadata import (
     MetadataResponsePartition,
 )
 from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment
+from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.fault_kinds import processes_are
-from brokerdemo.plurals import plural, some
-from brokerdemo.topic_partition import PartitionKey, TopicPartition
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status

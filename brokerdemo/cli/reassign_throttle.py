@@ -13,18 +13,18 @@ from typing import Annotated
 import trio
 import typer
 
+from brokerdemo.broker.settings.definitions import THROTTLED_RATE, THROTTLED_REPLICAS
+from brokerdemo.broker.settings.rates import parse_rate
+from brokerdemo.broker.znodes import UNTHROTTLED
 from brokerdemo.cli import kafka_admin, screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.client.admin import AdminClient
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.topic_partition import PartitionKey
+from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.schema import INT64_MAX
-from brokerdemo.observe.events import partition_name
-from brokerdemo.plurals import plural, some
-from brokerdemo.settings.definitions import THROTTLED_RATE, THROTTLED_REPLICAS
-from brokerdemo.settings.rates import parse_rate
-from brokerdemo.topic_partition import PartitionKey
-from brokerdemo.znodes import UNTHROTTLED
 
 RATES = [setting.name for setting in THROTTLED_RATE.values()]
 LEADERS, FOLLOWERS = THROTTLED_REPLICAS["leader"].name, THROTTLED_REPLICAS["follower"].name

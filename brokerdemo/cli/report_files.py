@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 
 def write_report(path: Path, markup: str) -> None:

@@ -13,7 +13,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 KAFKA_PORT = 9092
 
@@ -62,7 +62,7 @@ def reset(
         question = f'Delete all records, consumer groups and settings of the cluster "{place.name}"?'
         opt.confirm(question, opt.command(*sys.argv[1:], "--yes"))
     began = time.monotonic()
-    from brokerdemo.harness.fixtures.shell_fixture import STEADY_WITHIN, ShellFixture
+    from brokerdemo.testing.harness.fixtures.shell_fixture import STEADY_WITHIN, ShellFixture
 
     if heal_only:
         ShellFixture(place).heal(within or STEADY_WITHIN)

@@ -27,7 +27,7 @@ from brokerdemo.cli.up_settings import (
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes.host import check_ports_free
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 OWN_COMMANDS = ("brokerdemo", "coordination")
 LEFTOVERS_END_WITHIN_S = 2.0
@@ -79,9 +79,9 @@ def run(
     if not yes:
         opt.confirm_many_brokers(len(options.ids))
     _check_exists(command)
-    from brokerdemo.harness.control.cluster import Cluster
-    from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
-    from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
+    from brokerdemo.testing.harness.control.cluster import Cluster
+    from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
+    from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 
     with open_cluster(ClusterSpec(options), Cluster, patience_ms=0):
         fixture = ShellFixture(state_dir.layout(options.name))
@@ -105,8 +105,8 @@ def run(
 
 def _run_without_brokers(command: list[str], settings: Mapping[str, Setting]) -> int:
     """Run the command against the coordination service of the `zookeeper` fixture, and return its exit code."""
-    from brokerdemo.harness.zookeeper import members
-    from brokerdemo.harness.zookeeper.fixture import zookeeper_server
+    from brokerdemo.testing.harness.zookeeper import members
+    from brokerdemo.testing.harness.zookeeper.fixture import zookeeper_server
 
     applied = {name: settings[name] for name in ("coordination", "observers", "base-port")}
     for name in sorted(settings.keys() - applied.keys() - {"brokers"}):

@@ -10,11 +10,11 @@ from brokerdemo.cli import external_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.up_settings import chosen_behaviour, command_line_option, parse_fields
 from brokerdemo.cluster import state_dir
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.judge.verdict import parse_accepted
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.testing.judge.verdict import parse_accepted
 
 if TYPE_CHECKING:
-    from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.cluster.external.commands import ExternalOptions
     from brokerdemo.scenario.declare import Scenario
 
 
@@ -332,7 +332,7 @@ def _with_behaviour(scenarios: "list[Scenario]", kafka_version: str, like_kafka:
 
 def _dry_run(scenario: "Scenario", external: "ExternalOptions", runs: int | None, as_json: bool) -> int:
     """Print what a scenario would find on an external cluster. Return the exit code."""
-    from brokerdemo.external import dry_run
+    from brokerdemo.cluster.external import dry_run
     from brokerdemo.scenario import external_run
 
     result = external_run.foresee(scenario, external, runs)

@@ -13,10 +13,10 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, cleaning_up_first
 from brokerdemo.cli.report_files import write_report
-from brokerdemo.durations import clock, format_ms
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.supervisor import DrillInterrupted
-from brokerdemo.plurals import plural
+from brokerdemo.cluster.external.supervisor import DrillInterrupted
+from brokerdemo.common.durations import clock, format_ms
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import plural
 from brokerdemo.scenario import declare, exports, picture, report, table_lines
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.experiment import Experiment

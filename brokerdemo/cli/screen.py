@@ -27,8 +27,8 @@ from typing import Any, TextIO
 
 from brokerdemo.cli import COMMANDS
 from brokerdemo.cli.suggestions import Scope
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.visible_text import visible_line, visible_lines
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.visible_text import visible_line, visible_lines
 from coordination.closed_pipes import check_reader
 
 _CODES = {"strong": "1", "dim": "2", "bad": "1;31", "good": "32", "warn": "33", "accent": "36"}

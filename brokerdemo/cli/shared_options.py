@@ -14,12 +14,12 @@ from typing import Annotated, Any
 
 import typer
 
-from brokerdemo import redaction
 from brokerdemo.cli import screen
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.durations import parse_ms
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common import redaction
+from brokerdemo.common.durations import parse_ms
+from brokerdemo.common.errors import ClusterError, Code
 
 LAPTOP_BROKERS_MAX = 50
 INT32_MAX = (1 << 31) - 1

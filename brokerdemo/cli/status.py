@@ -12,16 +12,16 @@ from brokerdemo.cli.app import PrintedError
 from brokerdemo.cli.topics import cells_of, rack_cells
 from brokerdemo.cluster import health
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.durations import clock
-from brokerdemo.errors import Code
+from brokerdemo.common.durations import clock
+from brokerdemo.common.errors import Code
+from brokerdemo.common.plurals import noun_for
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.statements.types import ProcessesAre
-from brokerdemo.plurals import noun_for
 from coordination.connect_string import host_and_port
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, ExternalStatus, MemberStatus, Status
-    from brokerdemo.observe.event_types import PartitionStatus
+    from brokerdemo.common.event_types import PartitionStatus
 
 
 _WARNINGS = ("suspect", "fenced", "paused", *health.CHANGING.values())

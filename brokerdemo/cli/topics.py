@@ -10,13 +10,13 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import degraded, partitions_of
+from brokerdemo.common.plurals import plural, some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
-from brokerdemo.plurals import plural, some
 
 if TYPE_CHECKING:
-    from brokerdemo.client.admin import AdminClient
     from brokerdemo.cluster.replies import DescribedTopic
-    from brokerdemo.observe.event_types import PartitionStatus
+    from brokerdemo.common.event_types import PartitionStatus
+    from brokerdemo.kafka.client.admin import AdminClient
 
 
 INT16_MAX = (1 << 15) - 1

@@ -24,9 +24,9 @@ from brokerdemo.cli.up_settings import (
 from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import UNSAFE
-from brokerdemo.redaction import shown_value
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import UNSAFE
+from brokerdemo.common.redaction import shown_value
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import UpReply
@@ -203,7 +203,7 @@ def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     state_dir.layout(wanted.name)  # validates the name
     warn_of_ignored_settings(wanted)
     if wanted.settings:
-        from brokerdemo.settings.assignments import shown_settings  # `up` rarely needs the settings' definitions
+        from brokerdemo.broker.settings.assignments import shown_settings  # `up` rarely needs the settings' definitions
 
         shown = shown_settings(dict(wanted.settings))
         settings["set"] = settings["set"]._replace(value="\n".join(map("=".join, shown.items())))

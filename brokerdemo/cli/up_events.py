@@ -12,14 +12,14 @@ from brokerdemo.cli import kill, screen
 from brokerdemo.cli.events import clock_of, of_same_command
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.copy_progress import Pace
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.errors import ClusterError
-from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.copy_progress import Pace
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.event_types import BaseEvent, is_a
+from brokerdemo.common.events import describe_rejection, is_internal, partition_of
+from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
-from brokerdemo.observe.events import describe_rejection, is_internal, partition_of
 from brokerdemo.observe.fault_kinds import kind_of
 
 if TYPE_CHECKING:

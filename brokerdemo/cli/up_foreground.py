@@ -24,7 +24,7 @@ from brokerdemo.cli.up_events import EventPrinter
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import Answers, ControlClient, decode
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 
 def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:

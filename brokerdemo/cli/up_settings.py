@@ -10,12 +10,12 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 
 import typer
 
+from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_OPTIONS
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, UpOption, UpOptions, up_options
-from brokerdemo.durations import parse_ms
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS
+from brokerdemo.common.durations import parse_ms
+from brokerdemo.common.errors import ClusterError, Code
 
 OPTIONS = {option.name: option for option in up_options().values()}
 """The cluster options by name. Each can be set on the command line, in the environment or in a file."""
@@ -124,9 +124,9 @@ def _check_readable(settings: Mapping[str, Setting]) -> None:
     if not text:
         return
     # These are imported late, because most commands do not need the definitions of the settings.
-    from brokerdemo.settings.assignments import as_written, check_initial_settings, select, unreadable_error
-    from brokerdemo.settings.model import CLUSTER
-    from brokerdemo.settings.pasted import read_pasted
+    from brokerdemo.broker.settings.assignments import as_written, check_initial_settings, select, unreadable_error
+    from brokerdemo.broker.settings.model import CLUSTER
+    from brokerdemo.broker.settings.pasted import read_pasted
 
     pasted = read_pasted(text)
     if pasted.unreadable:
@@ -164,7 +164,7 @@ def _chosen_settings(given: Given, files: Mapping[Path, Mapping[str, str]]) -> d
         ]
         found = [Setting(value, origin) for origin, value in sources if value is not None]
         if name == "set" and found:
-            from brokerdemo.settings.pasted import without_comments
+            from brokerdemo.broker.settings.pasted import without_comments
 
             # Precedence applies to each key, so that one --set does not discard the other settings of a file.
             assignments = _text(name, [source.value for source in reversed(found) if source.value])

@@ -8,10 +8,10 @@ from contextlib import suppress
 import trio
 
 from brokerdemo.cli import screen
-from brokerdemo.client.connection import ConnectionEnded, Connections
-from brokerdemo.client.partitions import topic_in
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.plurals import some
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.plurals import some
+from brokerdemo.kafka.client.connection import ConnectionEnded, Connections
+from brokerdemo.kafka.client.partitions import topic_in
 
 REPORT_AFTER_S = 3.0  # longer than a failover with default settings
 CHECK_EVERY_S = 0.5

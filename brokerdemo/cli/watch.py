@@ -8,7 +8,7 @@ import typer
 from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
-from brokerdemo.judge.verdict import Verdict
+from brokerdemo.testing.judge.verdict import Verdict
 
 
 class WatchFlags(NamedTuple):
@@ -37,7 +37,7 @@ class WatchFlags(NamedTuple):
 
     def given(self) -> dict[str, Any]:
         """Return the options that are set, as arguments for `WatchOptions.parse`."""
-        from brokerdemo.harness.clients.watch import parse_expect
+        from brokerdemo.testing.harness.clients.watch import parse_expect
 
         pairs = set(map(parse_expect, self.expect or ()))
         if len(dict(pairs)) < len(pairs):
@@ -82,7 +82,7 @@ def begin(*, flags: WatchFlags, as_json: opt.Json = False) -> None:
         --group: Fetch requests carry no group id, so without this option the service is taken to be the group whose
             commits follow the outputs. Each group is judged separately.
     """
-    from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
+    from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 
     place = state_dir.select()
     opening = ShellFixture(place).begin_watch(flags.given())
@@ -97,7 +97,7 @@ def end(*, flags: WatchFlags, as_json: opt.Json = False) -> None:
 
     Exits with 10 if records were lost or at risk or --drain ran out, and with 11 if it has seen too little.
     """
-    from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
+    from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 
     seen = ShellFixture(state_dir.select()).end_watch(flags.given())
     if as_json:

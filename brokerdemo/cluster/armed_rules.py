@@ -22,9 +22,9 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import CLIENTS, EVERY_PROCESS, FaultTable
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.replies import ActiveFault
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import FaultCause, RequestFaultStruck
 from brokerdemo.kafka.request_faults import HOLDS, Action, Rule
-from brokerdemo.observe.event_types import FaultCause, RequestFaultStruck
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import healed_event
 

@@ -12,16 +12,16 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller import eligible_leaders, log_recovery
+from brokerdemo.broker.core.controller.model import ControllerView, Draining, TopicView
 from brokerdemo.broker.metadata.controller_context import ControllerContext, side_by_side
+from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.cluster.replies import TopicStatus
-from brokerdemo.controller import eligible_leaders, log_recovery
-from brokerdemo.controller.model import ControllerView, Draining, TopicView
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import PartitionStatus
+from brokerdemo.common.event_types import PartitionStatus
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 from brokerdemo.observe.model.entities import Leadership, Partition
-from brokerdemo.topic_partition import PartitionKey, TopicPartition
-from brokerdemo.znode_value import ZnodeValueError
 
 NO_STATE = znodes.PartitionState(znodes.NO_LEADER, 0, (), 0)
 

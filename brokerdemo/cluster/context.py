@@ -42,10 +42,10 @@ from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.stops import Stops
 from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import ALL_ADDRESSES, LOOPBACK, PLAINTEXT, format_endpoints
-from brokerdemo.observe.event_types import BrokerFenced, ControllerResigned, RequestFaultStruck, UncleanElection
-from brokerdemo.observe.events import NO_FENCE
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import BrokerFenced, ControllerResigned, RequestFaultStruck, UncleanElection
+from brokerdemo.common.events import NO_FENCE
+from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK, PLAINTEXT, format_endpoints
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
 
@@ -230,7 +230,7 @@ class ClusterContext:
 
     async def _coordinators(self, names: set[str]) -> dict[str, int]:
         """Look up the coordinator of each consumer group or transactional id. Unknown names are left out."""
-        from brokerdemo.client import admin  # few clusters need it
+        from brokerdemo.kafka.client import admin  # few clusters need it
 
         host = LOOPBACK if self.options.plaintext_host in ALL_ADDRESSES else self.options.plaintext_host
         brokers = [b for b in self.brokers.by_id.values() if b.alive and not b.paused]

@@ -14,16 +14,16 @@ from typing import TypeVar
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.cluster import cluster_state
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import ControllerElected, ControllerEvent, LeaderStarted
-from brokerdemo.observe.events import partition_name
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import ControllerElected, ControllerEvent, LeaderStarted
+from brokerdemo.common.events import partition_name
 from brokerdemo.observe.model.entities import Broker
 from brokerdemo.observe.model.updates.znodes import compare
-from brokerdemo.znode_value import ZnodeValueError
 from coordination import connect_string
 from coordination.exception_groups import first_leaf
 

@@ -14,11 +14,11 @@ import trio
 
 from brokerdemo.cluster.coordination_client import CoordinationClient
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
-from brokerdemo.copy_progress import Meter, Progress, Route
-from brokerdemo.observe.event_types import BaseEvent, FollowerStarted, ReplicasCopying, is_a
+from brokerdemo.common.copy_progress import Meter, Progress, Route
+from brokerdemo.common.event_types import BaseEvent, FollowerStarted, ReplicasCopying, is_a
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
-from brokerdemo.topic_partition import TopicPartition
 
 QUIET_S: Final = 0.8
 """Most copies are over sooner. Measuring would only slow them down."""

@@ -18,7 +18,7 @@ import trio
 from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.state_dir import OPTIONS_FILE, StateDir
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from coordination.durable_file import replace_file
 
 

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BaseEvent, is_a
 from brokerdemo.observe.model.failover import signs_of_deletion
 
 LOOK_BACK_EVENTS = 200

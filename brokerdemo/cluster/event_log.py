@@ -25,9 +25,9 @@ import trio
 
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import BaseEvent, Event, EventT, is_a, names_of
-from brokerdemo.observe.events import matches
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import BaseEvent, Event, EventT, is_a, names_of
+from brokerdemo.common.events import matches
 from brokerdemo.observe.fault_report import FaultReport, IncidentReport, Row
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update

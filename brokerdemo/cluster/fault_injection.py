@@ -25,9 +25,9 @@ from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.fault_table import network_rows
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.targets import COORDINATION, Target
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, FaultCause
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import BaseEvent, FaultCause
 from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.model.cluster_model import Update, roles_of
 from brokerdemo.observe.model.entities import Leadership

@@ -3,7 +3,8 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, cast
 
-from brokerdemo.observe.events import JSON, in_display_order, partition_name
+from brokerdemo.common.events import JSON, in_display_order, partition_name
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import LOSE_DISK, are_cut, without_further_parts
 from brokerdemo.observe.model.entities import Broker, LastLeader, Leadership, Partition, Process, Server, ServerRole
 from brokerdemo.observe.model.outages import Cause, cause_of
@@ -12,11 +13,10 @@ from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import BrokerStatus, Status, TopicStatus
-    from brokerdemo.observe.event_types import FaultInjected, PartitionStatus
+    from brokerdemo.common.event_types import FaultInjected, PartitionStatus
 
 REASSIGN = "brokerdemo reassign plan | brokerdemo reassign apply -"
 CHANGING = {"restart": "restarting", "remove": "leaving", "add": "starting"}

@@ -15,9 +15,7 @@ from typing import NamedTuple
 from brokerdemo.broker.ack_table import AckedOffsets, AckTableReader, commits_of
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.fault_table import is_client_end
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.kafka.api.produce import ACKS_ALL
-from brokerdemo.observe.event_types import (
+from brokerdemo.common.event_types import (
     BaseEvent,
     GivenUp,
     LeaderStarted,
@@ -27,9 +25,11 @@ from brokerdemo.observe.event_types import (
     is_a,
     is_evidence,
 )
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import PartitionChange, Process
-from brokerdemo.topic_partition import TopicPartition
 
 
 class Cut(NamedTuple):

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import trio
 
+from brokerdemo.broker.storage.segment import Segment
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
+from brokerdemo.common.event_types import GivenUp, LogTruncated, UncleanElection, is_a
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.record_batch import CorruptBatchError
-from brokerdemo.observe.event_types import GivenUp, LogTruncated, UncleanElection, is_a
-from brokerdemo.storage.segment import Segment
-from brokerdemo.topic_partition import TopicPartition
 
 
 @asynccontextmanager

@@ -13,8 +13,8 @@ import trio
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.stops import began_event
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Action, AssignmentPlanned, BaseEvent, is_a
+from brokerdemo.common.event_types import Action, AssignmentPlanned, BaseEvent, is_a
+from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerChange, Partition, PartitionChange, Process
 from brokerdemo.observe.model.outages import LATE_NS

@@ -13,12 +13,12 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.targets import Target
 from brokerdemo.cluster.waiting import Obstacle
-from brokerdemo.observe.event_types import FaultInjected
+from brokerdemo.common.event_types import FaultInjected
+from brokerdemo.common.plurals import some
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import are_cut, processes_are, processes_name
 from brokerdemo.observe.model.entities import Partition, ScheduledMoves
 from brokerdemo.observe.model.remedies import harmful_leaders, moves_due, refilled_ns, to_repair
-from brokerdemo.plurals import some
-from brokerdemo.topic_partition import TopicPartition
 
 
 def of_coordination(context: ClusterContext) -> Obstacle | None:

@@ -12,8 +12,8 @@ from typing import Final, Protocol
 import trio
 
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import BaseEvent, PartitionsChecked
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.event_types import BaseEvent, PartitionsChecked
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import Process
 

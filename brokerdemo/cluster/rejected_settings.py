@@ -3,9 +3,9 @@
 from collections.abc import Container, Mapping
 from typing import Any
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.cluster.replies import RejectedSetting
-from brokerdemo.observe.event_types import ConfigApplied, ConfigRejected, ControllerElected, ProcessStarted
+from brokerdemo.common.event_types import ConfigApplied, ConfigRejected, ControllerElected, ProcessStarted
 
 SettingsEvent = ConfigRejected | ConfigApplied | ProcessStarted | ControllerElected
 """The events that begin or end a rejection."""

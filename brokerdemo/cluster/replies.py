@@ -5,12 +5,12 @@ Commands should import this module under `TYPE_CHECKING`, to keep their start-up
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-from brokerdemo.copy_progress import Progress
+from brokerdemo.common.copy_progress import Progress
+from brokerdemo.common.event_types import Ack, Controller, Event, FaultDetails, GivenUp, PartitionStatus
+from brokerdemo.common.samples import DemoClient, Sample
 from brokerdemo.observe.broker_stops import BrokerStop
-from brokerdemo.observe.event_types import Ack, Controller, Event, FaultDetails, GivenUp, PartitionStatus
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model.entities import BrokerState
-from brokerdemo.observe.samples import DemoClient, Sample
 
 # --- status
 

@@ -1,4 +1,4 @@
-"""Asks the brokers for samples of their logs, consumer groups and producers (`observe/samples.py`).
+"""Asks the brokers for samples of their logs, consumer groups and producers (`common/samples.py`).
 
 The dashboard requests samples while a page is open. For replays, the supervisor also emits `brokers_sampled` just
 before a fault, and at growing intervals after each change of the cluster that follows. It takes no sample while a
@@ -15,13 +15,10 @@ import trio
 from brokerdemo.cluster.lost_acks import LostAcks
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.event_types import BaseEvent, BrokersSampled, FaultInjected, ProcessExited, StopBegan, is_a
-from brokerdemo.observe.model.cluster_model import Update
-from brokerdemo.observe.model.disruptions import Disruptions
-from brokerdemo.observe.model.entities import BrokerChange
-from brokerdemo.observe.model.producers import Producers
-from brokerdemo.observe.samples import (
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.common.event_types import BaseEvent, BrokersSampled, FaultInjected, ProcessExited, StopBegan, is_a
+from brokerdemo.common.plurals import some
+from brokerdemo.common.samples import (
     BrokerLogs,
     BrokerSample,
     Delays,
@@ -32,8 +29,11 @@ from brokerdemo.observe.samples import (
     Writes,
     is_final,
 )
-from brokerdemo.plurals import some
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.observe.model.cluster_model import Update
+from brokerdemo.observe.model.disruptions import Disruptions
+from brokerdemo.observe.model.entities import BrokerChange
+from brokerdemo.observe.model.producers import Producers
 
 ANSWER_WITHIN_S: Final = 0.25
 """A broker that answers later, such as one with a slow disk, appears in the next sample."""

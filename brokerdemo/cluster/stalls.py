@@ -8,8 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from brokerdemo.cluster.cluster_state import ClusterState
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import BrokerFenced, FaultHealed, FaultInjected, is_a
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BrokerFenced, FaultHealed, FaultInjected, is_a
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import BrokerChange, ConditionChange
 from brokerdemo.observe.statements.conditions import grouped
@@ -21,7 +22,6 @@ from brokerdemo.observe.statements.types import (
     Processes,
     TopicUnplaced,
 )
-from brokerdemo.topic_partition import TopicPartition
 
 # This many fencings count as repeated if they fall within this many session timeouts, or within `NO_PROGRESS_S`.
 REPEATED_FENCINGS = 3

@@ -18,8 +18,10 @@ import trio
 
 import brokerdemo
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import change_config, read_config
+from brokerdemo.broker.settings.definitions import MIN_INSYNC_REPLICAS, TRANSACTIONS_TOPIC_MIN_ISR
+from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
@@ -40,14 +42,12 @@ from brokerdemo.cluster.up_options import (
     TopicSpec,
 )
 from brokerdemo.cluster.waiting import Timeout
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import LOOPBACK, PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
-from brokerdemo.observe.event_types import ClusterStarting
-from brokerdemo.observe.events import partition_name
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import ClusterStarting
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.listeners import LOOPBACK, PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
+from brokerdemo.common.plurals import plural, some
 from brokerdemo.observe.model.entities import Leadership
-from brokerdemo.plurals import plural, some
-from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS, TRANSACTIONS_TOPIC_MIN_ISR
-from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
 

@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.version import SERIES
 
 DEFAULT_NAME = "default"

@@ -7,7 +7,7 @@ from brokerdemo.cluster.armed_rules import RequestFaults
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
-from brokerdemo.observe.event_types import Action, StopBegan
+from brokerdemo.common.event_types import Action, StopBegan
 from brokerdemo.observe.model.stop import Absence, Stop
 
 

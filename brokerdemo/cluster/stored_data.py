@@ -10,7 +10,7 @@ from pathlib import Path
 
 from brokerdemo.broker.membership.data_directory import holds_records
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 
 def check_coordination_data(data_root: Path, options: UpOptions) -> None:

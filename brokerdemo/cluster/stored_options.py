@@ -9,7 +9,7 @@ from pathlib import Path
 
 from brokerdemo.cluster.state_dir import OPTIONS_FILE
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions, up_options
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 # `name` and `data` say where the file is. The settings of `set` are in the znodes, and may have been changed there.
 _NOT_STORED = ("name", "data", "set", "wait")

@@ -19,7 +19,6 @@ from typing import Any
 
 import trio
 
-from brokerdemo import errors
 from brokerdemo.cluster import event_log, state_dir
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.context import ClusterContext
@@ -38,7 +37,8 @@ from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.replies import UpReply
 from brokerdemo.cluster.startup import Startup
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common import errors
+from brokerdemo.common.errors import ClusterError, Code
 
 LauncherPipe = trio.StapledStream[trio.lowlevel.FdStream, trio.lowlevel.FdStream]
 

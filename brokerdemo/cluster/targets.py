@@ -17,9 +17,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal, Protocol, TypeAlias, TypeVar
 
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.topic_partition import TopicPartition
 
 Coordination: TypeAlias = str
 """The name of a coordination server: `coordination`, or `coordination:2` for a member of an ensemble."""

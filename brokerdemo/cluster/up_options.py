@@ -6,10 +6,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any
 
+from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_OPTIONS, SHUTDOWN_DELAY_S
 from brokerdemo.cluster import state_dir
-from brokerdemo.durations import parse_ms
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import (
+from brokerdemo.common.durations import parse_ms
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import NO_FENCE
+from brokerdemo.common.listeners import (
     LOOPBACK,
     PLAINTEXT,
     SECURE_LISTENERS,
@@ -18,13 +20,11 @@ from brokerdemo.listeners import (
     parse_endpoints,
     secure_listener,
 )
-from brokerdemo.observe.events import NO_FENCE
-from brokerdemo.plurals import plural
-from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS, SHUTDOWN_DELAY_S
+from brokerdemo.common.plurals import plural
 
 if TYPE_CHECKING:
-    from brokerdemo.settings.assignments import Selection
-    from brokerdemo.settings.model import Value
+    from brokerdemo.broker.settings.assignments import Selection
+    from brokerdemo.broker.settings.model import Value
 
 DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
@@ -191,7 +191,9 @@ def _topics(text: str) -> tuple[TopicSpec, ...]:
 
 
 def _assignments(text: str) -> tuple[tuple[str, str], ...]:
-    from brokerdemo.settings.assignments import parse_assignments  # most commands do not need the settings' definitions
+    from brokerdemo.broker.settings.assignments import (
+        parse_assignments,  # most commands do not need the settings' definitions
+    )
 
     return tuple(parse_assignments(text).items())
 
@@ -375,7 +377,9 @@ class UpOptions:
         if twice := sorted({broker_id for broker_id in ids if ids.count(broker_id) > 1}):
             yield (f"broker id {twice[0]} is given twice", "", "brokerdemo up --broker-ids 1-3")
         if self.topics:
-            from brokerdemo.znodes import PARTITIONS_MAX  # imported late: most commands do not need the znode codecs
+            from brokerdemo.broker.znodes import (
+                PARTITIONS_MAX,  # imported late: most commands do not need the znode codecs
+            )
 
             if (partitions := sum(topic.partitions for topic in self.topics)) > PARTITIONS_MAX:
                 why = f"the limit is {PARTITIONS_MAX:,} for all --topic options together"
@@ -467,8 +471,8 @@ class UpOptions:
         `stored` has the cluster settings of an earlier start. With None, the checks that depend on them are skipped.
         """
         # These are imported late, because most commands do not need the definitions of the settings.
-        from brokerdemo.settings.assignments import as_written, check_initial_settings
-        from brokerdemo.settings.rejected import explain, shortened
+        from brokerdemo.broker.settings.assignments import as_written, check_initial_settings
+        from brokerdemo.broker.settings.rejected import explain, shortened
 
         invalid = check_initial_settings(self.selected_settings.config, self.default_settings, stored)
         rejected = as_written(invalid, dict(self.settings))
@@ -484,7 +488,7 @@ class UpOptions:
     @property
     def default_settings(self) -> "dict[str, Value]":
         """The defaults of the cluster settings that these options choose."""
-        from brokerdemo.settings.definitions import chosen_defaults
+        from brokerdemo.broker.settings.definitions import chosen_defaults
 
         return chosen_defaults(self.kafka_version, like_kafka=self.like_kafka)
 
@@ -495,7 +499,7 @@ class UpOptions:
 
     def select_settings(self, scope: str, settings: Mapping[str, Any]) -> "Selection":
         """Return those settings of a kind of scope that this cluster stores, and a note about any without effect."""
-        from brokerdemo.settings.assignments import select
+        from brokerdemo.broker.settings.assignments import select
 
         return select(scope, settings, like_kafka=self.like_kafka)
 

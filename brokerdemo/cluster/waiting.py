@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio
 
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 POLL_S = 0.25
 LAST_CHECK_S = 2.0

@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest
 from typing import Final, NamedTuple, TypeAlias
 
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BaseEvent, is_a
+from brokerdemo.common.events import is_internal
 from brokerdemo.dashboard.restarts import RestartProgress
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
-from brokerdemo.observe.events import is_internal
 from brokerdemo.observe.fault_chart import roles_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.history import Entry

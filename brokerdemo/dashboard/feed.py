@@ -10,11 +10,11 @@ import trio
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.event_types import Ack, BaseEvent
+from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.page_state import Values, differences
-from brokerdemo.errors import ClusterError
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Ack, BaseEvent
 from brokerdemo.observe.fault_kinds import KINDS
 
 COALESCE_S: Final = 0.03

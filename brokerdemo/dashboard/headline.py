@@ -6,15 +6,15 @@ from typing import Final, TypedDict
 
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import Status
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.plurals import plural
 from brokerdemo.dashboard.captions import title_of
 from brokerdemo.dashboard.page_state import Values, named
 from brokerdemo.dashboard.restarts import RestartProgress
 from brokerdemo.dashboard.traffic import has_writers
-from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import explain, sentence
-from brokerdemo.plurals import plural
 
 DETAIL_MAX: Final = 150
 """The number of characters that fit into two lines of the projector view."""

@@ -11,15 +11,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from brokerdemo.cluster.replies import SampleReply, Status
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.common.event_types import BaseEvent, BrokersSampled, is_a
+from brokerdemo.common.events import JSON, is_internal
 from brokerdemo.dashboard.headline import headline, lasting_sessions
 from brokerdemo.dashboard.page_state import Values, named
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.restarts import RestartProgress, Step, progress_of
 from brokerdemo.dashboard.sample_values import TRUNCATION_SHOWN_NS, Letters, SampleValues
 from brokerdemo.dashboard.traffic import Dated, Traffic
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.event_types import BaseEvent, BrokersSampled, is_a
-from brokerdemo.observe.events import JSON, is_internal
 from brokerdemo.observe.incident import listed_changes
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import say

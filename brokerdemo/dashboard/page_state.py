@@ -34,9 +34,10 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import count, takewhile
 from typing import Any, Final
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.internal_topics import OFFSETS_TOPIC, OWN_TOPICS
-from brokerdemo.observe.event_types import FaultInjected
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import FaultInjected
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, OWN_TOPICS
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import fill, kind_of
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
@@ -53,7 +54,6 @@ from brokerdemo.observe.model.entities import (
 from brokerdemo.observe.model.outages import Cause, cause_of, has_leader
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements.wording import why
-from brokerdemo.topic_partition import TopicPartition
 
 Values = dict[str, Any]
 

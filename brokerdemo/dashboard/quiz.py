@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, Final
 
+from brokerdemo.common.durations import readable_ms
 from brokerdemo.dashboard.replay import Start
 from brokerdemo.dashboard.traffic import has_writers
-from brokerdemo.durations import readable_ms
 from brokerdemo.observe.fault_kinds import POWER_CUT
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State

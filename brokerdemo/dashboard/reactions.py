@@ -13,12 +13,13 @@ fault, or the next broker's restart, deletes the earlier arrows. The values incl
 from collections.abc import Sequence
 from typing import Final
 
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BaseEvent, is_a, is_evidence
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.dashboard.page_state import Tracked, Values
 from brokerdemo.dashboard.restarts import Restarts, is_move, restarts_after
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,
@@ -30,7 +31,6 @@ from brokerdemo.observe.model.entities import (
 )
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.state import State
-from brokerdemo.topic_partition import TopicPartition
 
 _CHANGES_TIMERS: Final = {
     "replica_moves_scheduled", "assignment_planned", "assignment_written", "broker_registered", "broker_lost",

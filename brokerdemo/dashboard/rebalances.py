@@ -11,8 +11,8 @@ old owner has read already. Both are None unless the samples prove them.
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from brokerdemo.client.group_member import SESSION_TIMEOUT_MS as DEMO_TIMEOUT_MS
 from brokerdemo.dashboard.page_state import Tracked, Values, named
+from brokerdemo.kafka.client.group_member import SESSION_TIMEOUT_MS as DEMO_TIMEOUT_MS
 from brokerdemo.observe.statements import types as t
 
 KEPT_MS: Final = 120_000

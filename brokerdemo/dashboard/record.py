@@ -16,19 +16,19 @@ from collections.abc import Mapping
 from math import inf
 from typing import Any, Final
 
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.event_types import BaseEvent, is_a, is_prober_exit
+from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.samples import ProducerSample
 from brokerdemo.dashboard.page_state import page_ms
 from brokerdemo.dashboard.replay import Frame, Start, frames_of, steps
 from brokerdemo.dashboard.traffic import update_delays
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.fault_report import MemberReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.stop import Stop
-from brokerdemo.observe.samples import ProducerSample
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 

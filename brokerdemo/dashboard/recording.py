@@ -10,21 +10,21 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, cast
 
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.event_types import BaseEvent, BrokersSampled, FaultInjected, StopBegan, is_a, is_evidence
+from brokerdemo.common.events import JSON
+from brokerdemo.common.samples import ProducerSample
+from brokerdemo.common.visible_text import visible_line
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.record import Record
 from brokerdemo.dashboard.replay import Frame, Start
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
 from brokerdemo.dashboard.summaries import incident_summary, row_of
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import BaseEvent, BrokersSampled, FaultInjected, StopBegan, is_a, is_evidence
-from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.samples import ProducerSample
 from brokerdemo.observe.statements.conditions import grouped
-from brokerdemo.observe.visible_text import visible_line
 
 RECORDS_MAX: Final = 200
 

@@ -10,16 +10,17 @@ effects. An event without a caption only updates the displayed state.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BaseEvent, is_a, is_evidence
+from brokerdemo.common.events import partition_of
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, is_restart, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.restarts import RestartProgress, Restarts, Step, progress_of
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic, has_writers
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
-from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of
 from brokerdemo.observe.model.outages import Outages
@@ -28,7 +29,6 @@ from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.measurements import Reports
 from brokerdemo.observe.statements.wording import explain
-from brokerdemo.topic_partition import TopicPartition
 
 SLOWER: Final = 100
 WAIT_MAX_S, LATER_WAIT_MAX_S = 1.2, 0.2

@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BaseEvent, is_a
 from brokerdemo.observe.fault_kinds import kind_of, processes_name
 from brokerdemo.observe.model.entities import Broker, BrokerChange, Change, PartitionChange, Process
 from brokerdemo.observe.model.state import State

@@ -21,13 +21,13 @@ from itertools import count, product
 from string import ascii_uppercase
 from typing import Final, NamedTuple, Self
 
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.event_types import BaseEvent, is_a, is_evidence
+from brokerdemo.common.events import partition_of
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.samples import BrokerLogs, DemoClient, GroupSample, LogSample, ProducerSample, Sample
 from brokerdemo.dashboard.page_state import Values, differences
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
-from brokerdemo.observe.events import partition_of
-from brokerdemo.observe.samples import BrokerLogs, DemoClient, GroupSample, LogSample, ProducerSample, Sample
 
 CURRENT_NS: Final = NS_PER_S
 """A replay starts from the latest sample only if that was taken at most this long before the fault."""

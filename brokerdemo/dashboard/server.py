@@ -38,10 +38,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard import tickets
 from brokerdemo.dashboard.feed import Feed
 from brokerdemo.dashboard.recording import PAGE, page_with
-from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import KINDS, ControlRequest
 
 DEFAULT_PORT: Final = 18080

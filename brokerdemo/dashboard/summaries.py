@@ -10,24 +10,24 @@ from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 from typing import Final
 
+from brokerdemo.common.durations import readable_ms
+from brokerdemo.common.event_types import Lost
+from brokerdemo.common.moments import REPLICATED, SERVING, WRITABLE
+from brokerdemo.common.plurals import some
 from brokerdemo.dashboard.captions import is_restart, opening, title_of
 from brokerdemo.dashboard.page_state import Values, page_ms
 from brokerdemo.dashboard.quiz import questions
 from brokerdemo.dashboard.record import Record
-from brokerdemo.durations import readable_ms
 from brokerdemo.observe.broker_stops import cells
-from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import RETURNING, STAGES, FaultReport
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.measurements import Reports, faults_among
 from brokerdemo.observe.statements.types import RecoveryVerdict
 from brokerdemo.observe.statements.wording import as_sentence, say
 from brokerdemo.observe.timeline import headline_of_stop, role_of, timeline_of
-from brokerdemo.plurals import some
 
 NAMED_FAULTS_MAX: Final = 100
 _OUTCOMES: Final = {

@@ -4,11 +4,11 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.common.samples import ProducerSample, delays_of
 from brokerdemo.dashboard.page_state import Values, named
 from brokerdemo.dashboard.rebalances import Rebalances
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.fault_report import UsersReport
-from brokerdemo.observe.samples import ProducerSample, delays_of
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
 

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from brokerdemo.harness.zookeeper.history import Call, History, Operation, Step
+from brokerdemo.testing.harness.zookeeper.history import Call, History, Operation, Step
 
 CLOCK_READ_WITHIN_S: Final = 60
 """How old a program's reading of its clock may be. The clocks of two programs differ by ten times as much."""

@@ -20,14 +20,14 @@ import trio
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.exercise.program import load
 from brokerdemo.exercise.texts import Exercise, Failed, read
-from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
-from brokerdemo.harness.observation.waiting import NotInTime
-from brokerdemo.harness.zookeeper.history import History
 from brokerdemo.observe.sequence_diagram import Message
+from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
+from brokerdemo.testing.harness.observation.waiting import NotInTime
+from brokerdemo.testing.harness.zookeeper.history import History
 from coordination.exception_groups import leaves
 
 PASSED = "passed"

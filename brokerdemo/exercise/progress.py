@@ -13,8 +13,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.plurals import plural
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import plural
 from coordination.text_files import TextFileError, parse_json, read_text, rewrite
 
 FILE = Path("progress.ndjson")

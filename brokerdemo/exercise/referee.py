@@ -23,7 +23,7 @@ import trio
 from brokerdemo.exercise import causes
 from brokerdemo.exercise.judge import Trial
 from brokerdemo.exercise.texts import Failed
-from brokerdemo.harness.zookeeper.proxy import Proxy
+from brokerdemo.testing.harness.zookeeper.proxy import Proxy
 from coordination.client.close_session import close_session
 from coordination.testing.process import Process
 from coordination.testing.server import serve

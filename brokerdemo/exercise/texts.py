@@ -13,7 +13,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.exercise.markdown import Block, blocks, inline_html, to_html
 from coordination.text_files import TextFileError, read_text
 

@@ -13,9 +13,9 @@ import trio
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.state_dir import StateDir
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.observation.waiting import NotInTime
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.observation.waiting import NotInTime
 from coordination.exception_groups import first_leaf
 
 WRITE_EVERY_S = 0.005

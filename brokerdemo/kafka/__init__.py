@@ -1,4 +1,4 @@
-"""Kafka's wire protocol, sans-IO: frames, headers, messages, errors, record batches.
+"""Kafka's wire protocol, sans-IO: frames, headers, messages, errors, record batches. `client/` is a client for it.
 
     server_connection.py, client_connection.py    both ends of a connection: bytes <-> requests and responses
     frames.py                                     size prefixes and headers

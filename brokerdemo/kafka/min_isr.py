@@ -5,7 +5,7 @@ A leader enforces it. The cluster's model applies it too, and everything that re
 
 from collections.abc import Collection, Container, Iterable, Sized
 
-from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import TRANSACTIONS_TOPIC
 
 
 def configured_min_isr(topic: str, *, of_topic: int | None, of_transactions: int | None, of_cluster: int) -> int:

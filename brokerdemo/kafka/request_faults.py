@@ -18,7 +18,7 @@ from enum import StrEnum
 from fnmatch import fnmatchcase
 from typing import Final, Literal, NamedTuple, Self
 
-from brokerdemo.durations import format_ms, parse_ms
+from brokerdemo.common.durations import format_ms, parse_ms
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.transaction_versions import V2, transaction_version
 

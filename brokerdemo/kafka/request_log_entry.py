@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.topic_partition import TopicPartition
 
 
 class ProducerEpoch(NamedTuple):

@@ -1,17 +1,14 @@
-"""Defines the events of a cluster, and derives timelines, metrics and charts from them.
+"""Derives timelines, metrics and charts from the events of a cluster.
 
-    event_types.py, events.py   the type of each event, and functions that match and describe events
     fault_kinds.py              the catalogue of faults
     fault_report.py             the type of a fault's report
     model/                      the cluster's state, outages and faults, from which everything else here is derived
     statements/                 everything that is said about faults: changes, measurements and conditions
-    moments.py                  the names of the three moments of a recovery
     metrics.py                  the metrics of a scenario's run
     event_line.py               formats an event as a line of text
     timeline.py                 what a fault's timeline shows: its charts (fault_chart.py) and the list (incident.py)
     waterfall.py                draws a timeline as text or SVG
     sequence_diagram.py         draws messages between processes, such as those from request_diagram.py
-    logs.py, visible_text.py    logging, and escaping of control characters
 
 Timelines, metrics and charts work the same on live and on recorded events.
 

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Literal, TypeAlias, TypedDict
 
-from brokerdemo.durations import readable_ms
-from brokerdemo.observe.event_types import OutageEffect
-from brokerdemo.plurals import some
+from brokerdemo.common.durations import readable_ms
+from brokerdemo.common.event_types import OutageEffect
+from brokerdemo.common.plurals import some
 
 StopAction: TypeAlias = Literal["kill", "stop", "pause", "restart", "remove"]
 _EFFECTS: dict[OutageEffect, str] = {"offline": "offline", "rejecting": "rejecting writes", "waiting": "stalled"}

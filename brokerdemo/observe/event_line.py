@@ -6,15 +6,15 @@ An event that is unknown or malformed is printed as its `key=value` fields, so t
 from collections.abc import Mapping
 from typing import cast
 
-from brokerdemo import copy_progress
-from brokerdemo.durations import readable_ms
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, Outage, is_a
-from brokerdemo.observe.events import EVERY, JSON, describe_given_up, describe_rejection, partition_of
+from brokerdemo.common import copy_progress
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import readable_ms
+from brokerdemo.common.event_types import BaseEvent, Outage, is_a
+from brokerdemo.common.events import EVERY, JSON, describe_given_up, describe_rejection, partition_of
+from brokerdemo.common.moments import REPLICATED, SERVING
+from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.visible_text import visible_line
 from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, lasting_fault, process_name, processes_name
-from brokerdemo.observe.moments import REPLICATED, SERVING
-from brokerdemo.observe.visible_text import visible_line
-from brokerdemo.plurals import plural, some
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
 _CAUSES_OF_LOSS = {

@@ -6,7 +6,7 @@ An upgrade leaves an event of today unchanged. It fills in a field only with wha
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.common.durations import NS_PER_MS
 
 
 def upgraded(events: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:

@@ -7,14 +7,14 @@ not apply says why.
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from brokerdemo import znodes
-from brokerdemo.observe.events import in_display_order, is_internal, partition_name
+from brokerdemo.broker import znodes
+from brokerdemo.common.events import in_display_order, is_internal, partition_name
+from brokerdemo.common.moments import WRITABLE
+from brokerdemo.common.plurals import plural, some
 from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
-from brokerdemo.observe.moments import WRITABLE
 from brokerdemo.observe.statements.measurements import awaits_failover
 from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
-from brokerdemo.plurals import plural, some
 
 _DETECTED: Final = {
     "certificate": "{znode} is gone: the process exited",

@@ -7,11 +7,11 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
-from brokerdemo.observe.events import JSON
-from brokerdemo.plurals import listed, noun_for
+from brokerdemo.common.events import JSON
+from brokerdemo.common.plurals import listed, noun_for
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import FaultDetails
+    from brokerdemo.common.event_types import FaultDetails
 
 LOSE_DISK: Final = "lose-disk"
 POWER_CUT: Final = "power-cut"

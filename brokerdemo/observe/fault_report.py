@@ -5,8 +5,7 @@ Unless a field says otherwise, a time in milliseconds counts from just before th
 
 from typing import Final, NotRequired, TypeAlias, TypedDict, final
 
-from brokerdemo.observe.broker_stops import BrokerStop
-from brokerdemo.observe.event_types import (
+from brokerdemo.common.event_types import (
     Action,
     Conditions,
     Controller,
@@ -18,7 +17,8 @@ from brokerdemo.observe.event_types import (
     Lost,
     Outage,
 )
-from brokerdemo.observe.samples import Gap, Silence
+from brokerdemo.common.samples import Gap, Silence
+from brokerdemo.observe.broker_stops import BrokerStop
 
 STAGES: Final = ("detected", "controller", "reassigned", "serving", "first_ack")
 LABELS: Final = {"reassigned": "elected"}

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.observe.fault_report import IncidentReport, Row
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import NO_LEADER

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple, TypeAlias
 from xml.etree import ElementTree
 
-from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.common.visible_text import visible_lines
 
 CaseResult: TypeAlias = Literal["", "failure", "skipped", "error"]
 Total: TypeAlias = Literal["time", "tests", "failures", "errors", "skipped"]

@@ -7,17 +7,17 @@ If a value cannot be known, they return the reason as a string instead of a numb
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Literal, NamedTuple, cast
 
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import BaseEvent, ProcessExited, RecordsChecked, is_a
-from brokerdemo.observe.events import JSON
+from brokerdemo.common.event_types import BaseEvent, ProcessExited, RecordsChecked, is_a
+from brokerdemo.common.events import JSON
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.moments import REPLICATED, SERVING, WRITABLE
+from brokerdemo.common.plurals import plural
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.entities import PartitionChange
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.updates.dispatch import apply_event
-from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.observe.statements import measurements, wording
-from brokerdemo.plurals import plural
-from brokerdemo.topic_partition import TopicPartition
 
 Kind = Literal["ms", "count", "rate"]
 Value = float | str

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Final
 
-from brokerdemo.copy_progress import readable_bytes
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.common.copy_progress import readable_bytes
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.plurals import plural
 from brokerdemo.observe.fault_chart import Stage
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.fault_report import BrokerLoad, Reassignment
-from brokerdemo.plurals import plural
 
 CHARTS_MAX: Final = 3
 _ROW: Final = "{:>10}  {:>12}  {:>12}"

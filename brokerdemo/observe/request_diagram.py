@@ -8,12 +8,12 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.plurals import plural, some
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Action, Point
 from brokerdemo.kafka.request_log_entry import LogEntry, error_name
 from brokerdemo.observe.sequence_diagram import Kind, Message
-from brokerdemo.plurals import plural, some
 
 PROGRAM = "program"
 ROWS_BEFORE, ROWS_AFTER = 7, 11

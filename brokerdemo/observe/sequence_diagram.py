@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from html import escape
 
-from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.common.visible_text import visible_line
 from brokerdemo.observe.waterfall import cut
 
 Paint = Callable[[str, str], str]

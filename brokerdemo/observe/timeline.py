@@ -3,7 +3,8 @@
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS, readable_ms
+from brokerdemo.common.durations import NS_PER_MS, readable_ms
+from brokerdemo.common.plurals import some
 from brokerdemo.observe import broker_stops, reassignment_chart
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
 from brokerdemo.observe.fault_kinds import processes_name
@@ -12,7 +13,6 @@ from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.measurements import Reports, faults_among
 from brokerdemo.observe.statements.types import RecoveryVerdict
-from brokerdemo.plurals import some
 
 ROWS_MAX: Final = 150
 ROWS_BESIDE_CHART_MAX: Final = 10

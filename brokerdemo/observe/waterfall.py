@@ -9,13 +9,13 @@ import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from html import escape
 
-from brokerdemo.durations import readable_ms
+from brokerdemo.common.durations import readable_ms
+from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.observe.fault_chart import Stage
 from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of
 from brokerdemo.observe.statements.types import PartitionsOut, RecordsLost, Statement
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, Timeline, role_of, stamp_of
-from brokerdemo.observe.visible_text import visible_lines
 
 Paint = Callable[[str, str], str]
 """A function that colours a text for a role: good, bad, warn, accent, strong, dim, or empty for none."""

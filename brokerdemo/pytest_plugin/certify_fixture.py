@@ -13,26 +13,26 @@ from typing import Any
 import pytest
 import trio
 
-from brokerdemo.certify.certification import certify_on
-from brokerdemo.certify.deployment import FIRST
-from brokerdemo.certify.options import for_service
-from brokerdemo.certify.report import Certified, Report
+from brokerdemo.cluster.external.requirements import START_OPTIONS
 from brokerdemo.cluster.up_options import by_precedence, parse_load
-from brokerdemo.durations import parse_ms
-from brokerdemo.errors import ClusterError
-from brokerdemo.external.requirements import START_OPTIONS
-from brokerdemo.harness.control.cluster_arguments import options_of
-from brokerdemo.harness.control.cluster_spec import ClusterSpec
-from brokerdemo.harness.fixtures.evidence_folder import folder_for
-from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
-from brokerdemo.harness.programs.feed import Feed
-from brokerdemo.harness.programs.run_variables import PORT_VARIABLE, RunVariables
-from brokerdemo.harness.programs.service_spec import ServiceSpec
-from brokerdemo.judge.identifiers import Message
-from brokerdemo.judge.verdict import Verdict
-from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.common.durations import parse_ms
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import external_options
+from brokerdemo.testing.certify.certification import certify_on
+from brokerdemo.testing.certify.deployment import FIRST
+from brokerdemo.testing.certify.options import for_service
+from brokerdemo.testing.certify.report import Certified, Report
+from brokerdemo.testing.harness.control.cluster_arguments import options_of
+from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+from brokerdemo.testing.harness.fixtures.evidence_folder import folder_for
+from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
+from brokerdemo.testing.harness.programs.feed import Feed
+from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RunVariables
+from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
+from brokerdemo.testing.judge.identifiers import Message
+from brokerdemo.testing.judge.verdict import Verdict
 
 _DEFAULTS = {"n": 3, "like_kafka": True, "topics": {}}
 Records = str | Sequence[str] | os.PathLike[str]

@@ -14,17 +14,17 @@ import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import UpOptions, by_precedence
-from brokerdemo.errors import ClusterError
-from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.environment import stable_home
 
 if TYPE_CHECKING:
-    from brokerdemo.external.commands import ExternalOptions
-    from brokerdemo.harness.control.cluster_spec import ClusterSpec
-    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+    from brokerdemo.cluster.external.commands import ExternalOptions
     from brokerdemo.pytest_plugin.external_lifecycle import ExternalLifecycle
     from brokerdemo.pytest_plugin.lifecycle import Lifecycle
+    from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+    from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 
 
 class Clusters:
@@ -60,7 +60,7 @@ class Clusters:
         That fixture's cluster keeps its records between tests, so the tests that expect empty topics do not share it.
         They must if it has a fixed port, on which no second cluster could listen.
         """
-        from brokerdemo.harness.control.cluster_arguments import options_of
+        from brokerdemo.testing.harness.control.cluster_arguments import options_of
 
         has_fixed_port = any(options_of(shape).ports_at(0).values())
         if has_fixed_port or not self.is_session_shape(shape) or not shape.get("isolate", self._isolate):
@@ -122,10 +122,10 @@ class Clusters:
             The cluster, and an `ExitStack` that stops it when closed.
         """
         from brokerdemo.cluster.processes import launcher
-        from brokerdemo.harness.control.cluster_arguments import check_names, options_of
-        from brokerdemo.harness.control.cluster_spec import ClusterSpec
-        from brokerdemo.harness.observation.waiting import run_in_real_time
         from brokerdemo.pytest_plugin.lifecycle import Lifecycle
+        from brokerdemo.testing.harness.control.cluster_arguments import check_names, options_of
+        from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+        from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 
         # The pid makes the name unique; the xdist worker name makes logs easier to attribute.
         worker = os.environ.get("PYTEST_XDIST_WORKER", "main")
@@ -192,9 +192,9 @@ class Clusters:
 
 
 def _open(stack: ExitStack, spec: "ClusterSpec", **arguments: Any) -> "Brokers":
-    from brokerdemo.harness.control.asyncio_bridge import AnyLoopCluster
-    from brokerdemo.harness.control.cluster_spec import open_cluster
-    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+    from brokerdemo.testing.harness.control.asyncio_bridge import AnyLoopCluster
+    from brokerdemo.testing.harness.control.cluster_spec import open_cluster
+    from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 
     aio = stack.enter_context(open_cluster(spec, AnyLoopCluster, rng=random.Random(spec.options.seed), **arguments))
     return Brokers(spec.options.name, aio=aio)
@@ -226,8 +226,8 @@ class ExternalClusters(Clusters):
         self._cluster: ExternalLifecycle | None = None
 
     def get(self, **shape: Any) -> "Lifecycle":
-        from brokerdemo.external.requirements import APPLIED_OPTIONS, IGNORED_OPTIONS
-        from brokerdemo.harness.control.cluster_arguments import describe
+        from brokerdemo.cluster.external.requirements import APPLIED_OPTIONS, IGNORED_OPTIONS
+        from brokerdemo.testing.harness.control.cluster_arguments import describe
 
         unapplied = {name: value for name, value in shape.items() if name not in APPLIED_OPTIONS}
         if needed := {name: value for name, value in unapplied.items() if name not in IGNORED_OPTIONS}:
@@ -250,7 +250,7 @@ class ExternalClusters(Clusters):
         return self._cluster
 
     def _warn_of_others(self, topics: list[str], groups: list[str]) -> None:
-        from brokerdemo.plurals import some
+        from brokerdemo.common.plurals import some
 
         if others := [f"{kind} ({some(names)})" for kind, names in (("topics", topics), ("groups", groups)) if names]:
             self._warn(
@@ -263,11 +263,11 @@ class ExternalClusters(Clusters):
         return self.get(**shape)
 
     def _supervise(self, seed: int, *, is_dedicated: bool) -> "ExternalLifecycle":
-        from brokerdemo.external import drill_report
-        from brokerdemo.external.supervisor import Needs
-        from brokerdemo.harness.control.cluster_spec import ClusterSpec
-        from brokerdemo.plurals import some
+        from brokerdemo.cluster.external import drill_report
+        from brokerdemo.cluster.external.supervisor import Needs
+        from brokerdemo.common.plurals import some
         from brokerdemo.pytest_plugin.external_lifecycle import ExternalLifecycle
+        from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 
         def report(drill: drill_report.DrillReport) -> None:
             if drill["stops"]:
@@ -297,7 +297,7 @@ class ExternalClusters(Clusters):
 
     def close(self) -> None:
         """Restore the cluster to its original state. Fail the last test's teardown if that is not possible."""
-        from brokerdemo.external.supervisor import DrillInterrupted
+        from brokerdemo.cluster.external.supervisor import DrillInterrupted
 
         if self._cluster is not None:
             self._cluster.stop_services()

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.client import real_time  # noqa: F401 - it must see the clocks before a test replaces them
 from brokerdemo.cluster import state_dir
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.kafka.client import real_time  # noqa: F401 - it must see the clocks before a test replaces them
 
 
 def _writable_home() -> Path | None:

@@ -22,21 +22,21 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from brokerdemo.client import real_time as time
-from brokerdemo.observe.visible_text import displayed
+from brokerdemo.common.visible_text import displayed
+from brokerdemo.kafka.client import real_time as time
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import CRASHES, IN_USE, VARIANT
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 
 if TYPE_CHECKING:
-    from brokerdemo.explore.outcomes import Outcome, Results
-    from brokerdemo.harness.clients.watch import Seen
-    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
-    from brokerdemo.judge.history import ProgramHistory
-    from brokerdemo.judge.identifiers import Decode, IdOf
-    from brokerdemo.judge.result import Result
     from brokerdemo.kafka.request_faults import Point
     from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination
+    from brokerdemo.testing.explore.outcomes import Outcome, Results
+    from brokerdemo.testing.harness.clients.watch import Seen
+    from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
+    from brokerdemo.testing.judge.history import ProgramHistory
+    from brokerdemo.testing.judge.identifiers import Decode, IdOf
+    from brokerdemo.testing.judge.result import Result
 
 _MARKER = (
     "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination='', proxy_host=..., "
@@ -206,8 +206,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """Arm the fault of this run for the body of the test, and record the requests."""
     if (run := item.stash.get(_RUN, None)) is None:
         return (yield)
-    from brokerdemo.harness.clients.watch import NotPassed
     from brokerdemo.pytest_plugin.explored_run import explored_run
+    from brokerdemo.testing.harness.clients.watch import NotPassed
 
     brokers = (item.stash.get(IN_USE, None) or item.session.stash[IN_USE]).brokers
     try:
@@ -232,8 +232,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 @contextmanager
 def _watched(brokers: "Brokers", run: _TestRun) -> Iterator[None]:
     """Judge the block by the watch that the arguments of the marker describe, if any. Raises ClusterError (usage)."""
-    from brokerdemo.explore.outcomes import split_accepted
-    from brokerdemo.harness.clients.watch import Watch
+    from brokerdemo.testing.explore.outcomes import split_accepted
+    from brokerdemo.testing.harness.clients.watch import Watch
 
     options = run.options
     if not any([options.reads, options.writes, options.id_of, options.decode, options.once]):
@@ -269,10 +269,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestReport]:
     """Run the test once without faults and once per fault point. Return the first run's reports with all outcomes."""
-    from brokerdemo.errors import ClusterError
-    from brokerdemo.explore.outcomes import Results, split_accepted
-    from brokerdemo.explore.points import left_out_hang
+    from brokerdemo.common.errors import ClusterError
     from brokerdemo.pytest_plugin.explored_run import default_points, why_impossible
+    from brokerdemo.testing.explore.outcomes import Results, split_accepted
+    from brokerdemo.testing.explore.points import left_out_hang
 
     mistake, options = "", _Options()
     points: list[Point] = []
@@ -313,9 +313,9 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
 
 def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[_Options, list["Point"]]:
     """Return the arguments of the marker, and the points that are named. Raises an error for a wrong one."""
-    from brokerdemo.explore.destination import DESTINATION, DestinationPoint, parse_destination
-    from brokerdemo.explore.outcomes import split_accepted
     from brokerdemo.kafka.request_faults import Point
+    from brokerdemo.testing.explore.destination import DESTINATION, DestinationPoint, parse_destination
+    from brokerdemo.testing.explore.outcomes import split_accepted
 
     options = _Options(*marker.args, **marker.kwargs) if marker else _Options()
     split_accepted(_texts(options.accept))
@@ -326,8 +326,8 @@ def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[_Options, l
 
 
 def _opening(results: "Results[_TestRun]", options: _Options) -> str:
-    from brokerdemo.judge.result import opening_line
-    from brokerdemo.plurals import some
+    from brokerdemo.common.plurals import some
+    from brokerdemo.testing.judge.result import opening_line
 
     faults = some(map(str, results.points), 3) if results.are_chosen else "one in each run, at each type of request"
     judged_by = ["the test's assertions", *(["a watch"] if options.reads or options.writes else [])]
@@ -347,8 +347,8 @@ def _print_progress(item: pytest.Item, text: str) -> None:
 
 def _try_points(item: pytest.Item, results: "Results[_TestRun]", options: _Options, call: pytest.TestReport) -> None:
     """Run the test once per fault point, and add the time that this takes to the report `call`."""
-    from brokerdemo.durations import NS_PER_S
-    from brokerdemo.explore.progress import ProgressEstimator
+    from brokerdemo.common.durations import NS_PER_S
+    from brokerdemo.testing.explore.progress import ProgressEstimator
 
     progress = ProgressEstimator(results, time.monotonic_ns() / NS_PER_S)
     _print_progress(item, progress.opening())
@@ -397,7 +397,7 @@ def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options
 
 def _result(results: "Results[_TestRun]", left_out: str) -> "Result":
     """Return the result of an explored test. Each count is the highest that a watch has seen in a run."""
-    from brokerdemo.judge.result import Result
+    from brokerdemo.testing.judge.result import Result
 
     watched = [seen.result for outcome in results.outcomes for seen in outcome.run.watches]
 
@@ -416,8 +416,8 @@ def _result(results: "Results[_TestRun]", left_out: str) -> "Result":
 
 
 def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Results[_TestRun]") -> "Outcome[_TestRun]":
-    from brokerdemo.judge.known_bugs import known_bug
-    from brokerdemo.judge.verdict import Evidence
+    from brokerdemo.testing.judge.known_bugs import known_bug
+    from brokerdemo.testing.judge.verdict import Evidence
 
     run = _run(item, point, options)
     is_triggered = run.history.first_trigger is not None or bool(run.destination and run.destination.struck)
@@ -443,7 +443,7 @@ def _may_exit(point: "Point") -> bool:
 
 
 def _run(item: pytest.Item, point: "Point | None", options: _Options) -> _TestRun:
-    from brokerdemo.judge.history import ProgramHistory
+    from brokerdemo.testing.judge.history import ProgramHistory
 
     run = item.stash[_RUN] = _TestRun(point, options, ProgramHistory(time.time_ns() - time.monotonic_ns()))
     item.stash[VARIANT] = f"[{point}]" if point else ""
@@ -491,7 +491,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
     for report in terminalreporter.stats.get("passed", ()):
         if rows := [str(value) for name, value in report.user_properties if name == "explored"]:
             others = [row for row in rows if not row.endswith("survived")]
-            from brokerdemo.judge.result import Result, qualifications
+            from brokerdemo.testing.judge.result import Result, qualifications
 
             result = Result._from_json(dict(report.user_properties)["explore_result"])
             survived = f"{len(rows) - len(others)} of {len(rows)} points survived"

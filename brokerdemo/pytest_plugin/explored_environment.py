@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 import trio
 
-from brokerdemo.client import real_time as time
-from brokerdemo.client.connection import Address
-from brokerdemo.errors import cause
-from brokerdemo.explore.destination import DestinationObservations, DestinationPoint, parse_destination
-from brokerdemo.explore.destination_proxy import DestinationProxy
-from brokerdemo.harness.observation.waiting import run_in_real_time
-from brokerdemo.harness.programs.program import CHECK_WITHIN_S, Program, run_check
-from brokerdemo.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables
+from brokerdemo.common.errors import cause
+from brokerdemo.common.listeners import LOOPBACK
+from brokerdemo.kafka.client import real_time as time
+from brokerdemo.kafka.client.connection import Address
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.listeners import LOOPBACK
+from brokerdemo.testing.explore.destination import DestinationObservations, DestinationPoint, parse_destination
+from brokerdemo.testing.explore.destination_proxy import DestinationProxy
+from brokerdemo.testing.harness.observation.waiting import run_in_real_time
+from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, Program, run_check
+from brokerdemo.testing.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,23 +7,23 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
-from brokerdemo.client import real_time as time
-from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.cluster import state_dir
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.destination import DESTINATION
-from brokerdemo.explore.open_transactions import is_time_to_abort, left_open
-from brokerdemo.explore.points import destination_points, points_of
-from brokerdemo.harness.clients.request_log_tail import RequestLogTail
-from brokerdemo.harness.control.selected_request import RequestFault
-from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
-from brokerdemo.harness.observation.waiting import run_in_real_time
-from brokerdemo.harness.programs.program import STOPPED
-from brokerdemo.harness.programs.service import Service, forget_dead_clients
-from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.kafka.client import real_time as time
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.request_faults import HOLDS, INPUT, Action, Point, Rule
 from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination
+from brokerdemo.testing.explore.destination import DESTINATION
+from brokerdemo.testing.explore.open_transactions import is_time_to_abort, left_open
+from brokerdemo.testing.explore.points import destination_points, points_of
+from brokerdemo.testing.harness.clients.request_log_tail import RequestLogTail
+from brokerdemo.testing.harness.control.selected_request import RequestFault
+from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
+from brokerdemo.testing.harness.observation.waiting import run_in_real_time
+from brokerdemo.testing.harness.programs.program import STOPPED
+from brokerdemo.testing.harness.programs.service import Service, forget_dead_clients
+from brokerdemo.testing.judge.history import ProgramHistory
 
 POLL_S = 0.02
 WITHIN_NS = 15 * NS_PER_S

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from types import CodeType
 from typing import Any
 
-from brokerdemo.syntax_trees import Definition, definition_of
+from brokerdemo.common.syntax_trees import Definition, definition_of
 
 _METHOD = "getfixturevalue"
 _ANY = object()

@@ -11,7 +11,7 @@
   test gets a new cluster. With `isolate=False` the cluster is only healed.
 
 Pytest loads this module wherever brokerdemo is installed, so it imports the harness only when a test uses a
-fixture. The `Brokers` class is in `brokerdemo.harness.fixtures.synchronous_cluster`.
+fixture. The `Brokers` class is in `brokerdemo.testing.harness.fixtures.synchronous_cluster`.
 """
 
 import inspect
@@ -22,19 +22,19 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import pytest
 
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.zookeeper.fixture import ZooKeeper, zookeeper_ensemble, zookeeper_server
-from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
 from brokerdemo.pytest_plugin.plugin import IN_USE, ZOOKEEPER_IN_USE, external_options, suite_choices
 from brokerdemo.pytest_plugin.requested_by_name import depends_on, is_of_plugin, may_request
+from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper, zookeeper_ensemble, zookeeper_server
 
 if TYPE_CHECKING:
-    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
     from brokerdemo.pytest_plugin.certify_fixture import Certify
     from brokerdemo.pytest_plugin.lifecycle import Lifecycle
+    from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 
 _T = TypeVar("_T")
 _HEALED = pytest.StashKey["Lifecycle"]()
@@ -189,7 +189,7 @@ def _shape_of(marker: pytest.Mark | None, defaults: Mapping[str, Any]) -> dict[s
 
 def _wrong_name(arguments: Mapping[str, Any]) -> str:
     """Return a message if the marker does not take arguments with these names, and otherwise an empty string."""
-    from brokerdemo.harness.control.cluster_arguments import check_names
+    from brokerdemo.testing.harness.control.cluster_arguments import check_names
 
     _self, *own, _more = inspect.signature(Clusters.start).parameters
     try:
@@ -202,7 +202,7 @@ def _wrong_name(arguments: Mapping[str, Any]) -> str:
 @contextmanager
 def _naming_the_marker(shape: Mapping[str, Any]) -> Iterator[None]:
     """Turn an error in the start of a cluster into a failure of the test that names the marker's arguments."""
-    from brokerdemo.harness.control.cluster_arguments import InvalidArguments, describe
+    from brokerdemo.testing.harness.control.cluster_arguments import InvalidArguments, describe
 
     try:
         yield
@@ -313,7 +313,7 @@ def zookeeper(request: pytest.FixtureRequest, _zookeeper_server: ZooKeeper) -> I
 def _members_of(shape: Mapping[str, Any]) -> tuple[int, int]:
     """Return the numbers of voters and observers that marker arguments ask for."""
     require_trio()
-    from brokerdemo.harness.control.cluster_arguments import options_of
+    from brokerdemo.testing.harness.control.cluster_arguments import options_of
 
     with _naming_the_marker(shape):
         options = options_of({name: shape[name] for name in ("coordination", "observers") if name in shape})

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import CRASHES, IN_USE, VARIANT, ZOOKEEPER_IN_USE, external_options, suite_choices
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
@@ -33,7 +33,7 @@ class ScenarioFile(pytest.File):
     """Collects each scenario in a file as a test."""
 
     def collect(self) -> Iterable["ScenarioItem"]:
-        from brokerdemo.errors import ClusterError
+        from brokerdemo.common.errors import ClusterError
         from brokerdemo.scenario.declare import load_file
         from brokerdemo.scenario.variants import variants_of
 
@@ -60,7 +60,7 @@ class ScenarioItem(pytest.Item):
         self.obj = self.runtest
 
     def runtest(self) -> None:
-        from brokerdemo.external import drill_report
+        from brokerdemo.cluster.external import drill_report
         from brokerdemo.scenario import experiment, report, runner
         from brokerdemo.scenario.variants import variants_of
 
@@ -112,7 +112,7 @@ class ScenarioFailed(Exception):
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
     """Skip a test up front if it is certain to use a feature that the external cluster does not support."""
     if has_cluster(item, "brokers") and (external := external_options(item.config, "brokers")):
-        from brokerdemo.external.requirements import why_impossible
+        from brokerdemo.cluster.external.requirements import why_impossible
 
         if error := why_impossible(getattr(item, "function", None), external, cluster="brokers"):
             pytest.skip(error.what)
@@ -130,8 +130,8 @@ def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]
         return (yield)
     except Exception as error:
         if item.config.getoption("--brokers-bootstrap") or item.config.getoption("--zookeeper"):
-            from brokerdemo.errors import Code, cause
-            from brokerdemo.external.guards import IF_DEDICATED
+            from brokerdemo.cluster.external.guards import IF_DEDICATED
+            from brokerdemo.common.errors import Code, cause
 
             if (reason := cause(error)) is not None and reason.code == Code.SCENARIO_BROKEN:
                 if reason.do == IF_DEDICATED:  # pytest shows the reason for a skip only with -rs

@@ -10,14 +10,14 @@ from typing import ParamSpec, TypeVar
 
 import trio
 
-from brokerdemo.client.undo import Journal, Snapshot
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.errors import ClusterError
-from brokerdemo.harness.clients.watch import WatchStart
-from brokerdemo.harness.control import isolation
-from brokerdemo.harness.fixtures import failure_report
-from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
-from brokerdemo.harness.fixtures.synchronous_cluster import __tracebackhide__ as __tracebackhide__
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.kafka.client.undo import Journal, Snapshot
+from brokerdemo.testing.harness.clients.watch import WatchStart
+from brokerdemo.testing.harness.control import isolation
+from brokerdemo.testing.harness.fixtures import failure_report
+from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
+from brokerdemo.testing.harness.fixtures.synchronous_cluster import __tracebackhide__ as __tracebackhide__
 from coordination.exception_groups import first_leaf
 
 SERVICE_STOPS_WITHIN = "5s"

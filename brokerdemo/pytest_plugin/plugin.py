@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from brokerdemo.external.commands import ExternalOptions
-    from brokerdemo.harness.zookeeper.fixture import ZooKeeper
+    from brokerdemo.cluster.external.commands import ExternalOptions
     from brokerdemo.pytest_plugin.lifecycle import Lifecycle
+    from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper
 
 
 def _why_unsupported() -> str:
@@ -130,8 +130,8 @@ def external_options(config: "pytest.Config", prefix: str) -> "ExternalOptions |
     """Return the external cluster given by the `--brokers-*` or `--scenario-*` options, or None if there is none."""
     if not (bootstrap := config.getoption(f"--{prefix}-bootstrap")):
         return None
-    from brokerdemo.errors import ClusterError
-    from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.cluster.external.commands import ExternalOptions
+    from brokerdemo.common.errors import ClusterError
 
     commands = {verb: config.getoption(f"--{prefix}-{verb}") for verb in _COMMANDS}
     client_config, shared = config.getoption("--brokers-client-config"), config.getoption("--brokers-shared")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.common.visible_text import visible_lines
 
 _LINES = pytest.StashKey[list[str]]()
 _INTERRUPTED = pytest.StashKey[bool]()

@@ -10,15 +10,15 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from brokerdemo.errors import ClusterError, Code
-    from brokerdemo.harness.control.cluster import Cluster
-    from brokerdemo.harness.control.selected_request import NotStruck, RequestFault
-    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
-    from brokerdemo.harness.observation.view import ConfigChange, Fault, Recovery, View
-    from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
-    from brokerdemo.harness.programs.service import Service
-    from brokerdemo.harness.zookeeper.fixture import ZooKeeper
+    from brokerdemo.common.errors import ClusterError, Code
     from brokerdemo.scenario.declare import Scenario, scenario
+    from brokerdemo.testing.harness.control.cluster import Cluster
+    from brokerdemo.testing.harness.control.selected_request import NotStruck, RequestFault
+    from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
+    from brokerdemo.testing.harness.observation.view import ConfigChange, Fault, Recovery, View
+    from brokerdemo.testing.harness.observation.waiting import NotInTime, NotRecovered
+    from brokerdemo.testing.harness.programs.service import Service
+    from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper
 
 __all__ = [
     "Brokers", "Cluster", "ClusterError", "Code", "ConfigChange", "Fault", "NotInTime", "NotRecovered", "NotStruck",
@@ -26,14 +26,14 @@ __all__ = [
 ]  # fmt: skip
 
 _NAMES_BY_MODULE = {
-    "brokerdemo.errors": ("ClusterError", "Code"),
-    "brokerdemo.harness.control.cluster": ("Cluster",),
-    "brokerdemo.harness.control.selected_request": ("NotStruck", "RequestFault"),
-    "brokerdemo.harness.programs.service": ("Service",),
-    "brokerdemo.harness.fixtures.synchronous_cluster": ("Brokers",),
-    "brokerdemo.harness.observation.view": ("ConfigChange", "Fault", "Recovery", "View"),
-    "brokerdemo.harness.observation.waiting": ("NotInTime", "NotRecovered"),
-    "brokerdemo.harness.zookeeper.fixture": ("ZooKeeper",),
+    "brokerdemo.common.errors": ("ClusterError", "Code"),
+    "brokerdemo.testing.harness.control.cluster": ("Cluster",),
+    "brokerdemo.testing.harness.control.selected_request": ("NotStruck", "RequestFault"),
+    "brokerdemo.testing.harness.programs.service": ("Service",),
+    "brokerdemo.testing.harness.fixtures.synchronous_cluster": ("Brokers",),
+    "brokerdemo.testing.harness.observation.view": ("ConfigChange", "Fault", "Recovery", "View"),
+    "brokerdemo.testing.harness.observation.waiting": ("NotInTime", "NotRecovered"),
+    "brokerdemo.testing.harness.zookeeper.fixture": ("ZooKeeper",),
     "brokerdemo.scenario.declare": ("Scenario", "scenario"),
 }
 

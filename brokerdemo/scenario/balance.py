@@ -4,12 +4,12 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from brokerdemo.controller.placement import spread_evenly
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.harness.observation.view import View
-from brokerdemo.harness.observation.waiting import Event
+from brokerdemo.broker.core.controller.placement import spread_evenly
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 from brokerdemo.observe.metrics import BUILT_IN, Value
-from brokerdemo.topic_partition import PartitionKey, TopicPartition
+from brokerdemo.testing.harness.observation.view import View
+from brokerdemo.testing.harness.observation.waiting import Event
 
 DISTURBANCES: Final = frozenset({"kill", "pause", "cut", "slow", "disk", "restart", "add", "remove"})
 """The requests from which `balanced_ms` counts."""

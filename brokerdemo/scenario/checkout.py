@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 import brokerdemo
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.scenario.declare import BUILT_IN_PLACES, Scenario
 from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble

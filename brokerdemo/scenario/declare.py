@@ -14,23 +14,23 @@ from pathlib import Path
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Concatenate, cast, get_args
 
+from brokerdemo.cluster.external.requirements import NEEDS
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, by_precedence, parse_load
-from brokerdemo.durations import parse_ms
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.requirements import NEEDS
-from brokerdemo.harness.control.cluster_arguments import FIELDS, check_names, options_of, reason_of
-from brokerdemo.harness.control.cluster_spec import ClusterSpec
-from brokerdemo.judge.verdict import parse_accepted
+from brokerdemo.common.durations import parse_ms
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import plural
 from brokerdemo.observe.metrics import BUILT_IN, Kind
-from brokerdemo.plurals import plural
 from brokerdemo.scenario.assertions import ExplainingLoader
 from brokerdemo.scenario.mistakes import explain
 from brokerdemo.scenario.script import run_if_only_declared
 from brokerdemo.scenario.thresholds import Threshold, parse_all
+from brokerdemo.testing.harness.control.cluster_arguments import FIELDS, check_names, options_of, reason_of
+from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+from brokerdemo.testing.judge.verdict import parse_accepted
 from coordination.text_files import TextFileError, read_text
 
 if TYPE_CHECKING:
-    from brokerdemo.harness.control.cluster import Cluster
+    from brokerdemo.testing.harness.control.cluster import Cluster
 
 Story = Callable[Concatenate["Cluster", ...], Awaitable[None]]
 TIMEOUT = "2m"

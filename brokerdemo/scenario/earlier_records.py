@@ -6,16 +6,16 @@ A scenario is written for a cluster of its own, where a lost disk or a short ret
 from collections.abc import Sequence
 from typing import Any, Final
 
-from brokerdemo.client.admin import connected
-from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import UNCLEAN_ELECTIONS
+from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.plurals import some
 from brokerdemo.kafka.api.list_offsets import LATEST
+from brokerdemo.kafka.client.admin import connected
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.events import UNCLEAN_ELECTIONS
-from brokerdemo.plurals import some
+from brokerdemo.testing.harness.control.cluster import Cluster
 
 _DELETING_SETTINGS: Final = frozenset({
     "cleanup.policy", "retention.bytes", "retention.ms", "log.cleanup.policy", "log.retention.bytes",

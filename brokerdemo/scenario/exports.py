@@ -10,13 +10,13 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from brokerdemo.judge.verdict import Verdict
+from brokerdemo.common.visible_text import visible_line
 from brokerdemo.observe.junit import Case, CaseResult, Suite, document
-from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.scenario import report
 from brokerdemo.scenario.result import Result, worst_of
 from brokerdemo.scenario.table import Table, tables_of, verdict_word
 from brokerdemo.scenario.thresholds import ThresholdVerdict, finite
+from brokerdemo.testing.judge.verdict import Verdict
 
 EXPERIMENT_SCHEMA: Final = "brokerdemo.experiment/1"
 CSV_START: Final = ("scenario", "checkout", "seed", "run", "fault", "fault_kind", "metric", "value", "unit", "missing")

@@ -9,25 +9,25 @@ from typing import Any, cast
 
 import trio
 
+from brokerdemo.broker.settings.assignments import as_texts
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.external import dry_run, journal, requirements
+from brokerdemo.cluster.external.commands import ExternalOptions, only_here
+from brokerdemo.cluster.external.drill_report import DrillReport
+from brokerdemo.cluster.external.journal import NotRestored
+from brokerdemo.cluster.external.supervisor import InterruptedUnrestored, Needs, new_journal
 from brokerdemo.cluster.replies import ExternalStatus
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import dry_run, journal, requirements
-from brokerdemo.external.commands import ExternalOptions, only_here
-from brokerdemo.external.drill_report import DrillReport
-from brokerdemo.external.journal import NotRestored
-from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, new_journal
-from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.result import SCHEMA, Result
 from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import Threshold
 from brokerdemo.scenario.variants import varies_topics
-from brokerdemo.settings.assignments import as_texts
+from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
 
 _POSSIBLE_ANYWHERE = (
     "brokers", "topics", "session_timeout_ms", "certificates", "load_per_s", "coordination", "seed", "kafka_version",

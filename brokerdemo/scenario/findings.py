@@ -3,15 +3,15 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from brokerdemo.harness.observation.waiting import Event
-from brokerdemo.judge.verdict import Evidence, Verdict
-from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.common.event_types import RecordsChecked
+from brokerdemo.common.plurals import plural
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.plurals import plural
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.thresholds import Threshold
+from brokerdemo.testing.harness.observation.waiting import Event
+from brokerdemo.testing.judge.verdict import Evidence, Verdict
 
 
 class Seen(NamedTuple):

@@ -7,8 +7,8 @@ cluster's model, so they cover every partition for as long as the scenario's fun
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS, readable_ms
-from brokerdemo.observe.events import JSON
+from brokerdemo.common.durations import NS_PER_MS, readable_ms
+from brokerdemo.common.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.model.state import State

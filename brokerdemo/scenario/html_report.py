@@ -10,9 +10,9 @@ from html import escape
 from typing import Any, Final
 from urllib.parse import quote
 
+from brokerdemo.cluster.external import drill_report
+from brokerdemo.common.visible_text import visible_line
 from brokerdemo.dashboard.recording import Recording, page_with
-from brokerdemo.external import drill_report
-from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.scenario import picture, report
 from brokerdemo.scenario.fault_names import STAGES
 from brokerdemo.scenario.result import Result, worst_of

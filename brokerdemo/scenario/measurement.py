@@ -10,22 +10,22 @@ from itertools import zip_longest
 
 import trio
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.errors import ClusterError
-from brokerdemo.harness.clients.watch import WatchStart
-from brokerdemo.harness.observation.view import Restarted, View
-from brokerdemo.harness.observation.waiting import Event, NotInTime
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.event_types import RecordsChecked
+from brokerdemo.common.plurals import plural
 from brokerdemo.observe import metrics
-from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.reassignment import reassignments_of
-from brokerdemo.plurals import plural
 from brokerdemo.scenario import balance, findings, hidden_outages, run_warnings
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.scenario_cluster import LAST_CHECK_WITHIN_MS, ScenarioCluster
+from brokerdemo.testing.harness.clients.watch import WatchStart
+from brokerdemo.testing.harness.observation.view import Restarted, View
+from brokerdemo.testing.harness.observation.waiting import Event, NotInTime
 
 MEASURE_WITHIN_S = 120.0
 """Each step has its own, shorter timeout, so this one expires only if the supervisor or the prober hangs."""

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import CoroutineType
 
-from brokerdemo.harness.observation.unentered import UnenteredFaultWarning
+from brokerdemo.testing.harness.observation.unentered import UnenteredFaultWarning
 
 _ADVICE = {
     r"'coroutine' object|coroutine.* is not": "an `await` is missing in this line or before it",
@@ -64,7 +64,9 @@ def advice_for(error: BaseException) -> str:
     if isinstance(error, NameError) and error.name in ("trio", "time", "random"):
         return f"add `import {error.name}`"
     if isinstance(error, TypeError) and (call := re.match(r"(?:Scenario)?Cluster(?:Observer)?\.(\w+)\(\)", str(error))):
-        from brokerdemo.harness.control.cluster import Cluster  # it imports trio, which listing scenarios does not need
+        from brokerdemo.testing.harness.control.cluster import (
+            Cluster,  # it imports trio, which listing scenarios does not need
+        )
 
         _self, *parameters = inspect.signature(getattr(Cluster, call[1])).parameters.values()
         plain = inspect.Signature([parameter.replace(annotation=parameter.empty) for parameter in parameters])

@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.common.visible_text import visible_line
 from brokerdemo.scenario import comparison
 from brokerdemo.scenario.fault_names import FAULT_KINDS, STAGES
 from brokerdemo.scenario.intervals import CONFIDENCE_MIN

@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from brokerdemo.durations import clock
-from brokerdemo.external import drill_report
+from brokerdemo.cluster.external import drill_report
+from brokerdemo.common.durations import clock
+from brokerdemo.common.plurals import plural
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.fault_chart import roles_of
 from brokerdemo.observe.fault_kinds import process_name
@@ -16,7 +17,6 @@ from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, OF_AWAITED_FAULTS
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import role_of, summary_of
-from brokerdemo.plurals import plural
 from brokerdemo.scenario import comparison
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.run import INTERRUPTED, Kind, Run

@@ -16,16 +16,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import brokerdemo
+from brokerdemo.cluster.external.drill_report import DrillReport
 from brokerdemo.cluster.replies import Status
-from brokerdemo.errors import Code
-from brokerdemo.external.drill_report import DrillReport
-from brokerdemo.judge.verdict import Verdict
+from brokerdemo.common.errors import Code
+from brokerdemo.common.plurals import plural, some
 from brokerdemo.observe.metrics import BUILT_IN, NOT_CHECKED, OF_AWAITED_FAULTS
-from brokerdemo.plurals import plural, some
 from brokerdemo.scenario import comparison, hidden_outages
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import INTERRUPTED, Kind, Run, Trouble
 from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, ThresholdVerdict, judge, shown, summary, unit_of
+from brokerdemo.testing.judge.verdict import Verdict
 from coordination.durable_file import replace_file
 
 if TYPE_CHECKING:

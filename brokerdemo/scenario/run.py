@@ -6,8 +6,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, Self
 
-from brokerdemo.errors import ClusterError
-from brokerdemo.external.drill_report import DrillReport
+from brokerdemo.cluster.external.drill_report import DrillReport
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import Value
 from brokerdemo.scenario import mistakes

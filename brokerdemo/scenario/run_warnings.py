@@ -3,7 +3,7 @@
 import math
 from collections.abc import Container, Iterator, Mapping, Sequence
 
-from brokerdemo.observe.events import JSON
+from brokerdemo.common.events import JSON
 from brokerdemo.observe.fault_kinds import process_name
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import OF_AWAITED_FAULTS

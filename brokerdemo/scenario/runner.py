@@ -26,17 +26,13 @@ from typing import Any, NamedTuple
 
 import trio
 
-from brokerdemo.client.undo import Journal
+from brokerdemo.broker.settings.assignments import as_texts
 from brokerdemo.cluster import state_dir
-from brokerdemo.durations import NS_PER_S, parse_ms
-from brokerdemo.errors import ClusterError, Code, is_interruption
-from brokerdemo.external.commands import ExternalOptions
-from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.control.cluster_spec import ClusterSpec, open_cluster
-from brokerdemo.harness.fixtures.evidence_folder import keep_logs
-from brokerdemo.harness.observation.observer import WITHIN
-from brokerdemo.harness.observation.view import View
-from brokerdemo.harness.observation.waiting import Event
+from brokerdemo.cluster.external.commands import ExternalOptions
+from brokerdemo.common.durations import NS_PER_S, parse_ms
+from brokerdemo.common.errors import ClusterError, Code, is_interruption
+from brokerdemo.common.syntax_trees import is_method_call, nodes_of
+from brokerdemo.kafka.client.undo import Journal
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.scenario import earlier_records, external_run, mistakes
 from brokerdemo.scenario.declare import Scenario
@@ -46,8 +42,12 @@ from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.soak import Soak
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
-from brokerdemo.settings.assignments import as_texts
-from brokerdemo.syntax_trees import is_method_call, nodes_of
+from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
+from brokerdemo.testing.harness.fixtures.evidence_folder import keep_logs
+from brokerdemo.testing.harness.observation.observer import WITHIN
+from brokerdemo.testing.harness.observation.view import View
+from brokerdemo.testing.harness.observation.waiting import Event
 
 STEADY_WITHIN = WITHIN
 CLEAN_UP_WITHIN_S = 30.0

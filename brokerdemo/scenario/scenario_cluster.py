@@ -10,25 +10,25 @@ from typing import Any, NamedTuple
 
 import trio
 
-from brokerdemo.client.admin import connected
-from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.external import notices
 from brokerdemo.cluster.up_options import parse_load
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import notices
-from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.observation.observer import LONGER, LONGEST, WITHIN
-from brokerdemo.harness.observation.topic_reader import read_all
-from brokerdemo.harness.observation.view import Fault, Recovery, Restarted
-from brokerdemo.harness.observation.waiting import Event
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import RecordsChecked
 from brokerdemo.kafka.api.list_offsets import EARLIEST
+from brokerdemo.kafka.client.admin import connected
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.state import State
 from brokerdemo.scenario import balance, earlier_records
+from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.observation.observer import LONGER, LONGEST, WITHIN
+from brokerdemo.testing.harness.observation.topic_reader import read_all
+from brokerdemo.testing.harness.observation.view import Fault, Recovery, Restarted
+from brokerdemo.testing.harness.observation.waiting import Event
 
 LAST_CHECK_WITHIN_MS = 1_000
 READ_WITHIN_S = 10.0

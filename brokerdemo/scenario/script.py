@@ -11,8 +11,8 @@ import sys
 from collections.abc import Callable
 from types import FrameType
 
-from brokerdemo.errors import Code
-from brokerdemo.syntax_trees import definition_of, nodes_of
+from brokerdemo.common.errors import Code
+from brokerdemo.common.syntax_trees import definition_of, nodes_of
 
 
 def run_if_only_declared(story: Callable[..., object], caller: FrameType) -> None:

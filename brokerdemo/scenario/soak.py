@@ -13,12 +13,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.harness.observation.waiting import Event
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State
 from brokerdemo.scenario.fault_names import kind_name
 from brokerdemo.scenario.run import Run
+from brokerdemo.testing.harness.observation.waiting import Event
 
 WAITS_PER_S: Final = 20
 """Of the writes in each such slice of time, only the longest wait is kept."""

@@ -8,8 +8,8 @@ import statistics
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from brokerdemo.common.visible_text import visible_line
 from brokerdemo.observe.metrics import Kind
-from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.scenario import comparison
 from brokerdemo.scenario.fault_names import FAULT_KINDS, STAGES, Stages
 from brokerdemo.scenario.intervals import CONFIDENCE, CONFIDENCE_MIN, Estimate, median_of

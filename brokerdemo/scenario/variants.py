@@ -17,9 +17,9 @@ from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from brokerdemo.cluster.up_options import UpOptions, up_options
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control.cluster_arguments import FIELDS, reason_of
-from brokerdemo.redaction import HIDDEN_VALUE
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.redaction import HIDDEN_VALUE
+from brokerdemo.testing.harness.control.cluster_arguments import FIELDS, reason_of
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.declare import Scenario
@@ -162,7 +162,7 @@ def _check_settings(settings: Mapping[str, str]) -> None:
     """Raise ValueError for a setting that is invalid, would show a secret in every report, or changes nothing."""
     if not settings:
         return
-    from brokerdemo.settings.assignments import shown_settings  # listing scenarios does not need the definitions
+    from brokerdemo.broker.settings.assignments import shown_settings  # listing scenarios does not need the definitions
 
     try:
         options = UpOptions(settings=tuple(settings.items()))
@@ -178,7 +178,7 @@ def _merged(declared: Mapping[str, str], varied: Mapping[str, str]) -> Mapping[s
     """Return both sets of settings under their stored names, because one setting can be written in several ways."""
     if not varied:
         return declared
-    from brokerdemo.settings.assignments import as_texts
+    from brokerdemo.broker.settings.assignments import as_texts
 
     return as_texts(declared) | as_texts(varied)
 

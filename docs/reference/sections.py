@@ -10,13 +10,13 @@ from typing import Any, get_args, is_typeddict
 
 import typer
 
+from brokerdemo.broker.settings.definitions import SETTINGS
+from brokerdemo.broker.settings.model import as_text
 from brokerdemo.cli import app
 from brokerdemo.cluster.up_options import UpOptions, up_options
-from brokerdemo.harness.control.cluster_arguments import FIELDS
-from brokerdemo.observe import event_types
+from brokerdemo.common import event_types
 from brokerdemo.observe.metrics import BUILT_IN
-from brokerdemo.settings.definitions import SETTINGS
-from brokerdemo.settings.model import as_text
+from brokerdemo.testing.harness.control.cluster_arguments import FIELDS
 from docs.reference.source import Class, Docstring, Field, Function, module, read_class, read_function
 
 WIDTH = 100

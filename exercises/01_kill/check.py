@@ -5,9 +5,9 @@ from dataclasses import replace
 from typing import Any
 
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.common.plurals import plural
 from brokerdemo.exercise.judge import Trial, own_cluster
 from brokerdemo.exercise.texts import Failed
-from brokerdemo.plurals import plural
 from brokerdemo.scenario import Cluster
 
 CLUSTER = UpOptions(brokers=5, load_per_s=100, certificates=False)

@@ -8,8 +8,8 @@ from typing import Any, ClassVar
 import trio
 
 import coordination
+from brokerdemo.common.plurals import plural
 from brokerdemo.exercise.texts import Failed
-from brokerdemo.plurals import plural
 
 FUNCTION = "follow"
 SESSION_TIMEOUT_MS = 10_000

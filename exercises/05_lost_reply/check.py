@@ -9,7 +9,7 @@ import trio
 
 import coordination
 from brokerdemo.exercise.texts import Failed
-from brokerdemo.harness.zookeeper.proxy import Lose
+from brokerdemo.testing.harness.zookeeper.proxy import Lose
 
 FUNCTION = "add_one"
 SESSION_TIMEOUT_MS = 10_000

@@ -6,9 +6,9 @@ from typing import Any, ClassVar
 import trio
 
 import coordination
+from brokerdemo.common.plurals import plural
 from brokerdemo.exercise.causes import Token, tokens_are_unordered
 from brokerdemo.exercise.texts import Failed
-from brokerdemo.plurals import plural
 
 FUNCTION = "lead"
 SESSION_TIMEOUT_MS = 10_000

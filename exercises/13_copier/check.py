@@ -12,16 +12,16 @@ from typing import Any
 
 import trio
 
-from brokerdemo.client import admin
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import plural
 from brokerdemo.exercise.judge import Trial, own_cluster
 from brokerdemo.exercise.program import OUTPUT_BYTES_MAX
 from brokerdemo.exercise.texts import Failed
-from brokerdemo.harness.control.selected_request import NotStruck
 from brokerdemo.kafka.api.transactions import LIST_TRANSACTIONS, ListTransactionsRequest
-from brokerdemo.plurals import plural
+from brokerdemo.kafka.client import admin
 from brokerdemo.scenario import Cluster
+from brokerdemo.testing.harness.control.selected_request import NotStruck
 from coordination.testing.process import Process
 
 TOPICS = (TopicSpec(name="in", partitions=1, rf=1), TopicSpec(name="out", partitions=1, rf=1))

@@ -52,8 +52,8 @@ class Partition:
         return self.replicas, self.isr, self.live
 
     async def chosen(self, _program: str, chosen: int | str | None) -> None:
-        from brokerdemo.controller.elections import next_state
-        from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment
+        from brokerdemo.broker.core.controller.elections import next_state
+        from brokerdemo.broker.znodes import NO_LEADER, PartitionState, ReplicaAssignment
 
         found = {"replicas": self.replicas, "isr": self.isr, "live": self.live or "nobody", "chosen": chosen}
         before = PartitionState(self.leader or NO_LEADER, 1, tuple(self.isr), 1, {})

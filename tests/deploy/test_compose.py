@@ -14,7 +14,7 @@ import typer
 import yaml
 
 from brokerdemo.cli import app as cli
-from brokerdemo.listeners import parse_endpoints
+from brokerdemo.common.listeners import parse_endpoints
 from coordination.properties import parse_properties
 from coordination.server.server_config import build
 

@@ -15,7 +15,7 @@ import trio
 import yaml
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from coordination.testing import apache
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(240)]

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from brokerdemo.harness.zookeeper.fixture import ZooKeeper
+from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper
 from coordination.auth.acl import generate_digest
 from coordination.testing import apache, server
 

@@ -11,8 +11,8 @@ import pytest
 import typer.main
 
 import coordination.cli
+from brokerdemo.broker.settings import startup as start_settings
 from brokerdemo.cli import app
-from brokerdemo.settings import startup as start_settings
 
 PROGRAMS = ("brokerdemo", "coordination")
 SEPARATORS = {"|", "||", "&", "&&", ";", "<", "<<", ">", ">>"}

@@ -21,7 +21,7 @@ TEST_PAGES = ("testing.md", "testing-zookeeper.md", "operations.md", "faults.md"
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/tour/test_readme.py",
-    "services.md": "tests/brokerdemo/certify/test_examples.py",
+    "services.md": "tests/brokerdemo/testing/certify/test_examples.py",
     "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
     "tools.md": "tests/coordination/recipes/test_docs.py",
     "consensus.md": "tests/docs/test_examples.py",

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import coordination.cli
-from brokerdemo.settings import startup
+from brokerdemo.broker.settings import startup
 from tests.docs.command_lines import brokerdemo_command, check_parses, command_lines
 from tests.docs.pages import ROOT
 from tests.docs.shop import SHOP

@@ -79,7 +79,7 @@ SOURCES = [path for package in PROGRAMS for path in (ROOT / package).rglob("*.py
 NAME = r"`(?:(?P<owner>[A-Z]\w+)\.)?(?P<name>\w+)(?:\([^`]*\))?`"
 CITATIONS = (
     rf"{NAME}\s+in\s+\[?`?(?P<file>[\w/]+\.py)",  # `bundle` in `controller/model.py`
-    rf"\[{NAME}]\((?P<file>[\w/.]+\.py)\)",  # [`bundle`](brokerdemo/controller/model.py)
+    rf"\[{NAME}]\((?P<file>[\w/.]+\.py)\)",  # [`bundle`](brokerdemo/broker/core/controller/model.py)
     r"`(?P<owner>[A-Z]\w+)\.(?P<name>[a-z_]+)(?:\([^`]*\))?`(?P<file>)",  # `Fence.check`
 )
 

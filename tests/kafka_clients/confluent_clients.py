@@ -4,8 +4,8 @@ from contextlib import closing
 
 from confluent_kafka import Producer
 
-from brokerdemo.client.client_config import parse_bootstrap
-from brokerdemo.harness.observation.topic_reader import committed_records
+from brokerdemo.kafka.client.client_config import parse_bootstrap
+from brokerdemo.testing.harness.observation.topic_reader import committed_records
 from tests.kafka_clients.group_member import GroupMember
 
 PATIENCE_S = 60

@@ -5,7 +5,7 @@ import threading
 
 from confluent_kafka import Producer
 
-from brokerdemo.internal_topics import partition_of
+from brokerdemo.common.internal_topics import partition_of
 
 from .client_process import PATIENCE_S
 

@@ -12,9 +12,9 @@ from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import NoError
 from kafka.structs import OffsetAndMetadata
 
-from brokerdemo.client.admin import connected
-from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.kafka import errors as our_errors
+from brokerdemo.kafka.client.admin import connected
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.scenario import Brokers
 from tests.kafka_clients.transient_errors import ask_admin
 

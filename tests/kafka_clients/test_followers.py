@@ -5,9 +5,9 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer, KafkaException, ShareConsumer, TopicPartition
 
-from brokerdemo.harness.clients.watch import WatchStart
-from brokerdemo.harness.fixtures.failure_report import diagnose
-from brokerdemo.settings.definitions import RACK_AWARE_SELECTOR
+from brokerdemo.broker.settings.definitions import RACK_AWARE_SELECTOR
+from brokerdemo.testing.harness.clients.watch import WatchStart
+from brokerdemo.testing.harness.fixtures.failure_report import diagnose
 from tests.kafka_clients.confluent_clients import PATIENCE_S, consumer, producer, send
 
 RACKS = {1: "a", 2: "b", 3: "c"}

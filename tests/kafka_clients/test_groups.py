@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.scenario import Brokers
 from tests.kafka_clients.group_setup import PARTITIONS, PAUSE_S, Source, group_in_partition_0
 

@@ -5,8 +5,8 @@ import trio
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
-from brokerdemo.client.client_config import parse_bootstrap
-from brokerdemo.client.connection import Connections
+from brokerdemo.kafka.client.client_config import parse_bootstrap
+from brokerdemo.kafka.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.pytest_plugin.plugin import IN_USE
 

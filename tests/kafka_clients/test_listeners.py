@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 
-from brokerdemo.client.client_config import parse_bootstrap
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.scenario import Brokers
 from tests.kafka_clients.transient_errors import ask
 

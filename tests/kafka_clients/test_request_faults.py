@@ -14,15 +14,15 @@ import pytest
 from confluent_kafka import OFFSET_INVALID, Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
-from brokerdemo.broker.coordinators.transaction_coordinator_service import EXPIRY_INTERVAL_S
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control.selected_request import RequestFault
-from brokerdemo.harness.observation.topic_reader import committed_offsets
+from brokerdemo.broker.coordinator.transaction_coordinator_service import EXPIRY_INTERVAL_S
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.request_faults import Point, Rule
 from brokerdemo.scenario import NotStruck
+from brokerdemo.testing.harness.control.selected_request import RequestFault
+from brokerdemo.testing.harness.observation.topic_reader import committed_offsets
 from tests.kafka_clients.confluent_clients import PATIENCE_S, addresses, consumer, producer, send, stored
 from tests.kafka_clients.group_member import GroupMember
 from tests.kafka_clients.transient_errors import ask_admin

@@ -7,7 +7,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.scenario import Brokers
 
 from .client_process import PATIENCE_S

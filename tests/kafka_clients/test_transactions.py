@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from confluent_kafka import Producer
 
-from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.scenario import Brokers
 
 from .client_process import PATIENCE_S, ClientProcess

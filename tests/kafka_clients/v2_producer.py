@@ -5,11 +5,11 @@ import time
 from collections import Counter
 from contextlib import suppress
 
-from brokerdemo.client.client_config import parse_bootstrap
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api import API_VERSIONS, ApiVersionsRequest, group_offsets, produce, transactions
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, GROUP, TRANSACTION, FindCoordinatorRequest
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.transaction_versions import V2_SINCE

@@ -23,12 +23,12 @@ from typing import Any, TypeVar
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench import kafka_peer
-from brokerdemo.errors import Code
+from brokerdemo.common.errors import Code
+from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api import Api, fetch, metadata, produce
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.topic_partition import PartitionKey
 from tests.peers import failover_table
 from tests.peers.failover_table import BROKERS, REPLICA_ORDERS, SEEDS, TABLE, TOPICS, Cells, Step
 

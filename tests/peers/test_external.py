@@ -18,10 +18,10 @@ from confluent_kafka.admin import AclBinding, AdminClient, ConfigResource, NewTo
 
 from bench import kafka_peer
 from brokerdemo.cluster import state_dir
-from brokerdemo.external.commands import COMMANDS
-from brokerdemo.internal_topics import DRILL_GROUP
+from brokerdemo.cluster.external.commands import COMMANDS
+from brokerdemo.common.internal_topics import DRILL_GROUP
 from coordination.testing import apache
-from tests.brokerdemo.external.drill_process import HOLDS_A_BROKER_DOWN, as_words, read_until
+from tests.brokerdemo.cluster.external.drill_process import HOLDS_A_BROKER_DOWN, as_words, read_until
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 
@@ -450,6 +450,6 @@ def test_impatient(certify):
 
 
 def test_the_one_line_judges_a_service_behind_sasl():
-    shop = f"{sys.executable} {ROOT / 'tests/brokerdemo/certify/shop.py'} {{bootstrap}}"
+    shop = f"{sys.executable} {ROOT / 'tests/brokerdemo/testing/certify/shop.py'} {{bootstrap}}"
     with staging_on(kafka_peer.with_kraft(), sasl=True) as staging:
         staging.pytest(f"SHOP = {shop!r}{CERTIFIED}")

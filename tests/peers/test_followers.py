@@ -14,13 +14,13 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench import kafka_peer
-from brokerdemo.client.client_config import parse_bootstrap
+from brokerdemo.broker.settings.definitions import RACK_AWARE_SELECTOR
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api import reassignments
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.settings.definitions import RACK_AWARE_SELECTOR
 from coordination.testing import apache
 from tests.kafka_clients.confluent_clients import PATIENCE_S, send
 

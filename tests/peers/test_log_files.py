@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.broker.replicas.log_cleaner import Cleaner
-from brokerdemo.coordinator.transaction import Producer, Stored, TxnState, transaction_record
+from brokerdemo.broker.core.coordinator.transaction import Producer, Stored, TxnState, transaction_record
+from brokerdemo.broker.replication.log_cleaner import Cleaner
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
-from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.storage.partition_log import PartitionLog
 from coordination.testing import apache
 from tests.peers.conftest import KAFKA_LIBS, needs_kafka
 

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from bench import kafka_peer
-from brokerdemo.settings.assignments import select
-from brokerdemo.settings.definitions import SETTINGS
-from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
-from brokerdemo.settings.model import CLUSTER, TOPIC
-from brokerdemo.settings.unsupported import classify
+from brokerdemo.broker.settings.assignments import select
+from brokerdemo.broker.settings.definitions import SETTINGS
+from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_SETTINGS
+from brokerdemo.broker.settings.model import CLUSTER, TOPIC
+from brokerdemo.broker.settings.unsupported import classify
 from coordination.testing import apache
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]

@@ -9,7 +9,7 @@ import pytest
 from bench import kafka_peer
 from bench.reassignment import ask, fill, move_s
 from coordination.testing import apache
-from tests.brokerdemo.broker.replicas.moves import MB, apply, configure, wait_until_moving
+from tests.brokerdemo.broker.replication.moves import MB, apply, configure, wait_until_moving
 
 pytestmark = [
     pytest.mark.peers,

@@ -45,49 +45,52 @@ class Breakage(NamedTuple):
 
 BREAKAGES = {
     "commits-without-followers": Breakage(
-        "brokerdemo.replication.partition", {"for member in self.maximal_isr:": "for member in ():"}
+        "brokerdemo.broker.core.replication.partition", {"for member in self.maximal_isr:": "for member in ():"}
     ),
     "adopts-unwritten-isr": Breakage(
-        "brokerdemo.replication.partition",
+        "brokerdemo.broker.core.replication.partition",
         {
             " and self._pending.change is change:": ":",
             "= change.state,": "= self._pending.change.state,",
         },
     ),
     "trusts-an-unclean-stop": Breakage(
-        "brokerdemo.controller.eligible_leaders", {"return self.clean_since.get(broker, -1) >": "return -1 >"}
+        "brokerdemo.broker.core.controller.eligible_leaders",
+        {"return self.clean_since.get(broker, -1) >": "return -1 >"},
     ),
-    "loses-log-end-report": Breakage("brokerdemo.replication.partition", {"(new_registration or self": "(self"}),
+    "loses-log-end-report": Breakage(
+        "brokerdemo.broker.core.replication.partition", {"(new_registration or self": "(self"}
+    ),
     "acknowledges-while-fenced": Breakage(
-        "brokerdemo.broker.replicas.replica_manager", {"error is ErrorCode.NONE and not self.may_serve()": "False"}
+        "brokerdemo.broker.replication.replica_manager", {"error is ErrorCode.NONE and not self.may_serve()": "False"}
     ),
     "lifts-fence-on-stale-reply": Breakage(
         "brokerdemo.broker.membership.fence", {"if fence.now_s() - asked_s <= fence.limit_s:": "if True:"}
     ),
     "never-rechecks-isr-write": Breakage(
-        "brokerdemo.broker.replicas.isr_writer",
+        "brokerdemo.broker.replication.isr_writer",
         {"        replica.partition.isr_not_written(write.change)\n": "        return\n"},
     ),
     "misses-recreated-topic": Breakage(
-        "brokerdemo.broker.replicas.metadata_watch",
+        "brokerdemo.broker.replication.metadata_watch",
         {"cached is not None and cached.topic_id != topic_id_bytes(topic.topic_id)": "False"},
     ),
     "counts-failed-marker": Breakage(
-        "brokerdemo.broker.coordinators.transaction_coordinator_service",
+        "brokerdemo.broker.coordinator.transaction_coordinator_service",
         {"if partition_result.error_code in MARKED:": "if True:"},
     ),
     "applies-rejected-marker": Breakage(
-        "brokerdemo.broker.coordinators.coordinator_runtime",
+        "brokerdemo.broker.coordinator.coordinator_runtime",
         {"self.state.decided.get(producer_id) is decided": "decided := self.state.decided.get(producer_id, [])"},
     ),
     "ends-before-its-start": Breakage(
-        "brokerdemo.storage.power_cuts",
+        "brokerdemo.broker.storage.power_cuts",
         {"if stored_end_offset(directory) < start_offset:": "if False:"},
         also=Breakage(
-            "brokerdemo.storage.log_loader",
+            "brokerdemo.broker.storage.log_loader",
             {"if offset > segments.last.base_offset and": "if False and"},
             also=Breakage(
-                "brokerdemo.storage.partition_log",
+                "brokerdemo.broker.storage.partition_log",
                 {
                     "files.start_path: self._start.checkpoint,": "files.start_path: 0,",
                     ", self._start.checkpoint = (": ", _ = (",
@@ -97,13 +100,13 @@ BREAKAGES = {
         ),
     ),
     "deletes-before-copies-are-synced": Breakage(
-        "brokerdemo.storage.partition_log", {"self._start.defer(offset)": "self.delete_records(offset)"}
+        "brokerdemo.broker.storage.partition_log", {"self._start.defer(offset)": "self.delete_records(offset)"}
     ),
     "uses-snapshot-before-log-start": Breakage(
-        "brokerdemo.storage.producer_snapshots",
+        "brokerdemo.broker.storage.producer_snapshots",
         {"segments.start_offset <= ": ""},
         also=Breakage(
-            "brokerdemo.storage.partition_log",
+            "brokerdemo.broker.storage.partition_log",
             {
                 "(self.log_start_offset)\n        self._save()": "(self.log_start_offset)",
                 "log.producers.forget_transactions_before(log.log_start_offset)": "pass",
@@ -111,33 +114,37 @@ BREAKAGES = {
         ),
     ),
     "stable-offset-above-high-watermark": Breakage(
-        "brokerdemo.storage.partition_log", {"min(high_watermark, max(self.log_start": "(max(self.log_start"}
+        "brokerdemo.broker.storage.partition_log", {"min(high_watermark, max(self.log_start": "(max(self.log_start"}
     ),
     "loads-uncommitted-transactions": Breakage(
-        "brokerdemo.broker.coordinators.transaction_coordinator_service",
+        "brokerdemo.broker.coordinator.transaction_coordinator_service",
         {"_committed_log = True": "_committed_log = False"},
     ),
     "acknowledges-after-starting-over": Breakage(
-        "brokerdemo.broker.replicas.replica_fetcher", {"replica.partition.fail_unacknowledged()": "pass"}
+        "brokerdemo.broker.replication.replica_fetcher", {"replica.partition.fail_unacknowledged()": "pass"}
     ),
     "keeps-unverified-records": Breakage(
-        "brokerdemo.replication.log_discard", {"if is_end_deleted and": "if False and"}
+        "brokerdemo.broker.core.replication.log_discard", {"if is_end_deleted and": "if False and"}
     ),
-    "stays-inside-a-batch": Breakage("brokerdemo.replication.log_discard", {"and not log.size_bytes": "and False"}),
-    "keeps-stray-logs": Breakage("brokerdemo.broker.replicas.stray_logs", {"    if is_stray:": "    if False:"}),
+    "stays-inside-a-batch": Breakage(
+        "brokerdemo.broker.core.replication.log_discard", {"and not log.size_bytes": "and False"}
+    ),
+    "keeps-stray-logs": Breakage("brokerdemo.broker.replication.stray_logs", {"    if is_stray:": "    if False:"}),
     "dates-epoch-from-gap": Breakage(
-        "brokerdemo.broker.replicas.log_cleaner",
+        "brokerdemo.broker.replication.log_cleaner",
         {"self._kept_batches.add(header.base_offset)": "pass"},
-        also=Breakage("brokerdemo.storage.partition_log", {"max(end_offset, next(later, end_offset))": "end_offset"}),
+        also=Breakage(
+            "brokerdemo.broker.storage.partition_log", {"max(end_offset, next(later, end_offset))": "end_offset"}
+        ),
     ),
     "keeps-hanging-transactions": Breakage(
         "brokerdemo.broker.serving.hanging_transactions", {"self._abort(transaction)": "pass"}
     ),
     "trusts-missing-max-timestamp": Breakage(
-        "brokerdemo.storage.log_validator", {"header.max_timestamp_ms < header.base_timestamp_ms": "False"}
+        "brokerdemo.broker.storage.log_validator", {"header.max_timestamp_ms < header.base_timestamp_ms": "False"}
     ),
     "expires-active-producers": Breakage(
-        "brokerdemo.replication.producer_state_manager", {"if is_idle and producer": "if producer"}
+        "brokerdemo.broker.core.replication.producer_state_manager", {"if is_idle and producer": "if producer"}
     ),
     "opens-logs-before-settings": Breakage(
         "brokerdemo.broker.config.settings_watch", {"await self._complete.wait()": "pass"}
@@ -147,17 +154,17 @@ BREAKAGES = {
         {"config.run_when_complete, controller_loop.run": "controller_loop.run"},
     ),
     "retries-failed-truncation": Breakage(
-        "brokerdemo.storage.partition_log",
+        "brokerdemo.broker.storage.partition_log",
         {'reopened.\n        """\n        if self.files.rejection:': 'reopened."""\n        if False:'},
     ),
     "blocks-old-consumers": Breakage(
         "brokerdemo.broker.serving.request_handlers.fetch", {"if next_offset <= offset": "if True"}
     ),
     "compacts-latest-record": Breakage(
-        "brokerdemo.broker.replicas.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
+        "brokerdemo.broker.replication.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),
     "keeps-gaps-of-lost-records": Breakage(
-        "brokerdemo.replication.log_discard", {"is_affected = log.was_compacted": "is_affected = False"}
+        "brokerdemo.broker.core.replication.log_discard", {"is_affected = log.was_compacted": "is_affected = False"}
     ),
     "looks-up-topics-within-a-deadline": Breakage(
         "brokerdemo.broker.metadata.metadata_cache",
@@ -173,33 +180,33 @@ BREAKAGES = {
         "brokerdemo.broker.membership.watchdog", {"self._has_successor()": "False"}
     ),
     "keeps-deleted-logs-in-checkpoint": Breakage(
-        "brokerdemo.broker.replicas.replica_manager",
+        "brokerdemo.broker.replication.replica_manager",
         {"if any(self._checkpointed.get(": "if False and any(self._checkpointed.get("},
     ),
     "forgets-aborted-transactions": Breakage(
-        "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
+        "brokerdemo.broker.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
     ),
     "throttles-in-sync-replicas": Breakage(
         "brokerdemo.broker.serving.request_handlers.fetch",
         {" or not replica.partition.is_catching_up(self._follower, asked.fetch_offset)": ""},
     ),
     "keeps-throttle-after-move": Breakage(
-        "brokerdemo.controller.replica_moves",
+        "brokerdemo.broker.core.controller.replica_moves",
         {"ReplicaAssignment(assignment.target)": "ReplicaAssignment(assignment.target, throttle=assignment.throttle)"},
     ),
     "gives-throttled-partitions-one-turn": Breakage(
-        "brokerdemo.replication.throttle", {"now_s + leader_wait_s, False": "now_s + leader_wait_s, True"}
+        "brokerdemo.broker.core.replication.throttle", {"now_s + leader_wait_s, False": "now_s + leader_wait_s, True"}
     ),
 }
 
-_LOG_MODEL = ("tests/brokerdemo/storage/test_log_model.py", "three_replicas")
+_LOG_MODEL = ("tests/brokerdemo/broker/storage/test_log_model.py", "three_replicas")
 FOUND_BY_TEST = {
     "ends-before-its-start": _LOG_MODEL,
     "acknowledges-after-starting-over": _LOG_MODEL,
     "keeps-unverified-records": _LOG_MODEL,
     "stays-inside-a-batch": _LOG_MODEL,
-    "retries-failed-truncation": ("tests/brokerdemo/storage/test_partition_log.py", "failed_truncation"),
-    "keeps-deleted-logs-in-checkpoint": ("tests/brokerdemo/broker/replicas/test_stray_logs.py", "at_once"),
+    "retries-failed-truncation": ("tests/brokerdemo/broker/storage/test_partition_log.py", "failed_truncation"),
+    "keeps-deleted-logs-in-checkpoint": ("tests/brokerdemo/broker/replication/test_stray_logs.py", "at_once"),
     "opens-logs-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_default_retention"),
     "elects-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_unclean_election"),
 }

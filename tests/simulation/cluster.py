@@ -8,15 +8,15 @@ from typing import Any
 import outcome
 import trio
 
-from brokerdemo import migrations
+from brokerdemo.broker import migrations
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
-from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.serving.connection import PendingResponse
-from brokerdemo.errors import Code
+from brokerdemo.broker.settings.startup import StartSettings
+from brokerdemo.common.errors import Code
+from brokerdemo.common.listeners import PLAINTEXT
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.listeners import PLAINTEXT
-from brokerdemo.settings.startup import StartSettings
 from coordination.client.close_session import CloseOutcome, close_session
 from coordination.faults.disk import writing
 

@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 import trio
 
-from brokerdemo.broker.replicas import replica_fetcher
-from brokerdemo.settings.definitions import REPLICA_LAG_TIME_MAX_MS
+from brokerdemo.broker.replication import replica_fetcher
+from brokerdemo.broker.settings.definitions import REPLICA_LAG_TIME_MAX_MS
 
 from . import operations
 from .clients.client import Client

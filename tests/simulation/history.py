@@ -7,9 +7,9 @@ from itertools import chain
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import change_config
-from brokerdemo.settings.definitions import KAFKA_DEFAULTS
+from brokerdemo.broker.settings.definitions import KAFKA_DEFAULTS
 
 from . import coordination_server, operations
 from .burst import Burst

@@ -6,11 +6,11 @@ from contextlib import suppress
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import change_config
+from brokerdemo.broker.znodes import Topic
 from brokerdemo.kafka.api import reassignments, topics
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.znodes import Topic
 
 from . import coordination_server
 from .clients.client import ANY_BROKER, Client, error_of

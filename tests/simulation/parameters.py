@@ -12,37 +12,37 @@ ID_EXPIRATION = "transactional.id.expiration.ms"
 REPLICA_SELECTOR = "replica.selector.class"
 
 LIMITS = {
-    "broker.coordinators.broker_requests.CONNECTIONS_MAX": (1,),
-    "broker.coordinators.broker_requests.RESPONSE_TIMEOUT_S": (3,),
+    "broker.coordinator.broker_requests.CONNECTIONS_MAX": (1,),
+    "broker.coordinator.broker_requests.RESPONSE_TIMEOUT_S": (3,),
     "broker.serving.connection.COPIED_BYTES_MAX": (0,),
     "broker.serving.connection.UNANSWERED_MAX": (1,),
     "broker.metadata.controller_context.READS_IN_FLIGHT": (1, 3),
     "broker.metadata.controller_context.READS_PER_BATCH": (2,),
     "broker.metadata.controller_context.SINGLE_READS_MAX": (0, 5),
     "broker.controller.controller_loop.FEW_PARTITIONS": (1,),
-    "broker.coordinators.coordinator_runtime.BATCH_BYTES": (200,),
-    "broker.coordinators.coordinator_runtime.READ_BYTES": (1,),
-    "broker.replicas.isr_writer.MULTI_BYTES": (1, 500),
-    "broker.replicas.isr_writer.MULTIS_IN_FLIGHT": (1,),
-    "broker.replicas.metadata_watch.OWN_WATCHES_MAX": (0, 6),
-    "broker.replicas.metadata_watch.STEPS_PER_TURN": (1,),
-    "broker.replicas.replica_fetcher.MANY_REJECTED": (1,),
-    "broker.replicas.replica_fetcher.NAMED_MAX": (1, 4),
-    "broker.replicas.replica_fetcher.PARTITION_BYTES_MAX": (1, 300),
-    "broker.replicas.replica_fetcher.RESPONSE_TIMEOUT_S": (3,),
-    "broker.replicas.replica_fetcher.TRUNCATIONS_MAX": (1,),
-    "broker.replicas.replica_manager.CHECKPOINT_INTERVAL_S": (0.5,),
-    "broker.replicas.replica_manager.CONNECTED_MAX": (0,),
-    "broker.coordinators.transaction_coordinator_service.BLOCK_SIZE": (1,),
-    "controller.controller.FEW_PARTITIONS": (1,),
-    "controller.controller.STEPS_MAX": (2, 7),
-    "controller.model.MULTI_OPERATIONS_MAX": (6,),
-    "coordinator.transaction.EPOCH_MAX": (2, 5),
-    "storage.partition_log._UNSAVED_BATCHES_MAX": (3,),
-    "storage.segment.INDEX_INTERVAL_BYTES": (150,),
+    "broker.coordinator.coordinator_runtime.BATCH_BYTES": (200,),
+    "broker.coordinator.coordinator_runtime.READ_BYTES": (1,),
+    "broker.replication.isr_writer.MULTI_BYTES": (1, 500),
+    "broker.replication.isr_writer.MULTIS_IN_FLIGHT": (1,),
+    "broker.replication.metadata_watch.OWN_WATCHES_MAX": (0, 6),
+    "broker.replication.metadata_watch.STEPS_PER_TURN": (1,),
+    "broker.replication.replica_fetcher.MANY_REJECTED": (1,),
+    "broker.replication.replica_fetcher.NAMED_MAX": (1, 4),
+    "broker.replication.replica_fetcher.PARTITION_BYTES_MAX": (1, 300),
+    "broker.replication.replica_fetcher.RESPONSE_TIMEOUT_S": (3,),
+    "broker.replication.replica_fetcher.TRUNCATIONS_MAX": (1,),
+    "broker.replication.replica_manager.CHECKPOINT_INTERVAL_S": (0.5,),
+    "broker.replication.replica_manager.CONNECTED_MAX": (0,),
+    "broker.coordinator.transaction_coordinator_service.BLOCK_SIZE": (1,),
+    "broker.core.controller.controller.FEW_PARTITIONS": (1,),
+    "broker.core.controller.controller.STEPS_MAX": (2, 7),
+    "broker.core.controller.model.MULTI_OPERATIONS_MAX": (6,),
+    "broker.core.coordinator.transaction.EPOCH_MAX": (2, 5),
+    "broker.storage.partition_log._UNSAVED_BATCHES_MAX": (3,),
+    "broker.storage.segment.INDEX_INTERVAL_BYTES": (150,),
 }
 """Low values for constants of the product. With them, a small cluster takes the code paths of a large one."""
-FIXED_LIMITS = {"storage.partition_log.PRODUCER_ID_EXPIRATION_MS": 0}
+FIXED_LIMITS = {"broker.storage.partition_log.PRODUCER_ID_EXPIRATION_MS": 0}
 """Limits for every history. This one makes all timestamps look old, as those of a client that replays past events."""
 
 CHANGING_TOPIC_SETTINGS = {
@@ -162,7 +162,10 @@ class Parameters:
             self.settings[f"{side}.replication.throttled.rate"] = rate
             for settings in self.topic_settings.values():
                 settings[f"{side}.replication.throttled.replicas"] = "*"
-        limits = {"replication.throttle.SLICE_S": rng.choice((0.005, 0.05)), "replication.throttle.TURN_MAX": 2}
+        limits = {
+            "broker.core.replication.throttle.SLICE_S": rng.choice((0.005, 0.05)),
+            "broker.core.replication.throttle.TURN_MAX": 2,
+        }
         return replace(self, throttle=rate, limits=self.limits | limits)
 
     def syncs_every_record(self, topic: str) -> bool:
@@ -171,7 +174,7 @@ class Parameters:
 
     def apply_limits(self) -> None:
         # A history draws its own settings. Kafka's, such as a lower bound of 6 s for sessions, do not fit its timeouts.
-        import_module("brokerdemo.settings.definitions").LIKE_KAFKA_SETTINGS = {}
+        import_module("brokerdemo.broker.settings.definitions").LIKE_KAFKA_SETTINGS = {}
         for name, value in (FIXED_LIMITS | self.limits).items():
             module_name, _, constant = name.rpartition(".")
             module = import_module(f"brokerdemo.{module_name}")

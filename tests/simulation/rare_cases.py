@@ -1,6 +1,6 @@
 """Situations that random faults reach too rarely. A history may provoke one at its end, in the idle cluster."""
 
-from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import transactions
 from brokerdemo.kafka.api.group_membership import TRANSACTION
 from brokerdemo.kafka.api.produce import PRODUCE

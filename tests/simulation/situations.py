@@ -3,14 +3,14 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from brokerdemo.broker.replicas.log_cleaner import Cleaner
-from brokerdemo.controller.eligible_leaders import Election
-from brokerdemo.coordinator import transaction
+from brokerdemo.broker.core.controller.eligible_leaders import Election
+from brokerdemo.broker.core.coordinator import transaction
+from brokerdemo.broker.core.replication.log_discard import Discard
+from brokerdemo.broker.replication.log_cleaner import Cleaner
+from brokerdemo.broker.storage import log_loader, power_cuts, segments
+from brokerdemo.broker.storage.log_directory import read_offset
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.kafka.transaction_versions import V2
-from brokerdemo.replication.log_discard import Discard
-from brokerdemo.storage import log_loader, power_cuts, segments
-from brokerdemo.storage.log_directory import read_offset
-from brokerdemo.storage.partition_log import PartitionLog
 
 from .cluster import BrokerProcess, Observer
 from .hooks import before_each_call

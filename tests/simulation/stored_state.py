@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.metadata.metadata_cache import topic_id_bytes
-from brokerdemo.znodes import Master, PartitionState, ReplicaAssignment, Topic
+from brokerdemo.broker.znodes import Master, PartitionState, ReplicaAssignment, Topic
 
 from .ensemble.commits import Commits
 from .system.kernel import kernel

@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 
 from .cluster import Cluster, host_of
 from .impairments import impaired

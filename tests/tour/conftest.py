@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from brokerdemo.errors import Code
+from brokerdemo.common.errors import Code
 from tests.brokerdemo.cli.conftest import cli, home, stop_all_clusters  # noqa: F401 (fixtures)
 
 

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.errors import Code
+from brokerdemo.common.errors import Code
 
 pytestmark = pytest.mark.tour
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cli import COMMANDS
-from brokerdemo.errors import Code
+from brokerdemo.common.errors import Code
 from brokerdemo.exercise.texts import find
 from brokerdemo.version import SERIES
 from tests.docs.pages import blocks

@@ -46,8 +46,8 @@ EXAMPLE_TESTS = (
     "tests/tour/test_readme.py",
     "tests/docs/test_examples.py",
     "tests/docs/test_containers.py",
-    "tests/brokerdemo/certify/test_examples.py",
-    "tests/brokerdemo/certify/test_certify.py::test_a_careful_program_survives",
+    "tests/brokerdemo/testing/certify/test_examples.py",
+    "tests/brokerdemo/testing/certify/test_certify.py::test_a_careful_program_survives",
     "tests/brokerdemo/scenario/test_runs.py::test_the_example_of_the_manual_passes",
     "tests/coordination/recipes/test_docs.py",
     "tests/coordination/server/test_ensemble_page.py",
@@ -387,11 +387,11 @@ def store(commit: str) -> None:
         if lacks("recording.json.xz"):
             recording = json.dumps(_record_faults(run, home, records=has_records))
             (STORED / f"{commit}-recording.json.xz").write_bytes(lzma.compress(recording.encode()))
-        if lacks("eligible.tar.xz") and (source / "brokerdemo/controller/eligible_leaders.py").exists():
+        if lacks("eligible.tar.xz") and any(source.glob("brokerdemo/**/eligible_leaders.py")):
             _wait_for_an_eligible_replica(run, data)
             _kill_all(home)
             archive("eligible.tar.xz")
-        if lacks("drill.tar.xz") and (source / "brokerdemo/external/journal.py").exists():
+        if lacks("drill.tar.xz") and any(source.glob("brokerdemo/**/external/journal.py")):
             _interrupt_a_drill(run, data, environment)
             archive("drill.tar.xz", "drills")
         if commit == RELEASES[-1]:

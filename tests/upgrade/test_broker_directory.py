@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo import migrations
+from brokerdemo.broker import migrations
 from brokerdemo.broker.main import run
+from brokerdemo.broker.migrations import VERSION, migrate
+from brokerdemo.broker.settings.startup import StartSettings
+from brokerdemo.broker.storage.log_directory import read_offset
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.kafka.record_batch import MAGIC_AT, Record, build
-from brokerdemo.migrations import VERSION, migrate
-from brokerdemo.settings.startup import StartSettings
-from brokerdemo.storage.log_directory import read_offset
-from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.storage.partition_log import PartitionLog
 from coordination.durable_file import replace_file
 from coordination.storage.errors import NewerFormatError
 

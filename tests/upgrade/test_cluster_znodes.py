@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from brokerdemo import znodes
-from brokerdemo.migrations import make_parents
+from brokerdemo.broker import znodes
+from brokerdemo.broker.migrations import make_parents
 from coordination.storage.errors import NewerFormatError
 
 pytestmark = pytest.mark.processes

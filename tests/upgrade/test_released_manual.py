@@ -29,7 +29,7 @@ BREAKS = {
     "threshold_judged": "`threshold_judged`",
 }
 """Each name or test of an example that is broken on purpose, and the words with which the changelog gives its step."""
-REPAIRED = "tests/brokerdemo/certify/test_examples.py"
+REPAIRED = "tests/brokerdemo/testing/certify/test_examples.py"
 """The released version of this test has services that commit too early, which `certify` now fails. Today's services
 run with the released examples instead."""
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 
-from brokerdemo.errors import Code
+from brokerdemo.common.errors import Code
 from coordination.testing import apache, server
 from tests.upgrade.released_code import PATIENCE_S, python, released  # noqa: F401
 

@@ -10,8 +10,8 @@ Kafka counterpart: AdminZkClient.
 from collections.abc import Callable, Mapping
 
 import coordination
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import Config
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import Config
 
 TRIES = 10
 

@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 import coordination
-from brokerdemo.settings.model import Setting, Settings, Value, Values
+from brokerdemo.broker.settings.model import Setting, Settings, Value, Values
 
 
 @dataclass(slots=True)

@@ -17,15 +17,15 @@ from collections.abc import Awaitable, Callable, Mapping
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.settings.definitions import SETTINGS, check_listeners
-from brokerdemo.settings.group_timing import check_heartbeat_interval
-from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Settings, Value, Values
-from brokerdemo.settings.rejected import Rejected
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import Config
+from brokerdemo.broker.settings.definitions import SETTINGS, check_listeners
+from brokerdemo.broker.settings.group_timing import check_heartbeat_interval
+from brokerdemo.broker.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Settings, Value, Values
+from brokerdemo.broker.settings.rejected import Rejected
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import Config
 
 # A znode that is created and deleted between two reads is never reported, so a wait for its settings needs a timeout.
 RECHECK_S = 1.0

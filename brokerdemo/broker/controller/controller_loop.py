@@ -1,6 +1,6 @@
 """The controller's I/O: once a broker has won the election, it watches, reads, plans and writes.
 
-`controller_election` elects the controller, and `brokerdemo.controller.controller` makes the decisions.
+`controller_election` elects the controller, and `brokerdemo.broker.core.controller.controller` makes the decisions.
 
 * Every write checks the version of /master_epoch. If the check fails, another controller has been elected: this one
   resigns and becomes a candidate again.
@@ -21,23 +21,23 @@ from typing import TYPE_CHECKING
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.controller.lost_brokers import LostBrokers
+from brokerdemo.broker.core.controller.controller import FEW_PARTITIONS, Controller
+from brokerdemo.broker.core.controller.model import Multi, Plan, Set
 from brokerdemo.broker.election.controller_election import ControllerElection
 from brokerdemo.broker.election.controller_epoch import ControllerEpochs
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.fence import Fence
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import ControllerContext, translate
-from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
-from brokerdemo.controller.model import Multi, Plan, Set
-from brokerdemo.settings.definitions import controller_settings
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import PartitionState, Worker
+from brokerdemo.broker.settings.definitions import controller_settings
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import PartitionState, Worker
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import ControllerElected
+    from brokerdemo.common.event_types import ControllerElected
 
 # A single rejected write means that another client wrote in between. Repeated rejections have a cause that the plan
 # cannot see, such as a foreign znode under a topic being deleted. The loop then logs a warning and retries with

@@ -13,7 +13,7 @@ from collections.abc import Set as AbstractSet
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 
 

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.election.controller_epoch import ControllerEpoch, ControllerEpochs
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import Master, MasterEpoch, Worker
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import Master, MasterEpoch, Worker
 
 
 class ControllerElection:

@@ -9,11 +9,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import ControllerContext
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import Master, MasterEpoch
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import Master, MasterEpoch
 
 UNREADABLE = -1
 

@@ -11,9 +11,9 @@ from functools import partial
 import trio
 
 import coordination
-from brokerdemo import znodes
-from brokerdemo.broker.replicas.replica_manager import ReplicaManager
-from brokerdemo.settings.like_kafka import SHUTDOWN_DELAY_S
+from brokerdemo.broker import znodes
+from brokerdemo.broker.replication.replica_manager import ReplicaManager
+from brokerdemo.broker.settings.like_kafka import SHUTDOWN_DELAY_S
 
 # How long a stopping broker waits for the controller to elect other leaders.
 HAND_OVER_S = 2.0

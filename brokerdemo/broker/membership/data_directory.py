@@ -29,17 +29,17 @@ from typing import NamedTuple
 import trio
 
 import coordination
-from brokerdemo import migrations, znodes
-from brokerdemo.storage import power_cuts
-from brokerdemo.storage.log_directory import (
+from brokerdemo.broker import migrations, znodes
+from brokerdemo.broker.storage import power_cuts
+from brokerdemo.broker.storage.log_directory import (
     HIGH_WATERMARKS,
     LogDirectory,
     read_offsets,
     remove_discarded,
     write_offsets,
 )
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import THIS_REGISTRATION
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import THIS_REGISTRATION
 from coordination.durable_file import replace_file
 
 LAST_RUN_FILE = "last-run.json"

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.membership.fence import Fence, lift_while_registered
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import Worker
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import Worker
 
 # A write that failed with one of these errors may still have been executed. Read before retrying it.
 OUTCOME_UNKNOWN = (coordination.ConnectionLossError, coordination.OperationTimeoutError)

@@ -17,7 +17,7 @@ from brokerdemo.broker.membership.fence import Fence
 from coordination.faults import disk
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import SessionGivenUp
+    from brokerdemo.common.event_types import SessionGivenUp
 
 BLOCKED_TIMEOUTS = 3
 

@@ -18,8 +18,8 @@ from typing import Any, TypeAlias, TypeVar
 import trio
 
 import coordination
-from brokerdemo import znodes
-from brokerdemo.controller.model import (
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller.model import (
     Broker,
     Check,
     ControllerView,
@@ -30,8 +30,8 @@ from brokerdemo.controller.model import (
     Set,
     TopicView,
 )
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import (
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import (
     BalancedBrokers,
     DeletedTopics,
     ElectionRequest,

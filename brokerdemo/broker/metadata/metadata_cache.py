@@ -14,15 +14,15 @@ from typing import Any, TypeVar
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller.model import Draining
 from brokerdemo.broker.metadata.controller_context import read_draining, side_by_side
 from brokerdemo.broker.timers import wall_ms
-from brokerdemo.controller.model import Draining
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import NO_LEADER, THIS_REGISTRATION, PartitionState, ReplicaAssignment, Topic, Worker
+from brokerdemo.common.listeners import Address
+from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
-from brokerdemo.listeners import Address
-from brokerdemo.topic_partition import PartitionKey
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import NO_LEADER, THIS_REGISTRATION, PartitionState, ReplicaAssignment, Topic, Worker
 
 T = TypeVar("T")
 DELETED_KEPT = 1000

@@ -4,8 +4,8 @@ import os
 from collections.abc import Iterable
 
 import coordination
-from brokerdemo import znodes
-from brokerdemo.controller.model import ANY_VERSION
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller.model import ANY_VERSION
 
 
 def check_new_name(name: str, others: Iterable[str], data_dir: str | os.PathLike[str]) -> None:

@@ -3,8 +3,8 @@
 from time import monotonic
 
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.common.event_types import ConnectionClosed, LoginRejected, ReadReplicaChosen, ShareGroupRejected
 from brokerdemo.kafka.client_ids import is_internal_client
-from brokerdemo.observe.event_types import ConnectionClosed, LoginRejected, ReadReplicaChosen, ShareGroupRejected
 
 REPEAT_AFTER_S = 1.0
 

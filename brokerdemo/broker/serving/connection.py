@@ -23,12 +23,12 @@ import trio
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.serving.client_notices import ClientNotices
 from brokerdemo.broker.serving.request_log import RequestLog
+from brokerdemo.broker.storage.segment import LogSlice
+from brokerdemo.common.listeners import PLAINTEXT
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.server_connection import Answer, Event, Request, ServerConnection, Violation
-from brokerdemo.listeners import PLAINTEXT
-from brokerdemo.storage.segment import LogSlice
 from coordination.errors import SessionExpiredError
 from coordination.exception_groups import first_leaf
 from coordination.faults.sockets import TcpSocket, network

@@ -10,25 +10,25 @@ from typing import Any
 
 import trio
 
+from brokerdemo.broker.core.coordinator.group.classic_group import ClassicGroup, ClassicState
+from brokerdemo.broker.core.coordinator.group.consumer_group import ConsumerGroup
+from brokerdemo.broker.core.coordinator.transaction import TransactionStateManager
+from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
-from brokerdemo.broker.replicas.replica import Replica
-from brokerdemo.broker.replicas.replica_selector import serves_as_follower
+from brokerdemo.broker.replication.replica import Replica
+from brokerdemo.broker.replication.replica_selector import serves_as_follower
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.reassignments import request_elections
+from brokerdemo.broker.settings.definitions import CLEANUP_POLICY
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
-from brokerdemo.coordinator.group.classic_group import ClassicGroup, ClassicState
-from brokerdemo.coordinator.group.consumer_group import ConsumerGroup
-from brokerdemo.coordinator.transaction import TransactionStateManager
-from brokerdemo.internal_topics import INTERNAL_TOPICS
+from brokerdemo.broker.znodes import ElectionRequest
+from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest
 from brokerdemo.kafka.api.group_membership import MemberIdentity
 from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
 from brokerdemo.kafka.api.topics import DELETE_RECORDS, DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.request_faults import EXPIRED_ID, IMPLICIT_ADDS, REBALANCE_ERRORS, STALE_EPOCH, Action, Point
-from brokerdemo.replication.partition import Role
-from brokerdemo.settings.definitions import CLEANUP_POLICY
-from brokerdemo.znodes import ElectionRequest
 
 ELECTED_WITHIN_S = 5.0
 DELETED_WITHIN_MS = 5_000

@@ -13,14 +13,15 @@ from typing import NamedTuple
 
 import trio
 
-from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
+from brokerdemo.broker.coordinator.broker_requests import BrokerRequests
+from brokerdemo.broker.core.coordinator.transaction import ENDING, Producer, TxnState
+from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
-from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.serving.request_handlers.transactions import write_marker
-from brokerdemo.coordinator.transaction import ENDING, Producer, TxnState
-from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.list_offsets import (
     OFFSET_FOR_LEADER_EPOCH,
     OffsetForLeaderEpochRequest,
@@ -35,7 +36,6 @@ from brokerdemo.kafka.api.transactions import (
     TransactionState,
 )
 from brokerdemo.kafka.record_batch import TxnMarker
-from brokerdemo.replication.partition import Role
 
 INTERVAL_S = 5.0
 

@@ -13,26 +13,26 @@ from typing import Any
 import coordination
 from brokerdemo.broker.config.config_znodes import BusyZnodeError
 from brokerdemo.broker.config.live_settings import LiveSettings
-from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
-from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
-from brokerdemo.broker.coordinators.transaction_coordinator_service import ProducerIds, TransactionCoordinatorService
-from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
+from brokerdemo.broker.coordinator.broker_requests import BrokerRequests
+from brokerdemo.broker.coordinator.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.coordinator.transaction_coordinator_service import ProducerIds, TransactionCoordinatorService
+from brokerdemo.broker.coordinator.transaction_verifier import TransactionVerifier
+from brokerdemo.broker.core.replication.producer_state_manager import RejectedBatches
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
-from brokerdemo.broker.replicas.replica import Replica
-from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.broker.replication.replica import Replica
+from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.client_notices import ClientNotices
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.broker.serving.producer_activity import ProducerActivity
 from brokerdemo.broker.serving.request_log import RequestLog
+from brokerdemo.broker.settings.definitions import LEGACY_API_VERSIONS, TRANSACTION_VERSION
 from brokerdemo.broker.timers import Timers, monotonic_ms
+from brokerdemo.broker.znodes import CONFIG_CLUSTER
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Features
-from brokerdemo.replication.producer_state_manager import RejectedBatches
-from brokerdemo.settings.definitions import LEGACY_API_VERSIONS, TRANSACTION_VERSION
-from brokerdemo.znodes import CONFIG_CLUSTER
 
 ELECTION_WAIT_S = 0.5  # how long a request waits for the replacement of a dead leader
 KNOWN_WITHIN_S = 0.5  # how long a request waits for a starting or fenced broker to get current metadata

@@ -30,8 +30,8 @@ from brokerdemo.broker.serving.request_handlers import (  # noqa: F401 - each mo
     unsupported,
 )
 from brokerdemo.broker.serving.sasl_tls_connection import SecureConnection, Security
+from brokerdemo.broker.settings.definitions import CONNECTIONS_MAX_IDLE_MS
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
-from brokerdemo.settings.definitions import CONNECTIONS_MAX_IDLE_MS
 from coordination.connect_string import host_and_port
 from coordination.faults.sockets import TcpSocket, accept, network
 from coordination.ports import check_free

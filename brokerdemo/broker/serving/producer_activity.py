@@ -5,13 +5,13 @@ from collections import deque
 from typing import Final, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.moments import STALL_NS
+from brokerdemo.common.samples import Acked, Unanswered, Wait, Writes
+from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 from brokerdemo.kafka.api.produce import ACKS_ALL, ACKS_NONE
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.observe.moments import STALL_NS
-from brokerdemo.observe.samples import Acked, Unanswered, Wait, Writes
-from brokerdemo.topic_partition import PartitionKey, TopicPartition
 
 ENTRIES_MAX = 10_000
 """Nobody may ever collect the counts, so the oldest pair of client id and partition gives way to a new one."""

@@ -26,7 +26,7 @@ from brokerdemo.broker.serving.connection import REQUEST_FAULTS, PendingResponse
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_log import content_hash
 from brokerdemo.broker.serving.request_tally import Tally
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import FetchRequest, FetchResponse
 from brokerdemo.kafka.api.group_membership import TRANSACTION, FindCoordinatorRequest

@@ -19,6 +19,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.settings.spelling import kafka_spelling
+from brokerdemo.broker.storage.segment import LogSlice
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.configs import AlterConfigsRequest, IncrementalAlterConfigsRequest
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest, FetchResponse
@@ -47,8 +49,6 @@ from brokerdemo.kafka.record_batch import BatchHeader, Record
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.spelling import kafka_spelling
-from brokerdemo.storage.segment import LogSlice
 
 Fields = dict[str, Any]
 KEY_BYTES_LOGGED = 64

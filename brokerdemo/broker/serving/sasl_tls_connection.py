@@ -14,6 +14,7 @@ import trio
 
 from brokerdemo.broker.serving.connection import HANDLERS, Connection, PendingResponse
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.settings.startup import CERTIFICATE, USERS
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.sasl import (
@@ -26,7 +27,6 @@ from brokerdemo.kafka.sasl import (
     SaslHandshakeResponse,
 )
 from brokerdemo.kafka.server_connection import Request, ServedApis, ServerConnection
-from brokerdemo.settings.startup import CERTIFICATE, USERS
 from coordination import Secret
 from coordination.faults.sockets import RECEIVE_BYTES, TcpSocket, network
 from coordination.tls_connection import TlsConnection

@@ -17,13 +17,13 @@ from typing import Any, TypeAlias, overload
 
 import trio
 
-from brokerdemo import errors
 from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.control_socket.verbs import VERBS, Reply, Verb
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.waiting import Timeout
-from brokerdemo.durations import format_ms
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common import errors
+from brokerdemo.common.durations import format_ms
+from brokerdemo.common.errors import ClusterError, Code
 
 REQUEST_MAX_BYTES = 1 << 20
 REQUEST_WITHIN_S = 10

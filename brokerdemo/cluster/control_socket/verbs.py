@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeAlias, TypeVar
 
 if TYPE_CHECKING:
     from brokerdemo.cluster import replies
-    from brokerdemo.observe.event_types import RecordsChecked
+    from brokerdemo.common.event_types import RecordsChecked
     from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
 
 _Arguments = ParamSpec("_Arguments")

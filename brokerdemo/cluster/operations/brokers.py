@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeVar
 
 import trio
 
-from brokerdemo import errors
+from brokerdemo.broker.settings.definitions import RACK_LENGTH_MAX
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import GRACE_S, ClusterContext
@@ -47,16 +47,16 @@ from brokerdemo.cluster.replies import (
 from brokerdemo.cluster.targets import NoDeadBrokerError, brokers_among, parse
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import GivenUp, RecordsGivenUp, is_a
-from brokerdemo.observe.events import describe_given_up, in_display_order
+from brokerdemo.common import errors
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import GivenUp, RecordsGivenUp, is_a
+from brokerdemo.common.events import describe_given_up, in_display_order
+from brokerdemo.common.plurals import some
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements.conditions import grouped, would_block
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.plurals import some
-from brokerdemo.settings.definitions import RACK_LENGTH_MAX
 
 SHARE_SCHEDULED_WITHIN_MS = 500
 # How long `restart` keeps its locks while it waits for the brokers to get in sync. Restarts normally run one after the

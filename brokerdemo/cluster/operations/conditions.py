@@ -12,12 +12,12 @@ from brokerdemo.cluster.control_socket.server import Handler, Request
 from brokerdemo.cluster.control_socket.verbs import Reply
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.waiting import OBSTACLE_S, Obstacle, Timeout, Unmet, wait_until
-from brokerdemo.copy_progress import Pace, describe
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import in_display_order
+from brokerdemo.common.copy_progress import Pace, describe
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import in_display_order
+from brokerdemo.common.plurals import some
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.plurals import some
 
 SLOW_READ_S = 5.0
 """How long a wait lets the coordination service be silent before it starts another read."""

@@ -12,18 +12,18 @@ from dataclasses import replace
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller.moves.drains import drain_obstacle, off_brokers
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import wait_for_state
-from brokerdemo.controller.moves.drains import drain_obstacle, off_brokers
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.events import in_display_order
-from brokerdemo.plurals import plural, some
-from brokerdemo.topic_partition import PartitionKey, TopicPartition
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import in_display_order
+from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 
 DRAIN_WITHIN_MS = 120_000
 GRACE_S = 10.0

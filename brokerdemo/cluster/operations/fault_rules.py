@@ -7,7 +7,7 @@ import trio
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import ActiveFault, FaultsReply
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.kafka.request_faults import AUTHENTICATE, Point, Rule
 
 

@@ -27,13 +27,13 @@ from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT, is_
 from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply, TargetsReply
 from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, brokers_among, parse
 from brokerdemo.cluster.waiting import Timeout, retry, wait_until
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import FaultCause
+from brokerdemo.common.plurals import some
 from brokerdemo.kafka.client_ids import is_internal_client
-from brokerdemo.observe.event_types import FaultCause
 from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT, lasting_fault
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.plurals import some
 
 
 async def targets(context: ClusterContext, request: Request) -> TargetsReply:

@@ -7,7 +7,9 @@ a broker. It checks again after it has stopped its brokers, because an ISR can s
 from contextlib import suppress
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller.moves.drains import off_brokers
+from brokerdemo.broker.storage.log_directory import is_log_directory
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
@@ -15,13 +17,11 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import SLOW_READ_S, wait_for_state
 from brokerdemo.cluster.operations.drain import DRAIN_WITHIN_MS, GRACE_S
 from brokerdemo.cluster.waiting import Obstacle
-from brokerdemo.controller.moves.drains import off_brokers
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.events import in_display_order
-from brokerdemo.plurals import plural, some
-from brokerdemo.storage.log_directory import is_log_directory
-from brokerdemo.topic_partition import PartitionKey, TopicPartition
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import in_display_order
+from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 
 
 async def move_away(context: ClusterContext, ids: frozenset[int], request: Request) -> None:

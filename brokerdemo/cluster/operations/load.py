@@ -9,19 +9,19 @@ import time
 from contextlib import suppress
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.event_log import FellBehindError
 from brokerdemo.cluster.operations import topics
+from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS
 from brokerdemo.cluster.processes.prober import TOPIC, TOPIC_CONFIG
 from brokerdemo.cluster.replies import AcksReply, LoadReply
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.cluster.waiting import Timeout
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import BrokerRegistered, FirstAck, IsrChanged, RecordsChecked, is_a
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import BrokerRegistered, FirstAck, IsrChanged, RecordsChecked, is_a
 from brokerdemo.observe.model.entities import Partition
-from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 LAST_CHECK_WITHIN_MS = 1_000
 

@@ -4,18 +4,18 @@ import time
 from dataclasses import replace
 from math import inf
 
+from brokerdemo.broker.core.controller.agenda import agenda as agenda_of
 from brokerdemo.broker.metadata.controller_context import ControllerContext
+from brokerdemo.broker.settings.definitions import controller_settings
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import NO_COORDINATION
 from brokerdemo.cluster.operations.settings import of_cluster_and_topics
 from brokerdemo.cluster.replies import AgendaReply, ObstacleReply
-from brokerdemo.controller.agenda import agenda as agenda_of
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.settings.definitions import controller_settings
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.topic_partition import TopicPartition
 
 
 async def agenda(context: ClusterContext, request: Request) -> AgendaReply:

@@ -12,20 +12,11 @@ from functools import partial
 from typing import Any
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import BusyZnodeError, change_config, read_config
 from brokerdemo.broker.metadata.controller_context import side_by_side
-from brokerdemo.cluster import obstacles
-from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSetReply, RejectedSetting, SettingValue
-from brokerdemo.cluster.waiting import Timeout, wait_until
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import JSON
-from brokerdemo.plurals import some
-from brokerdemo.redaction import shown_value
-from brokerdemo.settings.assignments import as_written, select, stored_name
-from brokerdemo.settings.definitions import (
+from brokerdemo.broker.settings.assignments import as_written, select, stored_name
+from brokerdemo.broker.settings.definitions import (
     LEGACY_CONFIGS,
     SESSION_TIMEOUT_MS,
     SETTINGS,
@@ -33,11 +24,30 @@ from brokerdemo.settings.definitions import (
     check_listeners,
     start_values,
 )
-from brokerdemo.settings.group_timing import check_timing
-from brokerdemo.settings.legacy import check_legacy
-from brokerdemo.settings.model import BROKER, CLUSTER, COARSER_UNITS, GROUP, TOPIC, Setting, Settings, Values, as_text
-from brokerdemo.settings.rejected import Rejected, explain, shortened
-from brokerdemo.znode_value import ZnodeValueError
+from brokerdemo.broker.settings.group_timing import check_timing
+from brokerdemo.broker.settings.legacy import check_legacy
+from brokerdemo.broker.settings.model import (
+    BROKER,
+    CLUSTER,
+    COARSER_UNITS,
+    GROUP,
+    TOPIC,
+    Setting,
+    Settings,
+    Values,
+    as_text,
+)
+from brokerdemo.broker.settings.rejected import Rejected, explain, shortened
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.cluster import obstacles
+from brokerdemo.cluster.context import ClusterContext
+from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSetReply, RejectedSetting, SettingValue
+from brokerdemo.cluster.waiting import Timeout, wait_until
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import JSON
+from brokerdemo.common.plurals import some
+from brokerdemo.common.redaction import shown_value
 
 ANSWER_WITHIN_MS = 10_000
 OVERRIDES_MAX = 6

@@ -9,6 +9,8 @@ import time
 from collections import Counter
 from dataclasses import replace
 
+from brokerdemo.broker.settings.definitions import REASSIGN_THROTTLE_RATE, THROTTLED_RATE
+from brokerdemo.broker.znodes import UNTHROTTLED
 from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
@@ -24,9 +26,10 @@ from brokerdemo.cluster.replies import (
     Status,
     TopicStatus,
 )
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.listeners import PLAINTEXT, added_listeners
-from brokerdemo.observe.event_types import FaultInjected
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import FaultInjected
+from brokerdemo.common.listeners import PLAINTEXT, added_listeners
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import details_of
 from brokerdemo.observe.fault_report import Degraded
 from brokerdemo.observe.model.entities import NO_LEADER, Broker, Process
@@ -35,9 +38,6 @@ from brokerdemo.observe.model.remedies import harmful_leaders, timers
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements.types import Condition, Missing
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.settings.definitions import REASSIGN_THROTTLE_RATE, THROTTLED_RATE
-from brokerdemo.topic_partition import TopicPartition
-from brokerdemo.znodes import UNTHROTTLED
 from coordination.connect_string import host_and_port
 
 STATUS_SCHEMA = "brokerdemo.status/1"

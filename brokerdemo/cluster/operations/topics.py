@@ -12,8 +12,10 @@ from functools import partial
 from typing import Any
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import read_config
+from brokerdemo.broker.core.controller.limits import check_partitions
+from brokerdemo.broker.core.controller.placement import assign_new_topic
 from brokerdemo.broker.metadata.controller_context import translate
 from brokerdemo.broker.metadata.topic_changes import check_new_name, request_deletion
 from brokerdemo.cluster import obstacles
@@ -26,13 +28,11 @@ from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.replies import CreatedTopic, DeletedTopic, DescribedTopic, RebalanceReply, TopicsReply
 from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
-from brokerdemo.controller.limits import check_partitions
-from brokerdemo.controller.placement import assign_new_topic
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import partition_name
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import NO_LEADER, Partition
-from brokerdemo.plurals import plural, some
-from brokerdemo.topic_partition import TopicPartition
 
 REBALANCE_WITHIN_MS = 600_000
 

@@ -2,7 +2,6 @@
 
 import time
 
-from brokerdemo.client.demo_clients import TOPIC
 from brokerdemo.cluster import event_log, obstacles
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
@@ -10,8 +9,9 @@ from brokerdemo.cluster.event_log import own_changes
 from brokerdemo.cluster.operations.topics import no_topic
 from brokerdemo.cluster.processes.demo_clients import ACKS, SIGNALS
 from brokerdemo.cluster.replies import SampleReply, TrafficReply
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.kafka.client.demo_clients import TOPIC
 from brokerdemo.observe.fault_report import IncidentReport, StopReport
 from brokerdemo.observe.incident import incident_of
 

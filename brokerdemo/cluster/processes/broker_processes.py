@@ -26,16 +26,16 @@ import trio
 
 import coordination
 from brokerdemo.broker.membership.data_directory import delete_own_files, simulate_power_cut
+from brokerdemo.broker.settings.startup import StartSettings
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes import exits
 from brokerdemo.cluster.processes.child import Child, Process, ZygoteClient, read_lines
 from brokerdemo.cluster.replies import BrokerExit
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import DiskFailed, Event, FaultInjected, LostBy, ProcessExited
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import DiskFailed, Event, FaultInjected, LostBy, ProcessExited
+from brokerdemo.common.samples import BrokerSample, Writes
 from brokerdemo.observe.fault_kinds import LOSE_DISK, kind_of, lasting_fault
-from brokerdemo.observe.samples import BrokerSample, Writes
-from brokerdemo.settings.startup import StartSettings
 from coordination.client.close_session import extend_session
 
 RETRY_AFTER_S = 0.2

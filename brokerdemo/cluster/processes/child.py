@@ -20,8 +20,8 @@ from brokerdemo.broker.ack_table import AckTables
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.targets import Target
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import ProcessExited
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import ProcessExited
 
 FDS_MAX = 8
 

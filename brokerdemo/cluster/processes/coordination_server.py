@@ -20,9 +20,9 @@ from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.cluster.targets import COORDINATION, Coordination
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import ALL_ADDRESSES, LOOPBACK
-from brokerdemo.observe.event_types import ELECTION_EVENTS, CoordinationStarted, ElectionEvent
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import ELECTION_EVENTS, CoordinationStarted, ElectionEvent
+from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
 

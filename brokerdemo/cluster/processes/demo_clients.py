@@ -9,14 +9,14 @@ from typing import Final
 
 import trio
 
-from brokerdemo.client.demo_clients import TOPIC
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child, read_lines
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import PLAINTEXT
-from brokerdemo.observe.events import partition_name
-from brokerdemo.observe.samples import DemoClient
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.listeners import PLAINTEXT
+from brokerdemo.common.samples import DemoClient
+from brokerdemo.kafka.client.demo_clients import TOPIC
 
 PRODUCER: Final = "demo-producer"
 ACKS: Final = {"all": -1, "1": 1, "0": 0}

@@ -7,7 +7,7 @@ from typing import Final
 
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.cluster.replies import BrokerExit
-from brokerdemo.observe.event_types import DiskFailed, ProcessExited
+from brokerdemo.common.event_types import DiskFailed, ProcessExited
 
 FULL_BELOW_BYTES: Final = 64 * 1024
 """A disk with less room counts as full. A broker that fails on it may be unable to log why."""

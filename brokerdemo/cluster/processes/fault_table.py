@@ -21,7 +21,7 @@ import trio
 
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.targets import Target
-from brokerdemo.observe.event_types import FaultInjected
+from brokerdemo.common.event_types import FaultInjected
 from coordination.faults import sockets as network
 
 CLIENTS: Final = "clients"

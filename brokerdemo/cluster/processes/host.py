@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from brokerdemo.cluster.up_options import PORT_MAX
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from coordination.ports import check_free
 
 if TYPE_CHECKING:

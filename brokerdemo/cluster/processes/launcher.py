@@ -113,7 +113,7 @@ def start(options: "UpOptions", new_zygote: Callable[[], Zygote] = spawn) -> Gen
     global _early
     from brokerdemo.cluster import state_dir
     from brokerdemo.cluster.control_socket import client
-    from brokerdemo.errors import ClusterError, Code
+    from brokerdemo.common.errors import ClusterError, Code
 
     place = state_dir.layout(options.name)
     if state_dir.is_running(place):

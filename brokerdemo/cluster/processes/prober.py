@@ -13,14 +13,14 @@ from typing import Any
 import trio
 
 from brokerdemo.cluster.background import Background
+from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S, Crash
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.listeners import PLAINTEXT
-from brokerdemo.observe.event_types import Ack, ProcessExited, RecordsChecked, is_a
-from brokerdemo.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S, Crash
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import Ack, ProcessExited, RecordsChecked, is_a
+from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.listeners import PLAINTEXT
 
 TOPIC = PROBER_TOPIC
 TOPIC_CONFIG = {"segment.bytes": "1048576", "retention.bytes": "1048576"}

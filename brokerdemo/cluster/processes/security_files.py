@@ -10,9 +10,9 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
+from brokerdemo.broker.settings.startup import CERTIFICATE, USERS
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.settings.startup import CERTIFICATE, USERS
+from brokerdemo.common.errors import ClusterError, Code
 
 CA = "ca.pem"
 CLIENT = "client.properties"

@@ -28,7 +28,7 @@ from typing import Any, NoReturn
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes.host import open_pidfd
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from coordination.__main__ import prepare
 from coordination.faults import disk
 from coordination.faults.sockets import network
@@ -52,10 +52,6 @@ def _load() -> dict[str, int]:
     _ = coordination.connect
     _ = coordination.close_session
     at["client_imported"] = time.monotonic_ns()
-    import brokerdemo.broker.main
-    import brokerdemo.broker.serving.request_interceptor
-    import brokerdemo.cluster.supervisor
-    import brokerdemo.prober.main  # noqa: F401
 
     at["all_imported"] = time.monotonic_ns()
     return at
@@ -280,7 +276,7 @@ def _supervisor(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int
 
 def _broker(options: dict[str, Any], fds: list[int]) -> int:
     from brokerdemo.broker import main as broker_main
-    from brokerdemo.settings.startup import StartSettings
+    from brokerdemo.broker.settings.startup import StartSettings
 
     channel, *ack_table = fds
     return broker_main.run(StartSettings(**options, channel_fd=channel), ack_table_fd=next(iter(ack_table), None))
@@ -295,14 +291,14 @@ def _coordination_server(options: dict[str, Any], fds: list[int]) -> int:
 
 
 def _prober(options: dict[str, Any], fds: list[int]) -> int:
-    from brokerdemo.prober.main import ProberOptions, run
+    from brokerdemo.cluster.prober.main import ProberOptions, run
 
     (channel,) = fds
     return run(ProberOptions(**options, channel_fd=channel))
 
 
 def _demo_client(options: dict[str, Any], fds: list[int]) -> int:
-    from brokerdemo.client.demo_clients import DemoOptions, run
+    from brokerdemo.kafka.client.demo_clients import DemoOptions, run
 
     (channel,) = fds
     return run(DemoOptions(**options, channel_fd=channel))

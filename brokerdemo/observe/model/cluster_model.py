@@ -14,11 +14,11 @@ from itertools import takewhile
 from math import inf
 from typing import Final, cast
 
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, Outage, TargetRoles, is_a, is_evidence, is_prober_exit
-from brokerdemo.observe.events import JSON
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import BaseEvent, Outage, TargetRoles, is_a, is_evidence, is_prober_exit
+from brokerdemo.common.events import JSON
+from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model import recovery

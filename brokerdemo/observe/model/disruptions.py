@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import Final
 
-from brokerdemo.durations import NS_PER_S
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.moments import STALL_NS
 from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Member
@@ -13,7 +14,6 @@ from brokerdemo.observe.model.injections import may_stall_writes
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
-from brokerdemo.observe.moments import STALL_NS
 
 IN_USE_NS: Final = 10 * NS_PER_S
 """A silence is reported if the producer wrote to the partition at most this long before the disruption."""

@@ -8,10 +8,10 @@ from enum import Enum, auto
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.common.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import BaseEvent, Controller, PartitionStatus
+    from brokerdemo.common.event_types import BaseEvent, Controller, PartitionStatus
 
 NO_LEADER: Final = -1
 UNKNOWN_EPOCH: Final = -1

@@ -8,10 +8,10 @@ that kill, is called a rival.
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 
-from brokerdemo import znodes
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
+from brokerdemo.broker import znodes
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BaseEvent, is_a
 from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change, PartitionChange, Process

@@ -9,10 +9,11 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TypeVar
 
-from brokerdemo import znodes
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, GivenUp
-from brokerdemo.observe.events import JSON
+from brokerdemo.broker import znodes
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.event_types import BaseEvent, GivenUp
+from brokerdemo.common.events import JSON
+from brokerdemo.common.moments import STALL_NS
 from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model import stages
@@ -22,7 +23,6 @@ from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import ReplicaMoves
-from brokerdemo.observe.moments import STALL_NS
 
 _E = TypeVar("_E", bound=JSON)
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from brokerdemo.observe.event_types import BaseEvent
+from brokerdemo.common.event_types import BaseEvent
 from brokerdemo.observe.model.entities import Change
 from brokerdemo.observe.model.outages import OutageChange, Stall
 

@@ -11,10 +11,10 @@ latest incident however late it comes, but does not prolong it.
 from abc import ABC, abstractmethod
 from math import inf
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import BrokersSampled
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BrokersSampled
+from brokerdemo.common.samples import Gap, Silence, delays_of
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.samples import Gap, Silence, delays_of
 
 
 class Member(ABC):

@@ -1,9 +1,9 @@
 """What a fault can do, as far as its `fault_injected` event alone tells."""
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import FaultInjected
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import FaultInjected
+from brokerdemo.common.moments import STALL_NS
 from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of
-from brokerdemo.observe.moments import STALL_NS
 
 
 def is_signal(injected: FaultInjected) -> bool:

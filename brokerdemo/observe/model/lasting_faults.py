@@ -1,6 +1,6 @@
 """The faults that last until they are healed: those of links and disks, and pauses."""
 
-from brokerdemo.observe import event_types as ev
+from brokerdemo.common import event_types as ev
 from brokerdemo.observe.fault_kinds import kind_of
 
 

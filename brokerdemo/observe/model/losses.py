@@ -4,7 +4,7 @@ from collections import deque
 from copy import copy
 from typing import Final, NamedTuple, Self
 
-from brokerdemo.observe import event_types as ev
+from brokerdemo.common import event_types as ev
 
 LOSSES_MAX: Final = 20_000
 

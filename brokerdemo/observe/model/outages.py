@@ -15,8 +15,10 @@ from enum import Enum, auto
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.event_types import BaseEvent, OutageEffect, WritesResumed, WritesStalled, is_a, is_prober_exit
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.common.event_types import BaseEvent, OutageEffect, WritesResumed, WritesStalled, is_a, is_prober_exit
+from brokerdemo.common.moments import STALL_NS
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
@@ -28,8 +30,6 @@ from brokerdemo.observe.model.entities import (
     Process,
 )
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.moments import STALL_NS
-from brokerdemo.topic_partition import TopicPartition
 
 SPANS_MAX: Final = 1_000
 INTERVALS_MAX: Final = 20_000

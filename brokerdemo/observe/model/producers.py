@@ -10,12 +10,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.model.disruptions import Disruptions
-from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.incident import Member
-from brokerdemo.observe.moments import STALL_NS
-from brokerdemo.observe.samples import (
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.common.moments import STALL_NS
+from brokerdemo.common.samples import (
     Acked,
     Delays,
     Gap,
@@ -26,7 +23,10 @@ from brokerdemo.observe.samples import (
     Wait,
     Writes,
 )
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.observe.model.disruptions import Disruptions
+from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.incident import Member
 
 RATE_WINDOW_NS: Final = (NS_PER_S, 10 * NS_PER_S)
 """The shortest and the longest period over which a rate is averaged."""

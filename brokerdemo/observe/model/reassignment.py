@@ -5,15 +5,15 @@ from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from math import inf
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.events import JSON
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.events import JSON
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_report import BrokerLoad, Reassignment
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import PartitionChange
 from brokerdemo.observe.model.history import time_of
 from brokerdemo.observe.model.state import State
-from brokerdemo.topic_partition import TopicPartition
 
 
 def reassignments_of(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list[Reassignment]:

@@ -1,14 +1,14 @@
 """The rules for what a fault has cost: when clients could write again, and what the prober and groups experienced."""
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import GroupResumed, GroupStoodStill, RecordsChecked
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import GroupResumed, GroupStoodStill, RecordsChecked
+from brokerdemo.common.moments import STALL_NS
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model.failover import Phase
 from brokerdemo.observe.model.fault import Fault, Moments
 from brokerdemo.observe.model.injections import is_signal, may_end_sessions, may_stall_writes, slows_records
 from brokerdemo.observe.model.outages import Outages, Span
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.moments import STALL_NS
 
 
 def needs_load(fault: Fault) -> bool:

@@ -2,12 +2,12 @@
 
 from collections.abc import Collection, Mapping
 
-from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import LOSE_DISK
 from brokerdemo.observe.model.entities import NO_LEADER, Partition, Process, ScheduledMoves
 from brokerdemo.observe.model.outages import Cause, can_copy
 from brokerdemo.observe.model.state import State
-from brokerdemo.topic_partition import TopicPartition
 
 
 def to_repair(state: State, key: TopicPartition, cause: Cause) -> tuple[int | str, ...]:

@@ -4,8 +4,9 @@ from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final
 
-from brokerdemo.durations import NS_PER_MS, ms_since
-from brokerdemo.observe.event_types import Controller, CoordinationLeader, Outage, RecordsChecked
+from brokerdemo.common.durations import NS_PER_MS, ms_since
+from brokerdemo.common.event_types import Controller, CoordinationLeader, Outage, RecordsChecked
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import details_of
 from brokerdemo.observe.fault_report import (
     ClientReport,
@@ -28,7 +29,6 @@ from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.model.users import moved_coordinators, users_report
 from brokerdemo.observe.statements import wording
 from brokerdemo.observe.statements.measurements import notes_of
-from brokerdemo.topic_partition import TopicPartition
 
 SCHEMA: Final = "brokerdemo.fault/1"
 SHARED_MAX: Final = 10

@@ -3,13 +3,13 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.events import UNCLEAN_ELECTIONS, UNSAFE
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.min_isr import configured_min_isr, effective_min_isr
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.events import UNCLEAN_ELECTIONS, UNSAFE
 from brokerdemo.observe.model.entities import Partition
-from brokerdemo.topic_partition import TopicPartition
 
-# These repeat `znodes` and `brokerdemo.settings`, which are too slow to import for `brokerdemo status`.
+# These repeat `znodes` and `brokerdemo.broker.settings`, which are too slow to import for `brokerdemo status`.
 CLUSTER_CONFIG, TOPIC_CONFIGS = "/config/cluster", "/config/topics/"
 MIN_ISR: Final = "min.insync.replicas"
 TRANSACTIONS_MIN_ISR: Final = "transaction.state.log.min.isr"

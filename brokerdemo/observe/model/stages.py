@@ -8,8 +8,8 @@ controller has received the reply, so a later stage also proves the earlier ones
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import FaultInjected, LostBy
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import FaultInjected, LostBy
 from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model.injections import shuts_down
 

@@ -10,15 +10,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 
-from brokerdemo.durations import ms_since
-from brokerdemo.observe import event_types as ev
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import ms_since
+from brokerdemo.common.event_types import BaseEvent, is_a
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.broker_stops import BrokerStop, StopAction, TopicOutage
-from brokerdemo.observe.event_types import BaseEvent, is_a
 from brokerdemo.observe.fault_report import RETURNING
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.outages import Interval, Outages
 from brokerdemo.observe.model.state import State
-from brokerdemo.topic_partition import TopicPartition
 
 
 @dataclass(slots=True)

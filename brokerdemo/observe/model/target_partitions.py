@@ -4,14 +4,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a, is_prober_exit
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import BaseEvent, is_a, is_prober_exit
+from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.stages import StepTimes
-from brokerdemo.topic_partition import TopicPartition
 
 
 class Takeover(NamedTuple):

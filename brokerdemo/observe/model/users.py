@@ -4,17 +4,17 @@ from collections.abc import Sequence
 from math import inf
 from typing import Final
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import Lost
-from brokerdemo.observe.events import in_display_order, is_internal
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import Lost
+from brokerdemo.common.events import in_display_order, is_internal
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.samples import Gap, as_ended, is_final
 from brokerdemo.observe.fault_report import GroupOutage, MovedCoordinator, PartitionOutage, UsersReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.outages import BRIEF_NS, LATE_NS, Cause, Interval
 from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.samples import Gap, as_ended, is_final
 
 _WITH_LEADER: Final = (Cause.TOO_FEW_IN_SYNC, Cause.FOLLOWER_CUT, Cause.FOLLOWER_SILENT)
 """The causes of an outage in which the leader serves its clients. As a coordinator, it only cannot store anything."""

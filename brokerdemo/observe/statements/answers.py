@@ -9,11 +9,11 @@ The prober is only mentioned after these. A cluster without topics of users give
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from brokerdemo.observe.event_types import Lost
-from brokerdemo.observe.events import in_display_order
+from brokerdemo.common.event_types import Lost
+from brokerdemo.common.events import in_display_order
+from brokerdemo.common.samples import Gap, Silence, as_ended, is_final
 from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, UsersReport
 from brokerdemo.observe.model.producers import longest_with_others
-from brokerdemo.observe.samples import Gap, Silence, as_ended, is_final
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped

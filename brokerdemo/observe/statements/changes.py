@@ -6,12 +6,12 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Final, Literal, NamedTuple, TypeAlias, cast
 
-from brokerdemo import znodes
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a
-from brokerdemo.observe.events import JSON, is_internal, partition_of
+from brokerdemo.broker import znodes
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.common.event_types import BaseEvent, is_a
+from brokerdemo.common.events import JSON, is_internal, partition_of
+from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.observe.model import entities
 from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns

@@ -3,9 +3,9 @@
 from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Outage
-from brokerdemo.observe.events import is_internal
+from brokerdemo.common.event_types import Outage
+from brokerdemo.common.events import is_internal
+from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.model.entities import NO_LEADER, Broker, Partition, Process
 from brokerdemo.observe.model.outages import Cause, cause_of
 from brokerdemo.observe.model.state import State

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from math import inf
 from typing import Final
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import Outage
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.event_types import Outage
 from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of
 from brokerdemo.observe.fault_report import FaultReport, MemberReport, MomentsReport
 from brokerdemo.observe.statements import types as t

@@ -5,10 +5,11 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
-from brokerdemo import znodes
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import BaseEvent
-from brokerdemo.observe.events import is_internal
+from brokerdemo.broker import znodes
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.event_types import BaseEvent
+from brokerdemo.common.events import is_internal
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.observe.model.history import Entry
 from brokerdemo.observe.model.state import State
@@ -16,7 +17,6 @@ from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import BURST_NS, Listed, Observed, dated_in, merged_in, without_internal
 from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
-from brokerdemo.topic_partition import TopicPartition
 
 ONE_PLAN_NS: Final = 2 * NS_PER_S
 """Reassignments that begin and end within this time of each other may share a row."""

@@ -6,13 +6,13 @@ The first field of most statements, `subjects`, names what they are about. Chang
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
-from brokerdemo.copy_progress import Progress
-from brokerdemo.observe.events import JSON
+from brokerdemo.common.copy_progress import Progress
+from brokerdemo.common.events import JSON
 from brokerdemo.observe.model.entities import LastLeader, ServerRole
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import Action, GivenUp, OutageEffect
-    from brokerdemo.observe.samples import SilenceState
+    from brokerdemo.common.event_types import Action, GivenUp, OutageEffect
+    from brokerdemo.common.samples import SilenceState
 
 Names: TypeAlias = tuple[str, ...]
 Processes: TypeAlias = tuple[int | str, ...]

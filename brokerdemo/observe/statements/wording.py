@@ -4,13 +4,14 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from brokerdemo import copy_progress
-from brokerdemo.durations import readable_ms
-from brokerdemo.observe.events import describe_given_up, describe_rejection, in_display_order, is_internal
+from brokerdemo.common import copy_progress
+from brokerdemo.common.durations import readable_ms
+from brokerdemo.common.events import describe_given_up, describe_rejection, in_display_order, is_internal
+from brokerdemo.common.moments import REPLICATED
+from brokerdemo.common.plurals import listed, noun_for, plural, some
 from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, lasting_fault, processes_name
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
-from brokerdemo.observe.moments import REPLICATED
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import (
     Method,
@@ -21,7 +22,6 @@ from brokerdemo.observe.statements.types import (
     ReplicaStep,
     WritesStep,
 )
-from brokerdemo.plurals import listed, noun_for, plural, some
 
 NEEDS_LOAD: Final = "only writes can show the effect of a slow link or a disk fault, and there was no load"
 REPLICAS_MOVE: Final = "replicas move"

@@ -20,13 +20,13 @@ import pytest
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
+from brokerdemo.broker.settings.startup import StartSettings
+from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment, Topic
+from brokerdemo.common.events import matches
 from brokerdemo.observe import event_line
-from brokerdemo.observe.events import matches
-from brokerdemo.settings.startup import StartSettings
-from brokerdemo.znodes import PartitionState, ReplicaAssignment, Topic
 from tests.brokerdemo.observe.catalogue import problems
 from tests.coordination import apache_server, forked_server
 
@@ -105,7 +105,7 @@ class Child:
             said = {f: getattr(options, f) for f in options.__slots__} | {"channel_fd": theirs.fileno()}
             program = (
                 "import sys; from brokerdemo.broker.main import run;"
-                "from brokerdemo.settings.startup import StartSettings;"
+                "from brokerdemo.broker.settings.startup import StartSettings;"
                 f"sys.exit(run(StartSettings(**{said!r})))"
             )
             self.process = subprocess.Popen([sys.executable, "-c", program], pass_fds=[theirs.fileno()])

@@ -107,7 +107,7 @@ def test_a_burst_of_events_is_logged_with_one_write_and_in_the_usual_format() ->
     program = """
         import io, sys
         from brokerdemo.broker.event_channel import Channel
-        from brokerdemo.observe import logs
+        from brokerdemo.common import logs
 
         class Stream(io.StringIO):
             def write(self, text):

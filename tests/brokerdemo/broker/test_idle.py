@@ -14,9 +14,9 @@ from trio.testing import MockClock
 import coordination
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.fence import Fence, watch_clock
-from brokerdemo.broker.replicas.log_cleaner import LogCleaner
+from brokerdemo.broker.replication.log_cleaner import LogCleaner
 from brokerdemo.broker.timers import Timers
-from tests.brokerdemo.broker.replicas.local_replica import SETTINGS, replica
+from tests.brokerdemo.broker.replication.local_replica import SETTINGS, replica
 
 
 class Wakeups(trio.abc.Instrument):

@@ -24,7 +24,7 @@ from brokerdemo.__main__ import main
 from brokerdemo.cli import produce, screen
 from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cluster import state_dir
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 
 SETTLED: dict[str, list[int]] = {"adding": [], "removing": [], "waiting_for": []}
 STATUS: dict[str, Any] = {

@@ -19,9 +19,9 @@ import pytest
 
 from brokerdemo.cluster import health, state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
-from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import KINDS
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.timeline import summary_of, timeline_of

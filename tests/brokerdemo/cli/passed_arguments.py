@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.certify import certification
 from brokerdemo.cluster.processes import launcher
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore import exploration
-from brokerdemo.harness.control import fresh_cluster
-from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.scenario import experiment
+from brokerdemo.testing.certify import certification
+from brokerdemo.testing.explore import exploration
+from brokerdemo.testing.harness.control import fresh_cluster
+from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 from tests.brokerdemo.cli.conftest import Cli
 
 Passed = Callable[[str], tuple[Any, ...]]

@@ -14,8 +14,8 @@ import pytest
 
 from brokerdemo.cli import COMMANDS, dashboard
 from brokerdemo.cluster.processes import launcher
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard import server
-from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka import request_faults
 from tests.brokerdemo.cli.conftest import SETTLED, STATUS, Cli, Fake, Rejection, in_a_process
 

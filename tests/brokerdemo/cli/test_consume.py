@@ -5,8 +5,8 @@ import time
 import pytest
 
 from brokerdemo.cli.consume import begin_at
-from brokerdemo.client.consumer import Begin, Place
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.kafka.client.consumer import Begin, Place
 
 
 @pytest.mark.parametrize(

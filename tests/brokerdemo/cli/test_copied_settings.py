@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.broker.settings.assignments import parse_assignments
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control.cluster_arguments import describe
-from brokerdemo.settings.assignments import parse_assignments
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.testing.harness.control.cluster_arguments import describe
 from tests.brokerdemo.cli.conftest import Cli
 
 pytestmark = pytest.mark.usefixtures("home")

@@ -11,7 +11,7 @@ import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
 
 pytestmark = pytest.mark.processes

@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from brokerdemo.certify import certification
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.external import supervisor
 from brokerdemo.cluster.processes import launcher
-from brokerdemo.explore.zookeeper.server import Server
-from brokerdemo.external import supervisor
-from brokerdemo.harness.observation.observer import ClusterObserver, DefaultTimeout
+from brokerdemo.testing.certify import certification
+from brokerdemo.testing.explore.zookeeper.server import Server
+from brokerdemo.testing.harness.observation.observer import ClusterObserver, DefaultTimeout
 from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from brokerdemo.cli import app, groups, kafka_admin
-from brokerdemo.client.admin import GroupDescription, Member
+from brokerdemo.kafka.client.admin import GroupDescription, Member
 
 PARTITIONS = [("orders", number) for number in range(4)]
 OLD = Member("id-1", "old", "/127.0.0.1", PARTITIONS, epoch=1, target=PARTITIONS[:2])

@@ -11,10 +11,10 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from brokerdemo.cli import kafka_client, screen
-from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.kafka.client.security_settings import Login
 from tests.brokerdemo.cli.conftest import Cli, Fake
 
 PLAIN = "org.apache.kafka.common.security.plain.PlainLoginModule"

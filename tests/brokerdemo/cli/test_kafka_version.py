@@ -7,8 +7,8 @@ import pytest
 
 from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control import fresh_cluster
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.testing.harness.control import fresh_cluster
 from tests.brokerdemo.cli.conftest import Cli, Fake
 from tests.brokerdemo.cli.passed_arguments import Passed, _project, passed  # noqa: F401
 

@@ -14,7 +14,7 @@ import pytest
 
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
 
 pytestmark = pytest.mark.processes

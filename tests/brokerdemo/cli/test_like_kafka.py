@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.broker.settings.definitions import SETTINGS
+from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_SETTINGS
+from brokerdemo.broker.settings.model import CLUSTER, as_text
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control import fresh_cluster
-from brokerdemo.harness.control.cluster_arguments import options_of
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.scenario import scenario
-from brokerdemo.settings.definitions import SETTINGS
-from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
-from brokerdemo.settings.model import CLUSTER, as_text
+from brokerdemo.testing.harness.control import fresh_cluster
+from brokerdemo.testing.harness.control.cluster_arguments import options_of
 from tests.brokerdemo.cli.conftest import Cli, Fake
 from tests.brokerdemo.cli.passed_arguments import Passed, _project, passed  # noqa: F401
 

@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 import trio
 
-from brokerdemo.client.admin import connected
-from brokerdemo.client.client_config import parse_bootstrap
-from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
+from brokerdemo.kafka.client.admin import connected
+from brokerdemo.kafka.client.client_config import parse_bootstrap
+from brokerdemo.testing.harness.observation.waiting import NotInTime, NotRecovered
 from tests.brokerdemo.cli.conftest import stop_all_clusters
 
 QUICK = {"reassign.delay.ms": "100", "leader.imbalance.check.interval.seconds": "2"}

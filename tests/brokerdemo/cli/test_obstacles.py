@@ -6,12 +6,12 @@ import pytest
 import trio
 
 from brokerdemo.cli import produce, waits
-from brokerdemo.client.admin import AdminClient
-from brokerdemo.client.connection import Connections, LoginFailed
-from brokerdemo.client.producer import Report
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.kafka.client.admin import AdminClient
+from brokerdemo.kafka.client.connection import Connections, LoginFailed
+from brokerdemo.kafka.client.producer import Report
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from tests.brokerdemo.external.fake_kafka import FakeKafka
+from tests.brokerdemo.cluster.external.fake_kafka import FakeKafka
 
 
 @pytest.mark.parametrize(("blocked_s", "says"), [(0, "waiting: it is stalled\n"), (4, "")])

@@ -13,15 +13,15 @@ from xml.etree import ElementTree
 
 import pytest
 
-from brokerdemo.certify import certification
-from brokerdemo.certify.outcome import Conduct, Outcome
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.dashboard import server as dashboard_server
-from brokerdemo.harness.control import fresh_cluster
-from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
-from brokerdemo.judge.expectations import Expectation
 from brokerdemo.scenario import runner
 from brokerdemo.scenario.run import Run, Trouble
+from brokerdemo.testing.certify import certification
+from brokerdemo.testing.certify.outcome import Conduct, Outcome
+from brokerdemo.testing.harness.control import fresh_cluster
+from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
+from brokerdemo.testing.judge.expectations import Expectation
 from tests.brokerdemo.cli.conftest import Cli, Fake
 from tests.brokerdemo.cli.passed_arguments import Passed
 from tests.brokerdemo.cli.passed_arguments import _project as _project

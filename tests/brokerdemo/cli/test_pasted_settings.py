@@ -9,12 +9,12 @@ import yaml
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from brokerdemo.broker.settings.assignments import parse_assignments, select
+from brokerdemo.broker.settings.definitions import SETTINGS
+from brokerdemo.broker.settings.model import BROKER, CLUSTER, TOPIC
+from brokerdemo.broker.settings.pasted import CHARACTERS_MAX, SETTINGS_MAX
 from brokerdemo.cli import config
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.settings.assignments import parse_assignments, select
-from brokerdemo.settings.definitions import SETTINGS
-from brokerdemo.settings.model import BROKER, CLUSTER, TOPIC
-from brokerdemo.settings.pasted import CHARACTERS_MAX, SETTINGS_MAX
+from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cli.conftest import Cli
 
 pytestmark = pytest.mark.usefixtures("home")
@@ -106,7 +106,7 @@ def test_an_alias_is_not_expanded() -> None:
 
 @pytest.mark.processes
 def test_properties_need_no_yaml_parser() -> None:
-    program = "from brokerdemo.settings.assignments import parse_assignments; parse_assignments('a=1'); "
+    program = "from brokerdemo.broker.settings.assignments import parse_assignments; parse_assignments('a=1'); "
     program += "import sys; print('yaml' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False\n"
 

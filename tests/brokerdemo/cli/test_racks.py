@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from brokerdemo.cli import program_options
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cli.conftest import Cli
 
 

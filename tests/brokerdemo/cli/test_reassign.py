@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from brokerdemo.cli import reassign
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 
 
 def confirm(*successive_replicas):

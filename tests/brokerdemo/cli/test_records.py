@@ -8,7 +8,7 @@ import pytest
 
 from brokerdemo.cli.consume import Printed, kcat_json, parse_format
 from brokerdemo.cli.reassign import read_plan
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.kafka.record_batch import Record
 from tests.brokerdemo.cli.conftest import Cli
 

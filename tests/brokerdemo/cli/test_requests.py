@@ -15,8 +15,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.control_socket.verbs import VERBS
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import Code
-from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
+from brokerdemo.common.errors import Code
+from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 from tests.brokerdemo.cli.conftest import Cli, Fake, Rejection
 
 KILL = {"verb": "kill", "targets": ["2"], "signal": "KILL", "wait": True}

@@ -8,7 +8,7 @@ import pytest
 from brokerdemo.cli import kafka_admin
 from brokerdemo.cli.suggestions import Scope
 from brokerdemo.kafka.errors import ErrorCode
-from tests.brokerdemo.client.kafka_with_groups import KafkaWithGroups
+from tests.brokerdemo.kafka.client.kafka_with_groups import KafkaWithGroups
 
 NAMED = (Scope(cluster="two"), " --cluster two")
 REMOTE = (Scope(bootstrap="[::1]:9092", client_config="my file"), " --bootstrap '[::1]:9092' --client-config 'my file'")

@@ -8,7 +8,7 @@ import pytest
 from brokerdemo.cli.up_settings import OPTIONS, read_options
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from tests.brokerdemo.cli.conftest import Cli
 
 Read = Callable[..., UpOptions]

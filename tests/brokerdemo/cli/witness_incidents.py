@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from brokerdemo.internal_topics import partition_of
+from brokerdemo.common.internal_topics import partition_of
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.cli.witness import state_path

@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
+from brokerdemo.common.internal_topics import partition_of
 from brokerdemo.dashboard.headline import lasting_sessions, select
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic
-from brokerdemo.internal_topics import partition_of
 from brokerdemo.observe.incident import all_changes, incident_of, summarised_changes
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.state import State

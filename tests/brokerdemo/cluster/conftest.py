@@ -20,7 +20,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 
 HAS_PROC = Path("/proc/self/stat").exists()
 STAGES = ("detected", "controller", "reassigned", "serving")

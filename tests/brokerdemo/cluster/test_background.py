@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from brokerdemo.cluster.background import Background
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from tests.brokerdemo.cluster.conftest import Up, wait_gone
 
 

@@ -12,7 +12,7 @@ import trio
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers, start_failed
 from brokerdemo.cluster.processes.child import Child
-from brokerdemo.errors import Code
+from brokerdemo.common.errors import Code
 
 
 class Forks:

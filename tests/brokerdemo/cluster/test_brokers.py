@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 
+from brokerdemo.broker.znodes import Topic, TopicRequest
 from brokerdemo.cluster import health
 from brokerdemo.cluster.up_options import TopicSpec
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.znodes import Topic, TopicRequest
+from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Cluster, Up
 
 pytestmark = pytest.mark.processes

@@ -17,7 +17,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import client, verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.control_socket.server import REQUEST_MAX_BYTES, ControlServer, Request, listen
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 
 async def nothing(cluster: object, request: Request) -> Any:

@@ -6,12 +6,12 @@ import pytest
 import trio
 import trio.testing
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.cluster import cluster_state
 from brokerdemo.cluster.coordination_client import CoordinationClient
 from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import Partition
-from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.broker.conftest import cluster, shared
 
 __all__ = ["cluster", "shared"]

@@ -2,11 +2,11 @@
 
 import pytest
 
+from brokerdemo.broker.znodes import Worker
 from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.operations.drain import _fewer_prober_replicas, _prober_replicas_min
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import Partition
-from brokerdemo.topic_partition import TopicPartition
-from brokerdemo.znodes import Worker
 
 PROBED = TopicPartition("__prober", 0)
 

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from brokerdemo.cluster.event_log import EventLog, FellBehindError
-from brokerdemo.observe.event_types import Mark, ScenarioEnded
+from brokerdemo.common.event_types import Mark, ScenarioEnded
 
 
 @pytest.mark.parametrize("step", [1, -1])

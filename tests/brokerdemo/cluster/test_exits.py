@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from brokerdemo.cluster.processes import exits, host
-from brokerdemo.errors import ClusterError, errno_name
+from brokerdemo.common.errors import ClusterError, errno_name
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Cluster, Up, check_stages, cluster_in, states
 
 pytestmark = pytest.mark.processes

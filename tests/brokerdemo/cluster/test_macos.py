@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from tests.brokerdemo.cluster.conftest import Cluster, Up, cluster_in, wait_gone
 
 pytestmark = pytest.mark.processes

@@ -10,7 +10,7 @@ import trio
 from brokerdemo.cluster import health
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.moves import Moves
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.observe import event_line
 from brokerdemo.observe.statements.conditions import under_replicated
 from tests.brokerdemo.observe.recorded import Log, text_of

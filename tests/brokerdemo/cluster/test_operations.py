@@ -13,7 +13,7 @@ import trio
 from kazoo.client import KazooClient
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import (
     STAGES,
     Cluster,

@@ -15,8 +15,8 @@ from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.cluster.processes.fork_server import ForkServer
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.cluster.conftest import HAS_PROC, Up, alive, wait_gone
 from tests.brokerdemo.cluster.ports import are_free
 
@@ -145,7 +145,7 @@ import json, os, pathlib, resource, socket
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import fork_server, host
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 
 def start(name):
     os.mkdir(name)

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Cluster, Up, children_of
 
 COMMANDS = int(os.environ.get("RANDOM_COMMANDS", "30"))

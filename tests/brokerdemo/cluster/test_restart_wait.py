@@ -2,8 +2,8 @@
 
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.operations.brokers import _behind
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import Partition
-from brokerdemo.topic_partition import TopicPartition
 
 
 def test_kafkas_election_may_need_only_one_of_the_awaited_brokers() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import TopicSpec
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import children_of, wait_gone
 
 pytestmark = pytest.mark.processes

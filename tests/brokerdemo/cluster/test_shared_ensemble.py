@@ -13,7 +13,7 @@ import pytest
 from brokerdemo.__main__ import main
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from coordination.testing.server import Server, serve
 from tests.brokerdemo.cluster.conftest import Up
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 
 @pytest.fixture(autouse=True)

@@ -7,15 +7,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from brokerdemo.broker.core.controller.model import Draining
+from brokerdemo.broker.znodes import BalancedBrokers, Worker
 from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.operations.status import _replica_moves_due
-from brokerdemo.controller.model import Draining
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.topic_partition import TopicPartition
-from brokerdemo.znodes import BalancedBrokers, Worker
 from tests.brokerdemo.observe.recorded import Log
 
 LONG_AGO_S = 60

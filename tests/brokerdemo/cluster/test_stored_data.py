@@ -6,7 +6,7 @@ import pytest
 
 from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 
 
 @pytest.mark.parametrize(

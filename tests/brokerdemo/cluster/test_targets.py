@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.cluster.targets import Candidates, UnknownTargetError, VacantRoleError, find, parse
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.topic_partition import TopicPartition
 
 VIEW = Candidates(
     brokers=(1, 2, 3, 4),

@@ -14,7 +14,7 @@ import trio
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.cluster.waiting import OBSTACLE_S, POLL_S, Obstacle, Timeout, wait_until
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from coordination.testing.server import serve
 
 LONG_TIMEOUT_MS = 20_000

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from brokerdemo.durations import readable_ms
+from brokerdemo.common.durations import readable_ms
 from brokerdemo.observe.incident import incident_of
 from tests.brokerdemo.observe.recorded import text_of
 

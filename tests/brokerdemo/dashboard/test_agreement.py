@@ -14,9 +14,9 @@ import time
 import pytest
 
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.durations import readable_ms
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.common.durations import readable_ms
 from brokerdemo.observe.statements import measurements
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import Dashboard, cut_texts
 
 FAULTS = [

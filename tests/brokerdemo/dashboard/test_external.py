@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from brokerdemo.cli.status import bootstrap
-from brokerdemo.harness.zookeeper.fixture import zookeeper_server
+from brokerdemo.testing.harness.zookeeper.fixture import zookeeper_server
 from tests.brokerdemo.dashboard.conftest import cut_texts, up_with_dashboard
 from tests.brokerdemo.dashboard.pages import serious, texts
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.errors import Code
+from brokerdemo.common.errors import Code
 from tests.brokerdemo.dashboard.conftest import cut_texts
 
 PAGE = Path(__file__).parents[3] / "docs" / "teaching.md"

@@ -7,10 +7,10 @@ import pytest
 
 from brokerdemo.cluster import health
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.recording import Recording
-from brokerdemo.errors import ClusterError
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.timeline import timeline_of
 from tests.brokerdemo.cluster.conftest import home, up  # noqa: F401 (fixtures)

@@ -2,10 +2,10 @@
 
 import pytest
 
+from brokerdemo.common.durations import readable_ms
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.traffic import update_delays
-from brokerdemo.durations import readable_ms
 from brokerdemo.observe.statements.answers import gap_of
 from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.dashboard.inputs import WRITING, heal_and_truncate, sample, status

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import CUT, Dashboard
 from tests.brokerdemo.dashboard.pages import serious
 

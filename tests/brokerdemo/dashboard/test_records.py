@@ -18,7 +18,7 @@ from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicCollect
 from confluent_kafka.admin import OffsetSpec
 
 from brokerdemo.cli.status import bootstrap
-from brokerdemo.errors import Code
+from brokerdemo.common.errors import Code
 from tests.brokerdemo.dashboard.conftest import cut_texts, up_with_dashboard
 from tests.brokerdemo.dashboard.pages import serious
 from tests.kafka_clients.transient_errors import ask_admin

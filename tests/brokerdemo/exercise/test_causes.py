@@ -5,7 +5,7 @@ import time
 import pytest
 
 from brokerdemo.exercise import causes
-from brokerdemo.harness.zookeeper.history import Call, History, Operation, Session
+from brokerdemo.testing.harness.zookeeper.history import Call, History, Operation, Session
 from coordination.wire import opcodes
 
 A, B = 1, 2

@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.cli.exercise import report
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.exercise.progress import ProgressFile
 
 PASSED = '{"at": "2026-01-01T10:00:00", "exercise": "07_lock", "did": "checked", "verdict": "passed", "seed": 3}'

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 from starlette.requests import Request
 
+from brokerdemo.broker.core.controller.elections import next_state
 from brokerdemo.broker.membership.registration import Fence
+from brokerdemo.broker.znodes import NO_LEADER, PartitionState, ReplicaAssignment
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.controller.elections import next_state
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.dashboard.server import _Routes
-from brokerdemo.errors import ClusterError
 from brokerdemo.observe.model.settings import Settings
-from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment
 from tests.brokerdemo.cluster.conftest import home, up  # noqa: F401 (fixtures)
 
 

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.exercise.markdown import inline_html, wrapped
 from brokerdemo.exercise.texts import COMMON, Exercise, exercises, page
 

@@ -6,12 +6,12 @@ import pytest
 
 from brokerdemo.broker.serving.connection import HANDLERS
 from brokerdemo.broker.serving.listener import SERVED
-from brokerdemo.harness.control.selected_request import SelectedRequest
-from brokerdemo.harness.observation.unentered import UnenteredFaultWarning
 from brokerdemo.kafka.error_responses import error_response
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import LEGAL_ERRORS, Point, RequestFacts, Rule, unmet_condition
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.testing.harness.control.selected_request import SelectedRequest
+from brokerdemo.testing.harness.observation.unentered import UnenteredFaultWarning
 from tests.brokerdemo.kafka.example_messages import example
 
 POINTS = [

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, get_args
 
-from brokerdemo.observe.event_types import Event, LostBy, name_of
-from brokerdemo.observe.events import EVERY
+from brokerdemo.common.event_types import Event, LostBy, name_of
+from brokerdemo.common.events import EVERY
 
 CATALOGUE = {name_of(event_type): event_type for event_type in get_args(Event)}
 """The type of each event, by its name."""

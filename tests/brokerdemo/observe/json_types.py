@@ -3,7 +3,7 @@
 from types import UnionType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 
-from brokerdemo.observe.event_types import Event, name_of
+from brokerdemo.common.event_types import Event, name_of
 
 EVENT_TYPES = {name_of(event_type): event_type for event_type in get_args(Event)}
 

@@ -3,11 +3,11 @@
 import pytest
 
 from brokerdemo.cluster.health import lines_of
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import Process
 from brokerdemo.observe.model.outages import cause_of
 from brokerdemo.observe.statements.conditions import offline
-from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample, t_ns
 
 OFFSETS = {"topic": "__consumer_offsets", "partition": 0}

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from brokerdemo.harness.observation.view import Recovery
 from brokerdemo.observe import metrics
+from brokerdemo.testing.harness.observation.view import Recovery
 from tests.brokerdemo.observe import recorded
 from tests.brokerdemo.observe.recorded import Followed
 

@@ -15,12 +15,12 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.errors import ClusterError
-from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.pytest_plugin.clusters import Clusters
+from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 from tests.brokerdemo.scenario.pytest_in_project import run
 from tests.kafka_clients import transient_errors
 

@@ -11,8 +11,8 @@ from kazoo.exceptions import KazooException
 from kazoo.security import make_digest_acl
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.errors import ClusterError
-from brokerdemo.harness.zookeeper.fixture import ZooKeeper, zookeeper_server
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper, zookeeper_server
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 CHANGES_EVERYTHING = """

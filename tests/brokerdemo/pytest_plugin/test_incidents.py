@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import KafkaException, Producer
 from kazoo.client import KazooClient
 
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 
 
 def write(producer):

@@ -10,8 +10,8 @@ import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 # Each test changes the cluster. Before it, the fixture `fresh` checks that the previous test's changes were undone.

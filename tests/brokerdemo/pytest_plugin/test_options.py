@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.harness.control import fresh_cluster
-from brokerdemo.harness.zookeeper.fixture import zookeeper_server
-from brokerdemo.observe.events import NO_FENCE
+from brokerdemo.common.events import NO_FENCE
 from brokerdemo.pytest_plugin.clusters import Clusters
+from brokerdemo.testing.harness.control import fresh_cluster
+from brokerdemo.testing.harness.zookeeper.fixture import zookeeper_server
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 
@@ -185,7 +185,7 @@ def test_a_failed_scenario_and_a_failed_cleanup_fail_their_tests(project: Path) 
 EXTERNAL_CONFTEST = """
 from dataclasses import astuple
 import pytest
-from brokerdemo.external import supervisor
+from brokerdemo.cluster.external import supervisor
 from brokerdemo.scenario import experiment
 
 def stop(user, options):

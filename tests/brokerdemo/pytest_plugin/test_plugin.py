@@ -158,7 +158,7 @@ def test_the_plugin_imports_nothing_heavy_unless_it_is_used(project: Path) -> No
     """Every pytest run in the environment loads the plugin, so it must not import trio, kazoo or the harness."""
     (project / "test_plain.py").write_text(
         "import sys\n\n\ndef test_nothing():\n"
-        "    heavy = {'trio', 'kazoo', 'structlog', 'typer', 'brokerdemo.harness.control.cluster',\n"
+        "    heavy = {'trio', 'kazoo', 'structlog', 'typer', 'brokerdemo.testing.harness.control.cluster',\n"
         "             'brokerdemo.cluster.control_socket.client'}\n"
         "    assert heavy & set(sys.modules) == set()\n    assert 'brokerdemo.pytest_plugin.plugin' in sys.modules\n"
     )

@@ -98,7 +98,7 @@ class TestOwnServer:
     @pytest.fixture(scope="class")
     @staticmethod
     def session_zookeeper():
-        from brokerdemo.harness.zookeeper.fixture import zookeeper_server
+        from brokerdemo.testing.harness.zookeeper.fixture import zookeeper_server
 
         with zookeeper_server() as server, server.behind_proxy() as proxied:
             yield proxied

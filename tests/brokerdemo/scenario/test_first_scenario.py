@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.control import fresh_cluster
-from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.observation.view import Fault, Recovery
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
 from brokerdemo.scenario import mistakes, runner, script
+from brokerdemo.testing.harness.control import fresh_cluster
+from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.observation.view import Fault, Recovery
 from tests.brokerdemo.cli.conftest import cli, environ_of, home  # noqa: F401 (fixtures)
 from tests.brokerdemo.observe.recorded import Log
 

@@ -4,9 +4,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.observation.view import FaultBlock
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.scenario import runner, scenario
+from brokerdemo.testing.harness.observation.view import FaultBlock
 
 
 async def begin():

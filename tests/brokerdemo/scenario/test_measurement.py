@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.errors import ClusterError, Code
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.scenario import run_warnings
 from brokerdemo.scenario.declare import scenario
 from brokerdemo.scenario.measurement import Measurement
@@ -18,7 +18,7 @@ from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster, StoppedLoad, StoredRecord
 from tests.brokerdemo.cli.conftest import FAULT as SHORT_REPORT
 from tests.brokerdemo.cli.conftest import STATUS
-from tests.brokerdemo.harness.control.fake_supervisor import Supervisor
+from tests.brokerdemo.testing.harness.control.fake_supervisor import Supervisor
 
 FAULT = SHORT_REPORT | {"healed_ms": None, "settled": True, "detected_by": None}
 CHECK = {

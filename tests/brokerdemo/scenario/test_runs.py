@@ -18,10 +18,10 @@ from brokerdemo.__main__ import main
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.errors import Code
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.common.errors import Code
 from brokerdemo.scenario.declare import find, load_file, scenario
 from brokerdemo.scenario.thresholds import ThresholdError
+from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 
 HEADER = "from brokerdemo.scenario import Cluster, scenario\n\n"
 SMALL = "brokers=2, topics={'t': (2, 2)}"

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from brokerdemo.durations import format_ms, parse_ms
+from brokerdemo.common.durations import format_ms, parse_ms
 from brokerdemo.scenario.thresholds import (
     NoValue,
     Sample,

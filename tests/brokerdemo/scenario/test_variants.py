@@ -4,7 +4,7 @@ from typing import Literal
 
 import pytest
 
-from brokerdemo.errors import ClusterError
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.scenario.declare import find, load_file, scenario
 from brokerdemo.scenario.external_run import split_thresholds
 from brokerdemo.scenario.variants import parse_flags, variants_of

@@ -5,8 +5,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.cluster.external.commands import ExternalOptions
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.scenario import comparison, html_report
 from brokerdemo.scenario.declare import scenario
 from brokerdemo.scenario.exports import junit

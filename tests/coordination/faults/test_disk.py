@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record, build
-from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.storage.partition_log import PartitionLog
 from coordination.faults import disk
 from coordination.storage import LogWriteError
 from coordination.storage.txn_log import TxnLog

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from coordination.tools.shell.hints import KAFKA_ZNODES
 from coordination.tools.shell.zkcli_client import Client
 from coordination.wire import opcodes

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache
 
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import BatchHeader, Buffer, Record
-from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.storage.partition_log import PartitionLog
 from tests.simulation.system.file_seams import unobserved
 
 NAME = "name"

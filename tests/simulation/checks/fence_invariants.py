@@ -3,7 +3,7 @@
 from collections import defaultdict
 from typing import Any
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.api.group_offsets import OFFSET_COMMIT, TXN_OFFSET_COMMIT
 from brokerdemo.kafka.api.produce import PRODUCE

@@ -1,7 +1,7 @@
 """Checks that a transaction coordinator completes a transaction only after its markers are committed."""
 
-from brokerdemo.broker.coordinators.transaction_coordinator_service import TransactionCoordinatorService
-from brokerdemo.coordinator.transaction import Stored, Transaction
+from brokerdemo.broker.coordinator.transaction_coordinator_service import TransactionCoordinatorService
+from brokerdemo.broker.core.coordinator.transaction import Stored, Transaction
 from brokerdemo.kafka.transaction_versions import V2
 from tests.simulation.cluster import Cluster, Observer
 from tests.simulation.hooks import before_each_call

@@ -4,8 +4,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import pairwise
 
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.storage.partition_log import PartitionLog
 from tests.simulation.clients.client import Client, Leader
 from tests.simulation.clients.ledger import Ledger, transaction_of
 from tests.simulation.clients.reading import read_everything

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.metadata.metadata_cache import topic_id_bytes
-from brokerdemo.broker.replicas.replica import Replica
-from brokerdemo.replication.partition import Role
+from brokerdemo.broker.replication.replica import Replica
 from tests.simulation.cluster import OUTSIDE, BrokerProcess, Cluster
 from tests.simulation.stored_state import StoredPartition
 

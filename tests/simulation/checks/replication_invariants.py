@@ -7,13 +7,13 @@ from copy import copy as shallow_copy
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from brokerdemo import znodes
-from brokerdemo.broker.replicas.replica import Replica
-from brokerdemo.broker.replicas.replica_manager import ReplicaManager
-from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochStart
-from brokerdemo.replication.partition import Role
-from brokerdemo.storage import power_cuts
-from brokerdemo.storage.log_directory import read_topic_id
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.replication.leader_epochs import NO_EPOCH, EpochStart
+from brokerdemo.broker.core.replication.partition import Role
+from brokerdemo.broker.replication.replica import Replica
+from brokerdemo.broker.replication.replica_manager import ReplicaManager
+from brokerdemo.broker.storage import power_cuts
+from brokerdemo.broker.storage.log_directory import read_topic_id
 from tests.simulation.cluster import BrokerProcess, Cluster, Observer
 from tests.simulation.hooks import before_each_call
 from tests.simulation.stored_state import Key, StoredPartition

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from typing import Any
 
-from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.core.replication.partition import Role
+from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.kafka.api.fetch import FETCH, READ_COMMITTED, PartitionData
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
 from brokerdemo.kafka.api.topics import DELETE_RECORDS
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.partition import Role
 from tests.simulation.clients.reading import LAST_MESSAGE_SET_VERSION, committed_batches
 from tests.simulation.cluster import BrokerProcess, Cluster, Observer
 from tests.simulation.system.file_seams import unobserved

@@ -4,16 +4,16 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
-from brokerdemo.broker.coordinators.transaction_coordinator_service import TransactionCoordinatorService
-from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.coordinator.transaction_coordinator_service import TransactionCoordinatorService
+from brokerdemo.broker.core.coordinator import transaction
+from brokerdemo.broker.core.replication.producer_state_manager import last_sequence
+from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.serving.request_handlers import topics
+from brokerdemo.broker.storage.log_directory import read_offset
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.timers import wall_ms
-from brokerdemo.coordinator import transaction
-from brokerdemo.internal_topics import INTERNAL_TOPICS, TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import INTERNAL_TOPICS, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.record_batch import NO_SEQUENCE
-from brokerdemo.replication.producer_state_manager import last_sequence
-from brokerdemo.storage.log_directory import read_offset
-from brokerdemo.storage.partition_log import PartitionLog
 from tests.simulation.cluster import BrokerProcess, Observer
 from tests.simulation.hooks import before_each_call
 from tests.simulation.system.kernel import kernel

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.server_connection import Request
 from tests.simulation.cluster import BrokerProcess, Cluster, Observer

@@ -1,9 +1,9 @@
 """Invariants of the znodes, checked after every txn, and of the brokers' copies of them, checked after every step."""
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.metadata.controller_context import ControllerContext
 from brokerdemo.broker.metadata.metadata_cache import topic_id_bytes
-from brokerdemo.znodes import PartitionState
+from brokerdemo.broker.znodes import PartitionState
 from tests.simulation.cluster import BrokerProcess, Cluster, Observer
 from tests.simulation.stored_state import Key, StoredPartition
 from tests.simulation.system.kernel import kernel

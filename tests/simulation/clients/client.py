@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 import trio
 
 from brokerdemo.broker.timers import wall_ms
+from brokerdemo.common.listeners import PLAINTEXT
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, FindCoordinatorRequest
@@ -14,7 +15,6 @@ from brokerdemo.kafka.api.produce import ACKS_ALL, PartitionProduceData, Produce
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.compression import Compression
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.listeners import PLAINTEXT
 from coordination.faults.sockets import TcpStream
 from tests.simulation.checks.committed_log import NAME
 from tests.simulation.cluster import OUTSIDE, Cluster

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from brokerdemo.broker.core.coordinator import transaction as transaction_log
+from brokerdemo.broker.core.coordinator.group import records as offsets_log
 from brokerdemo.broker.timers import wall_ms
-from brokerdemo.coordinator import transaction as transaction_log
-from brokerdemo.coordinator.group import records as offsets_log
-from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.record_batch import Record
 from tests.simulation.checks.committed_log import Batch, CommittedLog, name_of
 from tests.simulation.checks.replication_invariants import ReplicationInvariants

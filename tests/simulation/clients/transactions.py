@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from brokerdemo.internal_topics import OFFSETS_TOPIC, partition_of
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, partition_of
 from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest, transactions
 from brokerdemo.kafka.api import group_offsets as offsets
 from brokerdemo.kafka.api.group_membership import TRANSACTION

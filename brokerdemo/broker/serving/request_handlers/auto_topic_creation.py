@@ -4,13 +4,13 @@ Kafka counterpart: AutoTopicCreationManager.
 """
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.topics import check_topic, create_topic
+from brokerdemo.broker.settings.definitions import AUTO_CREATE_TOPICS, AUTO_CREATE_TOPICS_WAIT
 from brokerdemo.kafka.api.metadata import MetadataRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.schema import NO_UUID
-from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS, AUTO_CREATE_TOPICS_WAIT
 
 
 def missing_topics(apis: KafkaApis, body: MetadataRequest) -> list[str]:

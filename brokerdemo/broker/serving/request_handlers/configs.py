@@ -11,13 +11,27 @@ from typing import Any
 
 import trio
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import change_config, read_config
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.serving.request_handlers import rejections
+from brokerdemo.broker.settings.definitions import (
+    DEFAULT_REPLICATION_FACTOR,
+    INTERNAL_REPLICATION_FACTORS,
+    MIN_INSYNC_REPLICAS,
+    NEWER_THAN_REPORTED,
+    REASSIGN_DELAY_MS,
+    SETTINGS,
+    TRANSACTION_VERSION,
+    TRANSACTIONS_TOPIC_MIN_ISR,
+    check_listeners,
+)
+from brokerdemo.broker.settings.group_timing import check_bounds, check_timing
+from brokerdemo.broker.settings.legacy import check_legacy, is_removed
+from brokerdemo.broker.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
 from brokerdemo.kafka.api.configs import (
     ALTER_CONFIGS,
     DESCRIBE_CONFIGS,
@@ -41,20 +55,6 @@ from brokerdemo.kafka.api.configs import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import FEATURE_LEVELS_MAX, Request
-from brokerdemo.settings.definitions import (
-    DEFAULT_REPLICATION_FACTOR,
-    INTERNAL_REPLICATION_FACTORS,
-    MIN_INSYNC_REPLICAS,
-    NEWER_THAN_REPORTED,
-    REASSIGN_DELAY_MS,
-    SETTINGS,
-    TRANSACTION_VERSION,
-    TRANSACTIONS_TOPIC_MIN_ISR,
-    check_listeners,
-)
-from brokerdemo.settings.group_timing import check_bounds, check_timing
-from brokerdemo.settings.legacy import check_legacy, is_removed
-from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
 
 SETTINGS_WITHIN_S = 1.0
 TOPIC_WITHIN_S = 1.0

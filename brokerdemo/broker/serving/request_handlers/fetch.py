@@ -4,13 +4,13 @@ Consumers with read_committed read only up to the last stable offset, where the 
 also get a list of aborted transactions, whose records they skip.
 
 A fetch that finds fewer than `min_bytes` waits until there is enough data, its timeout expires, or another request
-arrives on its connection. Followers use incremental fetch sessions (`brokerdemo/replication/fetch_session.py`).
+arrives on its connection. Followers use incremental fetch sessions (`core/replication/fetch_session.py`).
 Consumers are declined a session, which every client accepts, so each of their requests lists all partitions.
 
-A follower that is out of sync may be throttled (`brokerdemo/replication/throttle.py`).
+A follower that is out of sync may be throttled (`core/replication/throttle.py`).
 
 With `replica.selector.class`, a consumer that names its rack may also read from a follower, up to that follower's own
-high watermark (`brokerdemo/broker/replicas/replica_selector.py`).
+high watermark (`brokerdemo/broker/replication/replica_selector.py`).
 
 Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, DelayedFetch.
 """
@@ -21,13 +21,21 @@ from functools import partial
 
 import trio
 
-from brokerdemo.broker.replicas.replica import Replica
-from brokerdemo.broker.replicas.replica_fetcher import MAX_WAIT_MS
-from brokerdemo.broker.replicas.replica_selector import preferred_read_replica, serves_as_follower
+from brokerdemo.broker.core.replication.fetch_session import FetchSession, Key, session_of
+from brokerdemo.broker.core.replication.leader_epochs import EpochEnd, diverging
+from brokerdemo.broker.core.replication.log_discard import Discard, FollowerFetch, Wait, must_discard
+from brokerdemo.broker.core.replication.partition import Role
+from brokerdemo.broker.core.replication.throttle import RECHECK_S, Limits
+from brokerdemo.broker.replication.replica import Replica
+from brokerdemo.broker.replication.replica_fetcher import MAX_WAIT_MS
+from brokerdemo.broker.replication.replica_selector import preferred_read_replica, serves_as_follower
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.settings.definitions import FETCH_MAX_BYTES
+from brokerdemo.broker.storage.segment import LogSlice
 from brokerdemo.broker.timers import Timer, monotonic_ms
-from brokerdemo.internal_topics import INTERNAL_TOPICS
+from brokerdemo.common.events import partition_name
+from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import (
     FETCH,
     READ_COMMITTED,
@@ -46,14 +54,6 @@ from brokerdemo.kafka.message_set import from_batches
 from brokerdemo.kafka.record_batch import batches
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.observe.events import partition_name
-from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
-from brokerdemo.replication.leader_epochs import EpochEnd, diverging
-from brokerdemo.replication.log_discard import Discard, FollowerFetch, Wait, must_discard
-from brokerdemo.replication.partition import Role
-from brokerdemo.replication.throttle import RECHECK_S, Limits
-from brokerdemo.settings.definitions import FETCH_MAX_BYTES
-from brokerdemo.storage.segment import LogSlice
 
 # The magic byte for each Fetch version that needs legacy message sets. Conversion blocks the event loop, so it is
 # capped.

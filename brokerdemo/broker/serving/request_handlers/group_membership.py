@@ -3,17 +3,23 @@
 import uuid
 from collections.abc import Awaitable
 
+from brokerdemo.broker.core.coordinator.group.consumer_group import (
+    ConsumerHeartbeat,
+    check_heartbeat,
+    rejected_heartbeat,
+)
+from brokerdemo.broker.core.coordinator.group.group import Join, rejected_join, rejected_sync
+from brokerdemo.broker.core.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.broker.core.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.broker.core.coordinator.records import ID_BYTES_MAX, is_storable
 from brokerdemo.broker.metadata.metadata_cache import PartitionMetadata
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
+from brokerdemo.broker.settings.definitions import AUTO_CREATE_TOPICS_WAIT, GROUP_INITIAL_REBALANCE_DELAY_MS
+from brokerdemo.broker.settings.group_timing import allows_session_timeout
 from brokerdemo.broker.timers import monotonic_ms
-from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat, check_heartbeat, rejected_heartbeat
-from brokerdemo.coordinator.group.group import Join, rejected_join, rejected_sync
-from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
-from brokerdemo.coordinator.group.mixed_group import MixedGroup
-from brokerdemo.coordinator.records import ID_BYTES_MAX, is_storable
-from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.group_membership import (
     CONSUMER_GROUP_HEARTBEAT,
     FIND_COORDINATOR,
@@ -38,8 +44,6 @@ from brokerdemo.kafka.api.group_membership import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS_WAIT, GROUP_INITIAL_REBALANCE_DELAY_MS
-from brokerdemo.settings.group_timing import allows_session_timeout
 
 MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
 TOPIC_BY_KEY_TYPE = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTIONS_TOPIC}

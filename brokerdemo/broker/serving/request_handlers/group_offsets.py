@@ -3,15 +3,17 @@
 from collections.abc import Awaitable
 from functools import partial
 
-from brokerdemo.broker.coordinators.coordinator_runtime import outcome
+from brokerdemo.broker.coordinator.coordinator_runtime import outcome
+from brokerdemo.broker.core.coordinator.group.classic_group import ClassicGroup
+from brokerdemo.broker.core.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.broker.core.coordinator.group.records import Key, OffsetKey, OffsetValue
+from brokerdemo.broker.core.coordinator.transaction import NO_PRODUCER, Producer
+from brokerdemo.broker.core.replication.leader_epochs import NO_EPOCH
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
-from brokerdemo.coordinator.group.classic_group import ClassicGroup
-from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
-from brokerdemo.coordinator.group.records import Key, OffsetKey, OffsetValue
-from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
+from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.group_offsets import (
     OFFSET_COMMIT,
     OFFSET_DELETE,
@@ -35,8 +37,6 @@ from brokerdemo.kafka.api.group_offsets import (
 )
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.leader_epochs import NO_EPOCH
-from brokerdemo.topic_partition import PartitionKey
 
 METADATA_LENGTH_MAX = 4096
 MEMBER_EPOCHS_SINCE = 9  # version of OffsetCommit

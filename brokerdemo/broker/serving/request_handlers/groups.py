@@ -3,11 +3,12 @@
 from functools import partial
 from typing import Any
 
-from brokerdemo.broker.coordinators.coordinator_runtime import outcome
+from brokerdemo.broker.coordinator.coordinator_runtime import outcome
+from brokerdemo.broker.core.coordinator.group.classic_group import ClassicGroup
+from brokerdemo.broker.core.coordinator.group.mixed_group import MixedGroup
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
-from brokerdemo.coordinator.group.classic_group import ClassicGroup
-from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.broker.settings.group_timing import group_policy
 from brokerdemo.kafka.api.groups import (
     CONSUMER_GROUP_DESCRIBE,
     DELETE_GROUPS,
@@ -25,7 +26,6 @@ from brokerdemo.kafka.api.groups import (
 from brokerdemo.kafka.api.metadata import ON_GROUP
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.group_timing import group_policy
 
 NOT_FOUND_SINCE = 6  # version of DescribeGroups
 

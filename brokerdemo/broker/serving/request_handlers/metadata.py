@@ -8,12 +8,14 @@ import re
 import shutil
 from collections.abc import Awaitable, Container, Iterator
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.metadata.metadata_cache import PartitionMetadata, TopicMetadata
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.serving.request_handlers.auto_topic_creation import create_missing_topics, missing_topics
-from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.broker.znodes import NO_LEADER
+from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.metadata import (
     ALTER_REPLICA_LOG_DIRS,
     BROKERS,
@@ -52,8 +54,6 @@ from brokerdemo.kafka.api.metadata import (
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.topic_partition import PartitionKey
-from brokerdemo.znodes import NO_LEADER
 
 LIBRDKAFKA = re.compile("rdkafka|confluent-kafka")
 LISTENER_NOT_FOUND_SINCE = 6  # version of Metadata

@@ -10,13 +10,16 @@ from typing import NamedTuple
 
 import trio
 
+from brokerdemo.broker.core.replication.partition import Role
+from brokerdemo.broker.core.replication.producer_state_manager import ProducerStateManager
 from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
-from brokerdemo.broker.replicas.replica import FlushWaiter
+from brokerdemo.broker.replication.replica import FlushWaiter
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.serving.producer_activity import Batch, Exchange
 from brokerdemo.broker.timers import Timer, wall_ms
-from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
+from brokerdemo.common.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
+from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.metadata import NodeEndpoint
 from brokerdemo.kafka.api.produce import (
     ACKS_ALL,
@@ -35,9 +38,6 @@ from brokerdemo.kafka.message_set import to_batch
 from brokerdemo.kafka.record_batch import HEADER_BYTES, Buffer, CorruptBatchError, is_transactional, read_header
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.kafka.transaction_versions import V2, transaction_version
-from brokerdemo.replication.partition import Role
-from brokerdemo.replication.producer_state_manager import ProducerStateManager
-from brokerdemo.topic_partition import PartitionKey
 
 BATCHES_SINCE = 3  # the first Produce version with record batches instead of message sets
 # Fatal errors that depend on the producer's earlier batches, which a replaced leader may lack.

@@ -12,12 +12,14 @@ from dataclasses import replace
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller import replica_moves
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.serving.request_handlers.topics import change_topic, check_replicas
-from brokerdemo.controller import replica_moves
+from brokerdemo.broker.znodes import NO_LEADER, UNTHROTTLED, ElectionRequest, ReplicaAssignment, Topic
+from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.reassignments import (
     ALTER_PARTITION_REASSIGNMENTS,
     ELECT_LEADERS,
@@ -43,8 +45,6 @@ from brokerdemo.kafka.api.reassignments import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.topic_partition import PartitionKey
-from brokerdemo.znodes import NO_LEADER, UNTHROTTLED, ElectionRequest, ReplicaAssignment, Topic
 
 SEEN_WITHIN_S = 1.0
 

@@ -6,12 +6,12 @@ which says what to do, follows them.
 
 from collections.abc import Sequence
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.settings.definitions import SETTINGS
+from brokerdemo.broker.settings.model import GROUP, TOPIC
+from brokerdemo.broker.settings.rejected import Rejected, explain
+from brokerdemo.broker.settings.unsupported import is_unsupported
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.settings.definitions import SETTINGS
-from brokerdemo.settings.model import GROUP, TOPIC
-from brokerdemo.settings.rejected import Rejected, explain
-from brokerdemo.settings.unsupported import is_unsupported
 
 
 def topic_exists(name: str) -> KafkaError:

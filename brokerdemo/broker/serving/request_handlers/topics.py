@@ -13,11 +13,22 @@ from functools import partial
 import trio
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller.limits import check_partitions
+from brokerdemo.broker.core.controller.model import (
+    MULTI_BYTES_MAX,
+    MULTI_OPERATIONS_MAX,
+    OPERATION_OVERHEAD_BYTES,
+    Create,
+    Operation,
+)
+from brokerdemo.broker.core.controller.placement import assign_new_topic
+from brokerdemo.broker.core.replication.leader_epochs import NO_OFFSET
+from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import read_draining, translate
 from brokerdemo.broker.metadata.topic_changes import check_new_name, request_deletion
-from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.serving.request_handlers import rejections
@@ -27,16 +38,19 @@ from brokerdemo.broker.serving.request_handlers.configs import (
     settings_applied,
     topic_exists,
 )
-from brokerdemo.controller.limits import check_partitions
-from brokerdemo.controller.model import (
-    MULTI_BYTES_MAX,
-    MULTI_OPERATIONS_MAX,
-    OPERATION_OVERHEAD_BYTES,
-    Create,
-    Operation,
+from brokerdemo.broker.settings.definitions import (
+    CLEANUP_POLICY,
+    NUM_PARTITIONS,
+    OFFSETS_TOPIC_NUM_PARTITIONS,
+    SETTINGS,
+    TRANSACTIONS_TOPIC_NUM_PARTITIONS,
+    replication_factor_of,
 )
-from brokerdemo.controller.placement import assign_new_topic
-from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.broker.settings.model import TOPIC
+from brokerdemo.broker.znode_value import ZnodeValueError
+from brokerdemo.broker.znodes import Config, ReplicaAssignment, Topic, TopicRequest
+from brokerdemo.common.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.plurals import plural, some
 from brokerdemo.kafka.api.topics import (
     CREATE_PARTITIONS,
     CREATE_TOPICS,
@@ -61,20 +75,6 @@ from brokerdemo.kafka.api.topics import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.plurals import plural, some
-from brokerdemo.replication.leader_epochs import NO_OFFSET
-from brokerdemo.replication.partition import Role
-from brokerdemo.settings.definitions import (
-    CLEANUP_POLICY,
-    NUM_PARTITIONS,
-    OFFSETS_TOPIC_NUM_PARTITIONS,
-    SETTINGS,
-    TRANSACTIONS_TOPIC_NUM_PARTITIONS,
-    replication_factor_of,
-)
-from brokerdemo.settings.model import TOPIC
-from brokerdemo.znode_value import ZnodeValueError
-from brokerdemo.znodes import Config, ReplicaAssignment, Topic, TopicRequest
 
 DEFAULT = -1
 NO_ASSIGNMENT: Mapping[int, tuple[int, ...]] = {}

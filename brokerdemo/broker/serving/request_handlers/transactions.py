@@ -4,12 +4,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from brokerdemo.broker.ack_table import commits_of
-from brokerdemo.broker.serving.connection import PendingResponse, handles
-from brokerdemo.broker.serving.kafka_apis import KafkaApis
-from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
-from brokerdemo.broker.timers import wall_ms
-from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
-from brokerdemo.coordinator.transaction import (
+from brokerdemo.broker.core.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.broker.core.coordinator.transaction import (
     NO_PRODUCER,
     Producer,
     Reply,
@@ -18,7 +14,14 @@ from brokerdemo.coordinator.transaction import (
     TxnState,
     by_topic,
 )
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.broker.core.replication.leader_epochs import NO_OFFSET
+from brokerdemo.broker.core.replication.partition import Acknowledge
+from brokerdemo.broker.serving.connection import PendingResponse, handles
+from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
+from brokerdemo.broker.settings.definitions import TRANSACTION_MAX_TIMEOUT_MS
+from brokerdemo.broker.timers import wall_ms
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.api.transactions import (
     ADD_OFFSETS_TO_TXN,
@@ -59,9 +62,6 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.kafka.transaction_versions import V1, V2, transaction_version
-from brokerdemo.replication.leader_epochs import NO_OFFSET
-from brokerdemo.replication.partition import Acknowledge
-from brokerdemo.settings.definitions import TRANSACTION_MAX_TIMEOUT_MS
 
 # The first versions with PRODUCER_FENCED, for InitProducerId and the other APIs. Earlier: INVALID_PRODUCER_EPOCH.
 INIT_FENCED_SINCE, PRODUCER_FENCED_SINCE = 4, 2

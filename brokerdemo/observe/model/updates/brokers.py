@@ -2,9 +2,9 @@
 
 from typing import Final, TypeAlias
 
-from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import is_a
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.event_types import is_a
 from brokerdemo.observe.model.entities import UNKNOWN_EPOCH, Broker, Leadership, OwnRegistration, Process
 from brokerdemo.observe.model.updates.transition import Transition
 

@@ -1,7 +1,7 @@
 """Passes each event to the module for its subject, and applies those about the cluster as a whole."""
 
-from brokerdemo.observe import event_types as ev
-from brokerdemo.observe.event_types import BaseEvent, is_a, is_evidence
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.observe.model.entities import Broker, Change, Process
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.updates import brokers, faults, partitions, servers, znodes

@@ -2,8 +2,8 @@
 
 from typing import Final, TypeAlias
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe import event_types as ev
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.model.entities import Damage, Process, Server, Silence
 from brokerdemo.observe.model.updates.transition import Transition

@@ -4,7 +4,7 @@ The controller and each replica report the same election, and their events arriv
 what it already knows if that is later: a leader by its leader epoch, and an ISR by its `IsrStamp`.
 """
 
-from brokerdemo.observe import event_types as ev
+from brokerdemo.common import event_types as ev
 from brokerdemo.observe.model.entities import NO_LEADER, UNKNOWN_EPOCH, IsrStamp, Partition
 
 

@@ -3,8 +3,9 @@
 from collections.abc import Callable
 from typing import TypeAlias, TypeVar
 
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe import event_types as ev
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import UNKNOWN_EPOCH, Partition, ScheduledMoves
 from brokerdemo.observe.model.updates.partition_values import (
     with_assignment,
@@ -14,7 +15,6 @@ from brokerdemo.observe.model.updates.partition_values import (
     with_written_isr,
 )
 from brokerdemo.observe.model.updates.transition import Transition
-from brokerdemo.topic_partition import TopicPartition
 
 PartitionEvent: TypeAlias = (
     ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline | ev.AssignmentWritten

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
-from brokerdemo.observe import event_types as ev
+from brokerdemo.common import event_types as ev
 from brokerdemo.observe.model.entities import Process, Server, ServerRole
 from brokerdemo.observe.model.updates.transition import Transition
 

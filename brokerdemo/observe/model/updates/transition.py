@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 from typing import Any
 
-from brokerdemo.observe.event_types import BaseEvent
+from brokerdemo.common.event_types import BaseEvent
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import (
     Broker,
     BrokerChange,
@@ -17,7 +18,6 @@ from brokerdemo.observe.model.entities import (
     ServerChange,
 )
 from brokerdemo.observe.model.state import State
-from brokerdemo.topic_partition import TopicPartition
 
 
 class Transition:

@@ -7,12 +7,12 @@ So the supervisor compares each read of the znodes with the state, and emits the
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from brokerdemo.observe import event_types as ev
+from brokerdemo.common import event_types as ev
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import Broker, Leadership, OwnRegistration, Partition, Process
 from brokerdemo.observe.model.state import REMOVED_BROKER, State
 from brokerdemo.observe.model.updates.partition_values import with_znodes
 from brokerdemo.observe.model.updates.transition import Transition
-from brokerdemo.topic_partition import TopicPartition
 
 _REPLACED: Final = {"process": Process.REMOTE, "is_fenced": False, "silence": None, "led": ()}
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from brokerdemo import znodes
-from brokerdemo.settings.definitions import SETTINGS, chosen_defaults
-from brokerdemo.settings.group_timing import allows_session_timeout, check_bounds, group_timing
-from brokerdemo.settings.model import CLUSTER, Settings
+from brokerdemo.broker import znodes
+from brokerdemo.broker.settings.definitions import SETTINGS, chosen_defaults
+from brokerdemo.broker.settings.group_timing import allows_session_timeout, check_bounds, group_timing
+from brokerdemo.broker.settings.model import CLUSTER, Settings
 from coordination import paths
 
 SESSION, INTERVAL = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"

@@ -11,15 +11,13 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.settings_watch import ConfigWatch
+from brokerdemo.broker.core.controller.model import ControllerSettings
+from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.main import Broker
-from brokerdemo.broker.replicas.replica import Replica
-from brokerdemo.broker.timers import wall_ms
-from brokerdemo.controller.model import ControllerSettings
-from brokerdemo.kafka.record_batch import Record, build
-from brokerdemo.replication.partition import Role
-from brokerdemo.settings.definitions import (
+from brokerdemo.broker.replication.replica import Replica
+from brokerdemo.broker.settings.definitions import (
     LOG_LEVEL,
     REASSIGN_DELAY_MS,
     SESSION_TIMEOUT_MS,
@@ -27,10 +25,12 @@ from brokerdemo.settings.definitions import (
     controller_settings,
     log_settings,
 )
-from brokerdemo.settings.model import BROKER, CLUSTER, TOPIC, ConfigDef, Settings, as_text, integer
-from brokerdemo.settings.startup import StartSettings
-from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.znodes import Config, PartitionState, ReplicaAssignment, Topic, TopicRequest, Worker
+from brokerdemo.broker.settings.model import BROKER, CLUSTER, TOPIC, ConfigDef, Settings, as_text, integer
+from brokerdemo.broker.settings.startup import StartSettings
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.timers import wall_ms
+from brokerdemo.broker.znodes import Config, PartitionState, ReplicaAssignment, Topic, TopicRequest, Worker
+from brokerdemo.kafka.record_batch import Record, build
 
 
 @pytest.fixture(autouse=True)

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.controller import controller_loop
 from brokerdemo.broker.membership import controlled_shutdown
-from brokerdemo.znodes import Config, MasterEpoch, ReassignRequest, ReplicaAssignment, Topic, TopicRequest
+from brokerdemo.broker.znodes import Config, MasterEpoch, ReassignRequest, ReplicaAssignment, Topic, TopicRequest
 
 
 async def test_one_controller_and_its_successor(cluster: Any) -> None:

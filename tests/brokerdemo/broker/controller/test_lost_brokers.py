@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.controller.lost_brokers import LostBrokers
 from tests.brokerdemo.broker.conftest import Cluster
 

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.controller import controller_loop
-from brokerdemo.broker.replicas import metadata_watch
-from brokerdemo.controller import controller
+from brokerdemo.broker.core.controller import controller
+from brokerdemo.broker.replication import metadata_watch
 from tests.brokerdemo.broker.conftest import Cluster
 
 PARTITIONS = 40

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import coordination
-from brokerdemo import migrations, znodes
+from brokerdemo.broker import migrations, znodes
 from brokerdemo.broker.membership import data_directory
 from brokerdemo.broker.membership.data_directory import (
     LAST_RUN_FILE,
@@ -21,14 +21,14 @@ from brokerdemo.broker.membership.data_directory import (
     ForeignDirectoryError,
     simulate_power_cut,
 )
+from brokerdemo.broker.storage.log_directory import HIGH_WATERMARKS, remove_discarded, write_offsets
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.storage.partition_log import PartitionLog
+from brokerdemo.broker.storage.power_cuts import sync_files
 from brokerdemo.kafka.record_batch import Record, build
-from brokerdemo.storage.log_directory import HIGH_WATERMARKS, remove_discarded, write_offsets
-from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.storage.partition_log import PartitionLog
-from brokerdemo.storage.power_cuts import sync_files
 from coordination.faults import disk
 from tests.brokerdemo.broker.conftest import Cluster
-from tests.brokerdemo.storage.log_operations import append, values
+from tests.brokerdemo.broker.storage.log_operations import append, values
 
 TOPIC_ID = b"x" * 16
 FIRST_EPOCH = 7

@@ -13,12 +13,12 @@ import trio
 import trio.testing
 
 import coordination
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.main import owner_of, run
 from brokerdemo.broker.membership.data_directory import LOCK_FILE
 from brokerdemo.broker.membership.fence import Fence
-from brokerdemo.settings.startup import StartSettings, parse
-from brokerdemo.znodes import Master, MasterEpoch, Worker
+from brokerdemo.broker.settings.startup import StartSettings, parse
+from brokerdemo.broker.znodes import Master, MasterEpoch, Worker
 from coordination.storage.directory_lock import DirectoryLock
 
 STRANGER = Worker("h", 1, "", "somebody else", "i")

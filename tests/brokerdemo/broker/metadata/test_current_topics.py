@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache, topic_id_bytes
-from brokerdemo.znodes import Topic
+from brokerdemo.broker.znodes import Topic
 
 
 class SlowSession:

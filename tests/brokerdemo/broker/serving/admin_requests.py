@@ -6,8 +6,6 @@ from typing import Any
 import pytest
 import trio
 
-from brokerdemo.client.admin import AdminClient
-from brokerdemo.client.connection import Connections
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.configs import (
     ALTER_CONFIGS,
@@ -21,6 +19,8 @@ from brokerdemo.kafka.api.topics import (
     CreatableTopic,
     CreateTopicsRequest,
 )
+from brokerdemo.kafka.client.admin import AdminClient
+from brokerdemo.kafka.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode
 from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
 

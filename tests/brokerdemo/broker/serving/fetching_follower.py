@@ -3,12 +3,12 @@
 from types import SimpleNamespace
 from typing import Any, cast
 
+from brokerdemo.broker.core.replication.fetch_session import NEW_SESSION, FetchSessionHandler
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.fetch import fetch
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, ReplicaState
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler
 
 TOPIC_ID = b"x" * 16
 FOLLOWER_EPOCH = 20

@@ -4,14 +4,14 @@ from unittest.mock import Mock, call
 
 import pytest
 
+from brokerdemo.broker.core.replication.producer_state_manager import RejectedBatches
 from brokerdemo.broker.serving.kafka_apis import InOrder
 from brokerdemo.broker.serving.request_handlers.produce import produce
 from brokerdemo.broker.timers import monotonic_ms
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.producer_state_manager import RejectedBatches
-from tests.brokerdemo.broker.replicas.replica_broker import Broker
+from tests.brokerdemo.broker.replication.replica_broker import Broker
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,10 @@
 
 import pytest
 
-from brokerdemo import znodes
-from brokerdemo.broker.replicas import metadata_watch
-from brokerdemo.controller import limits
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller import limits
+from brokerdemo.broker.replication import metadata_watch
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.metadata import (
     ALTER_REPLICA_LOG_DIRS,
     METADATA,

@@ -12,11 +12,11 @@ import trio
 
 from brokerdemo.broker.serving.connection import Connection
 from brokerdemo.broker.serving.listener import HANDLERS, SERVED
+from brokerdemo.broker.storage.segment import LogFile, LogSlice
 from brokerdemo.kafka.api import API_VERSIONS, Api
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.schema import RecordsOrSlice
 from brokerdemo.kafka.server_connection import Request, ServerConnection
-from brokerdemo.storage.segment import LogFile, LogSlice
 from tests.brokerdemo.kafka.example_messages import example
 
 

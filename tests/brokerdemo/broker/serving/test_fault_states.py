@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import trio
 
 from brokerdemo.broker.serving import fault_states
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest, FetchTopic
-from tests.brokerdemo.broker.coordinators.group_broker import Broker
+from tests.brokerdemo.broker.coordinator.group_broker import Broker
 
 
 async def test_offset_out_of_range_deletes_no_committed_offsets(tmp_path: Path, nursery: trio.Nursery) -> None:

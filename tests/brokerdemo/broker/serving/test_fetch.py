@@ -10,25 +10,25 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from brokerdemo.broker.config.live_settings import LiveSettings
+from brokerdemo.broker.core.replication.log_discard import Discard
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
-from brokerdemo.broker.replicas.log_cleaner import Cleaner
-from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.broker.replication.log_cleaner import Cleaner
+from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.broker.serving.request_handlers.fetch import fetch
 from brokerdemo.broker.serving.request_handlers.topics import _delete_from
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.timers import Timers
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment, Worker
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from brokerdemo.kafka.api.topics import DeleteRecordsPartitionResult
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.message_set import from_batches
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.log_discard import Discard
-from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.storage.partition_log import PartitionLog
-from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 from tests.brokerdemo.broker.serving.fetching_follower import FOLLOWER_EPOCH, TOPIC_ID, Follower
 
 

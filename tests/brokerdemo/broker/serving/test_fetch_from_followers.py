@@ -12,17 +12,17 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
-from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.broker.serving.request_handlers.fetch import fetch
+from brokerdemo.broker.settings.definitions import RACK_AWARE_SELECTOR, REPLICA_SELECTOR, SETTINGS
+from brokerdemo.broker.settings.model import CLUSTER
 from brokerdemo.broker.timers import Timers
+from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment, Worker
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, batches, build
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.definitions import RACK_AWARE_SELECTOR, REPLICA_SELECTOR, SETTINGS
-from brokerdemo.settings.model import CLUSTER
-from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 from tests.brokerdemo.broker.serving.fetching_follower import FOLLOWER_EPOCH, TOPIC_ID, Follower
 
 RACKS = {1: "a", 2: "b", 3: "b", 4: "a"}

@@ -5,12 +5,12 @@ from collections.abc import Callable
 import pytest
 import trio
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import change_config
+from brokerdemo.broker.core.coordinator.transaction import Producer
 from brokerdemo.broker.serving import hanging_transactions
 from brokerdemo.broker.timers import wall_ms
-from brokerdemo.coordinator.transaction import Producer
-from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import transactions as api
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.errors import ErrorCode

@@ -7,7 +7,6 @@ from typing import Any
 
 import trio
 
-from brokerdemo.client.connection import Connection
 from brokerdemo.kafka.api.configs import (
     DESCRIBE_CONFIGS,
     ConfigResource,
@@ -46,6 +45,7 @@ from brokerdemo.kafka.api.topics import (
     DeleteRecordsTopic,
     DeleteTopicsRequest,
 )
+from brokerdemo.kafka.client.connection import Connection
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.message_set import from_batches
 from brokerdemo.kafka.record_batch import Record, build

@@ -5,14 +5,14 @@ from typing import Any
 import pytest
 import trio
 
-from brokerdemo import znodes
-from brokerdemo.client.connection import Connection
+from brokerdemo.broker import znodes
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.configs import ConfigResource
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, FindCoordinatorRequest
 from brokerdemo.kafka.api.metadata import DESCRIBE_CLUSTER, METADATA, DescribeClusterRequest, MetadataRequest
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from brokerdemo.kafka.client.connection import Connection
 from brokerdemo.kafka.errors import ErrorCode
 from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
 from tests.brokerdemo.broker.serving.admin_requests import alter

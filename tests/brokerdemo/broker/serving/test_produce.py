@@ -11,20 +11,22 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from brokerdemo.broker.config.live_settings import LiveSettings
-from brokerdemo.broker.coordinators.transaction_coordinator_service import (
+from brokerdemo.broker.coordinator.transaction_coordinator_service import (
     BrokerRequests,
     TransactionCoordinatorService,
 )
-from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
+from brokerdemo.broker.coordinator.transaction_verifier import TransactionVerifier
+from brokerdemo.broker.core.coordinator.transaction import Producer
+from brokerdemo.broker.core.replication.producer_state_manager import KEPT_MS, ProducerStateManager, RejectedBatches
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, LiveBroker, MetadataCache
-from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.broker.serving.kafka_apis import InOrder
 from brokerdemo.broker.serving.request_handlers.produce import produce
 from brokerdemo.broker.timers import Timers, monotonic_ms
-from brokerdemo.coordinator.transaction import Producer
-from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
+from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment, Worker
+from brokerdemo.common.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.produce import (
     PRODUCE,
     PartitionProduceData,
@@ -36,8 +38,6 @@ from brokerdemo.kafka.api.transactions import TransactionState
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record, build, read_header
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.producer_state_manager import KEPT_MS, ProducerStateManager, RejectedBatches
-from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 
 SLOW_LINK_S = 3
 

@@ -6,15 +6,17 @@ import pytest
 import trio
 import trio.testing
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.config.settings_watch import ConfigWatch
 from brokerdemo.broker.metadata.controller_context import ControllerContext
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache, PartitionMetadata
-from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
+from brokerdemo.broker.replication.metadata_watch import MetadataWatch
 from brokerdemo.broker.serving.kafka_apis import InOrder
 from brokerdemo.broker.serving.request_handlers import metadata, produce
-from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.broker.znodes import NO_LEADER, Config, PartitionState, ReplicaAssignment, Worker
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC
+from brokerdemo.common.listeners import PLAINTEXT
 from brokerdemo.kafka.api.configs import (
     DESCRIBE_CONFIGS,
     ConfigResource,
@@ -40,8 +42,6 @@ from brokerdemo.kafka.api.reassignments import (
     ListPartitionReassignmentsTopics,
 )
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.listeners import PLAINTEXT
-from brokerdemo.znodes import NO_LEADER, Config, PartitionState, ReplicaAssignment, Worker
 from tests.brokerdemo.broker.serving.admin_requests import Client
 
 TOPICS = ["a", "b", "c"]

@@ -7,15 +7,15 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.metadata.topic_changes import request_deletion
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.configs import topic_exists
 from brokerdemo.broker.serving.request_handlers.topics import _delete, check_topic
-from brokerdemo.client.connection import Connections
 from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from brokerdemo.kafka.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from tests.brokerdemo.broker.conftest import Cluster
 

@@ -10,15 +10,16 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import change_config
-from brokerdemo.broker.coordinators import coordinator_runtime, transaction_verifier
+from brokerdemo.broker.coordinator import coordinator_runtime, transaction_verifier
+from brokerdemo.broker.core.coordinator import transaction
 from brokerdemo.broker.membership.controlled_shutdown import hand_over
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.serving.request_handlers import group_membership, metadata, produce
-from brokerdemo.client.connection import Connection
-from brokerdemo.coordinator import transaction
-from brokerdemo.internal_topics import OFFSETS_TOPIC, PROBER_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment, Worker
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, PROBER_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.listeners import PLAINTEXT
 from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, HEARTBEAT, FindCoordinatorRequest, HeartbeatRequest
@@ -41,10 +42,9 @@ from brokerdemo.kafka.api.metadata import (
 )
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
+from brokerdemo.kafka.client.connection import Connection
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
-from brokerdemo.listeners import PLAINTEXT
-from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
 
 LIKE_KAFKA = {"like_kafka": True, "session_timeout_ms": 30_000}

@@ -2,11 +2,11 @@
 
 import pytest
 
+from brokerdemo.common.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.observe.statements.wording import NEEDS_LOAD
 from tests.brokerdemo.observe.recorded import EVERYBODY, TIMEOUT_MS, Log, checked
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.harness.observation.view import Recovery
-from brokerdemo.harness.observation.waiting import drawn
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.failover import Phase
+from brokerdemo.testing.harness.observation.view import Recovery
+from brokerdemo.testing.harness.observation.waiting import drawn
 from tests.brokerdemo.observe.catalogue import problems
 from tests.brokerdemo.observe.recorded import GOLDEN, Followed, Log, checked, load
 

@@ -6,15 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from brokerdemo import znodes
+from brokerdemo.broker import znodes
+from brokerdemo.broker.settings.definitions import MIN_INSYNC_REPLICAS
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model import settings
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import Broker, Leadership, Partition
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.model.updates.znodes import compare
-from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS
-from brokerdemo.topic_partition import TopicPartition
 from tests.brokerdemo.observe.recorded import Log, t_ns
 
 T0 = TopicPartition("t", 0)

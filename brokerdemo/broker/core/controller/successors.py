@@ -1,0 +1,249 @@
+"""Chooses followers so that the work of a dead broker spreads over all the others.
+
+A partition's second replica is its successor: it leads when the preferred leader dies. If broker 1 leads 12 partitions
+in a cluster of five, each other broker should be the successor in three of them. The further followers are then chosen
+so that all survivors would send equally many of the copies that replace a lost broker.
+
+This is a local search that starts from a balanced placement. It never makes the balance or a partition's rack spread
+worse, and adds no copy. A step gives one follower's place to another broker, in one of three ways:
+
+    reorder    (1, 2, 3) -> (1, 3, 2)
+    replace    (1, 2, 3) -> (1, 4, 3)                              if broker 2 has more replicas than broker 4
+    exchange   (1, 2, 3) -> (1, 4, 3) and (5, 4, 1) -> (5, 2, 1)
+
+Kafka counterpart: the shift of the followers in AdminUtils.assignReplicasToBrokers.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from brokerdemo.broker.core.controller.balancing import keeps_rack_spread
+
+SUCCESSOR = slice(1, 2)
+FURTHER_FOLLOWERS = slice(2, None)
+PRIORITY = 1 << 24  # more than any count, so that a goal with this weight outranks the next one
+
+
+class Loads:
+    """The work that some partitions give each broker, now and after the loss of another broker.
+
+    Attributes:
+        replicas: The number of replicas on each broker.
+        leaders: The number of partitions whose preferred leader each broker is.
+        successions: For a leader and another broker, the partitions that the other takes over from the leader.
+        copies: For a broker and a lost one, the replicas of the lost one that are copied from the first.
+    """
+
+    def __init__(self, partitions: Iterable[Sequence[int]] = ()) -> None:
+        self.replicas = Counter[int]()
+        self.leaders = Counter[int]()
+        self.successions = Counter[tuple[int, int]]()
+        self.copies = Counter[tuple[int, int]]()
+        self.add(partitions)
+
+    def add(self, partitions: Iterable[Sequence[int]]) -> None:
+        """Count further partitions, each given as its list of replicas."""
+        for replicas, count in Counter(map(tuple, partitions)).items():
+            for broker in replicas:
+                self.replicas[broker] += count
+            for leader in replicas[:1]:
+                self.leaders[leader] += count
+                for follower in replicas[1:]:
+                    self.copies[leader, follower] += count
+                for successor in replicas[SUCCESSOR]:
+                    self.successions[leader, successor] += count
+                    self.copies[successor, leader] += count
+
+
+class Layout(NamedTuple):
+    """The planned replicas of a partition.
+
+    Attributes:
+        before: The brokers that hold it now. Any other broker costs a copy.
+        kept: The brokers that must keep their replicas.
+        keeps_order: The followers must not be reordered.
+    """
+
+    replicas: tuple[int, ...]
+    before: frozenset[int] = frozenset()
+    kept: frozenset[int] = frozenset()
+    keeps_order: bool = False
+
+
+Step = tuple[Layout, int, int]
+"""A partition's layout, one of its followers, and the broker that takes the place of that follower."""
+
+
+def spread_followers(
+    layouts: Sequence[Layout],
+    racks: Mapping[int, str],
+    *,
+    settled: Sequence[tuple[int, ...]] = (),
+    others: Loads | None = None,
+) -> list[tuple[int, ...]]:
+    """Return the replicas of each partition, with its followers spread over the live brokers in `racks`.
+
+    Evenness among the `layouts` and the `settled` partitions comes first, and then evenness together with the `others`.
+    Only the `layouts` change.
+    """
+    partitions: dict[Layout, list[int]] = defaultdict(list)
+    for index, layout in enumerate(layouts):
+        partitions[layout].append(index)
+    for places in (SUCCESSOR, FURTHER_FOLLOWERS):
+        _Search(partitions, racks, settled, others or Loads(), places).run()
+    placed = {index: layout.replicas for layout, indexes in partitions.items() for index in indexes}
+    return [placed[index] for index in range(len(layouts))]
+
+
+def spread_leaders(
+    layouts: Sequence[Layout], racks: Mapping[int, str], *, settled: Sequence[tuple[int, ...]]
+) -> list[tuple[int, ...]]:
+    """Return the replicas of each partition, with the first ones exchanged so that each has all successors evenly.
+
+    A new replica that takes the place of a leader needs this, because its partition's followers are already chosen. It
+    is the search of `spread_followers`, with leader and successor in each other's roles.
+    """
+    mirrored = [
+        Layout(_mirror(replicas), before, kept.union(replicas[1:]), keeps_order=True)
+        for replicas, before, kept, _ in layouts
+    ]
+    spread = spread_followers(mirrored, racks, settled=[_mirror(replicas) for replicas in settled])
+    return [_mirror(replicas) for replicas in spread]
+
+
+def _mirror(replicas: tuple[int, ...]) -> tuple[int, ...]:
+    return replicas[1::-1] + replicas[2:]
+
+
+class _Search:
+    """Evens out how often each broker has one of the `places` in the partitions of each leader."""
+
+    def __init__(
+        self,
+        partitions: dict[Layout, list[int]],
+        racks: Mapping[int, str],
+        settled: Sequence[tuple[int, ...]],
+        others: Loads,
+        places: slice,
+    ) -> None:
+        self._partitions = partitions  # grouped by layout, so that the search looks at equal partitions only once
+        self._racks = racks
+        self._brokers = sorted(racks)
+        self._others = others
+        self._places = places
+        self._takes_detours = False
+        self._own = Loads(layout.replicas for layout, indexes in partitions.items() for _ in indexes)
+        self._own.add(settled)
+        self._own_pairs = self._own.successions if places == SUCCESSOR else self._own.copies
+        self._other_pairs = others.successions if places == SUCCESSOR else others.copies
+        # In a tie, the successor is the broker that leads fewer. No existing partition changes for so little.
+        breaks_ties = places == SUCCESSOR and not any(layout.before for layout in partitions)
+        self._leaders = self._own.leaders + others.leaders if breaks_ties else Counter()
+        # The layouts by follower and then by leader. Under None are those with that follower behind the `places`.
+        self._layouts: dict[int, dict[int | None, dict[Layout, None]]] = defaultdict(lambda: defaultdict(dict))
+        self._receivers = {b for layout in partitions for b in layout.replicas if b not in layout.before}
+        for layout in partitions:
+            for group in self._groups_of(layout):
+                group[layout] = None
+
+    def run(self) -> None:
+        self._descend()
+        # A partition with one follower cannot be reordered, and may need an exchange among three brokers. That is slow.
+        if any(len(layout.replicas) == 2 for layout in self._partitions):
+            self._takes_detours = True
+            self._descend()
+
+    def _descend(self) -> None:
+        has_improved = True
+        while has_improved:
+            has_improved = False
+            pairs = [(leader, b) for b in self._brokers for leader in self._layouts.get(b, ()) if leader is not None]
+            for leader, source in pairs:
+                for target in self._brokers:
+                    while target != leader and self._improve(leader, source, target):
+                        has_improved = True
+
+    def _improve(self, leader: int, source: int, target: int) -> bool:
+        """Give `target` the place of `source` in one partition of `leader`, if that is possible and a gain."""
+        gain = self._gain(leader, source, target)
+        if gain <= 0:
+            return False
+        # A step that adds a copy needs a counterpart that saves one, which takes a new replica off `target`.
+        tried_copies = set() if target in self._receivers else {1}
+        for layout in reversed(self._layouts[source][leader]):
+            if target in layout.replicas:
+                if self._places == SUCCESSOR and not layout.keeps_order:
+                    self._change(layout, source, target)
+                    return True
+                continue
+            copies = _added_copies(layout, source, target)
+            if copies in tried_copies or not self._may_move(layout, source, target):
+                continue
+            tried_copies.add(copies)
+            for steps in self._ways_back(layout, source, target, gain):
+                if copies + sum(_added_copies(*step) for step in steps) <= 0:
+                    for step in ((layout, source, target), *steps):
+                        self._change(*step)
+                    return True
+        return False
+
+    def _ways_back(self, layout: Layout, source: int, target: int, gain: int) -> Iterator[tuple[Step, ...]]:
+        """Yield the steps that restore the balance after a replica has moved to `target`, and leave some `gain`."""
+        surplus = self._own.replicas[source] - self._own.replicas[target]
+        if surplus > 0 and surplus + self._others.replicas[source] > self._others.replicas[target]:
+            yield ()
+        for counterpart in self._counterparts(target, source, least_gain=1 - gain):
+            yield ((counterpart, target, source),)
+        if self._takes_detours and len(layout.replicas) == 2 and gain > PRIORITY**2 // 2:
+            half = -((gain - 1) // 2)
+            for via in self._racks.keys() - {source, target}:
+                for first in self._counterparts(target, via, half):
+                    for second in self._counterparts(via, source, half):
+                        if len({layout, first, second}) == 3:
+                            yield (first, target, via), (second, via, source)
+
+    def _counterparts(self, source: int, target: int, least_gain: int) -> Iterator[Layout]:
+        """Yield the layouts in which `target` can replace `source` with at least this gain."""
+        for leader, layouts in self._layouts[source].items():
+            if leader is None or (leader != target and self._gain(leader, source, target) >= least_gain):
+                yield from (layout for layout in reversed(layouts) if self._may_move(layout, source, target))
+
+    def _gain(self, leader: int, source: int, target: int) -> int:
+        """Return how much the sum of the squared counts falls: first among these partitions, and then among all."""
+        own = self._own_pairs.get((leader, source), 0) - self._own_pairs.get((leader, target), 0) - 1
+        total = own + self._other_pairs.get((leader, source), 0) - self._other_pairs.get((leader, target), 0)
+        return (own * PRIORITY + total) * PRIORITY + self._leaders[source] - self._leaders[target]
+
+    def _may_move(self, layout: Layout, source: int, target: int) -> bool:
+        if source in layout.kept or target in layout.replicas:
+            return False
+        return keeps_rack_spread(layout.replicas, source, target, self._racks)
+
+    def _change(self, layout: Layout, source: int, target: int) -> None:
+        """Swap `source` and `target` in the last partition that has this layout."""
+        swapped = {source: target, target: source}
+        changed = layout._replace(replicas=tuple([swapped.get(b, b) for b in layout.replicas]))
+        if changed not in self._partitions:
+            for group in self._groups_of(changed):
+                group[changed] = None
+        self._partitions[changed].append(self._partitions[layout].pop())
+        if not self._partitions[layout]:
+            del self._partitions[layout]
+            for group in self._groups_of(layout):
+                del group[layout]
+        if source in layout.replicas[self._places]:
+            self._own_pairs[layout.replicas[0], source] -= 1
+            self._own_pairs[layout.replicas[0], target] += 1
+        if target not in layout.replicas:
+            self._own.replicas[source] -= 1
+            self._own.replicas[target] += 1
+
+    def _groups_of(self, layout: Layout) -> Iterator[dict[Layout, None]]:
+        in_places = layout.replicas[self._places]
+        for follower in layout.replicas[self._places.start :]:
+            yield self._layouts[follower][layout.replicas[0] if follower in in_places else None]
+
+
+def _added_copies(layout: Layout, source: int, target: int) -> int:
+    return (target not in layout.before) - (source not in layout.before)

@@ -1,0 +1,167 @@
+"""Migrates data stored by earlier releases to the current formats, when a broker starts.
+
+`meta.properties` holds the version of a data directory. Releases up to d5367be wrote no such file, which counts as
+version 0. They cannot detect a newer version either, but they do reject a directory whose `owner` is not a file. A
+migration to a format that they would misread must therefore turn `owner` into a directory.
+
+`meta.properties` also holds the ids of the cluster and the broker that the data belongs to. Data from an earlier
+release gets them when its broker first joins. This needs no new version, because earlier releases ignore these lines.
+
+The format version in /master_epoch applies to the whole cluster. No broker of any release becomes the controller if it
+does not know that version.
+
+Kafka counterpart: BrokerMetadataCheckpoint.
+"""
+
+import uuid
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+import coordination
+from brokerdemo.broker import znodes
+from brokerdemo.broker.znode_value import VALUE_VERSION, ZnodeValueError
+from brokerdemo.broker.znodes import ClusterId, Config, MasterEpoch
+from coordination.durable_file import replace_file
+from coordination.storage.errors import StorageError, check_version
+
+VERSION_FILE = "meta.properties"
+
+T = TypeVar("T")
+
+
+def migrate(directory: Path) -> None:
+    """Run the pending migrations of a data directory. If they are interrupted, the next start repeats them all.
+
+    Raise `StorageError` if the directory is from a newer release or cannot be written.
+    """
+    path = directory / VERSION_FILE
+    try:
+        found = _version(path)
+        check_version(path, found, VERSION)
+        if found < VERSION:
+            for migration in MIGRATIONS[found:]:
+                migration(directory)
+            _write_properties(path, {"version": str(VERSION)}, sync=False)
+    except OSError as error:
+        raise StorageError(f"cannot migrate {directory} to the format of this release: {error}") from error
+
+
+def _version(path: Path) -> int:
+    text = _properties(path).get("version", "")
+    return int(text) if text.isdecimal() else 0
+
+
+def _properties(path: Path) -> dict[str, str]:
+    try:
+        lines = path.read_text(errors="replace").splitlines()
+    except FileNotFoundError:
+        return {}
+    return dict(line.split("=", 1) for line in lines if "=" in line)
+
+
+def _write_properties(path: Path, changes: dict[str, str], *, sync: bool) -> None:
+    replace_file(path, "".join(f"{key}={value}\n" for key, value in (_properties(path) | changes).items()), sync=sync)
+
+
+def stored_cluster_id(directory: Path) -> str:
+    """Return the id of the cluster that a data directory belongs to; empty if it has none yet."""
+    return _properties(directory / VERSION_FILE).get("cluster.id", "")
+
+
+def stored_broker_id(directory: Path) -> int | None:
+    """Return the id of the broker that a data directory belongs to; None if it has none yet."""
+    text = _properties(directory / VERSION_FILE).get("broker.id", "")
+    return int(text) if text.isdecimal() else None
+
+
+def store_ids(directory: Path, cluster_id: str, broker_id: int) -> None:
+    if (stored_cluster_id(directory), stored_broker_id(directory)) != (cluster_id, broker_id):
+        _write_properties(directory / VERSION_FILE, {"cluster.id": cluster_id, "broker.id": str(broker_id)}, sync=True)
+
+
+def _let_logs_keep_their_clean_offsets(directory: Path) -> None:
+    """Split the shared cleaner-offset-checkpoint file into one file per log directory."""
+    old = directory / "cleaner-offset-checkpoint"
+    if not old.exists():
+        return
+    for line in old.read_text(errors="replace").splitlines()[2:]:
+        match line.split(" "):
+            case topic, partition, offset if (directory / f"{topic}-{partition}").is_dir():
+                replace_file(directory / f"{topic}-{partition}" / old.name, f"0\n1\n{offset}\n", sync=False)
+    old.unlink()
+
+
+MIGRATIONS: tuple[Callable[[Path], None], ...] = (_let_logs_keep_their_clean_offsets,)
+"""The migrations in order: entry N upgrades a data directory from version N to N + 1."""
+VERSION = len(MIGRATIONS)
+
+
+async def make_parents(zk: "coordination.Client") -> None:
+    """Create the missing parent znodes: all of them in a new cluster, or the newer ones after an upgrade.
+
+    Brokers of earlier releases ignore znodes that they do not know. Raise `NewerFormatError` if a later release has
+    changed the cluster's format.
+    """
+    await retrying(zk, lambda: _check_version(zk))
+    await retrying(zk, lambda: _make_missing(zk))
+
+
+async def retrying(zk: "coordination.Client", call: Callable[[], Awaitable[T]]) -> T:
+    """Await `call`, retrying after each connection loss or timeout. It must be idempotent."""
+    while True:
+        try:
+            return await call()
+        except (coordination.ConnectionLossError, coordination.OperationTimeoutError):
+            await zk.wait_for(coordination.ConnectionState.CONNECTED)
+
+
+async def read_cluster_id(zk: "coordination.Client") -> str:
+    """Return the cluster id; empty if the coordination service holds no cluster yet.
+
+    Earlier releases derived the id for their clients from the creation of /topics, and their clusters keep that id.
+    """
+    with suppress(coordination.NoNodeError, ZnodeValueError):
+        return ClusterId.decode((await zk.get(znodes.CLUSTER_ID))[0]).id
+    stat = await zk.exists(znodes.TOPICS)
+    return "" if stat is None else str(uuid.uuid5(uuid.NAMESPACE_OID, f"{stat.ctime_ms}-{stat.czxid}"))
+
+
+async def make_cluster_id(zk: "coordination.Client") -> str:
+    """Return the cluster id, and create its znode if there is none. Call it after `make_parents`."""
+    cluster_id = await read_cluster_id(zk)
+    if await zk.exists(znodes.CLUSTER_ID) is None:
+        with suppress(coordination.NodeExistsError):  # another broker has derived the same id
+            await zk.create(znodes.CLUSTER_ID, ClusterId(cluster_id).encode())
+    return cluster_id
+
+
+async def _check_version(zk: "coordination.Client") -> None:
+    try:
+        MasterEpoch.decode((await zk.get(znodes.MASTER_EPOCH))[0])
+    except coordination.NoNodeError:
+        pass
+    except ZnodeValueError as error:
+        # Any other invalid value is a user's mistake, which the controller candidates report.
+        if error.key == "version" and isinstance(error.value, int):
+            check_version(znodes.MASTER_EPOCH, error.value, VALUE_VERSION)
+
+
+async def _make_missing(zk: "coordination.Client") -> None:
+    # The newest parent is created last, so if it exists, all the others do.
+    *parents, newest = znodes.PERSISTENT_PARENTS
+    if await zk.exists(newest) is not None:
+        return
+    missing = [
+        *map(coordination.Create, parents),
+        coordination.Create(znodes.CONFIG_CLUSTER, Config().encode()),
+        coordination.Create(znodes.MASTER_EPOCH, MasterEpoch(0).encode()),
+        coordination.Create(newest),
+    ]
+    try:
+        await zk.multi(missing)
+    except coordination.MultiError:
+        for create in missing:
+            with suppress(coordination.NodeExistsError):
+                await zk.create(create.path, create.value)

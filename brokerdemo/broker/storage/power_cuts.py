@@ -1,0 +1,203 @@
+"""Power cut handling for logs: syncing to prevent data loss, repair afterwards, and simulation of a cut.
+
+Each log has a recovery point, the offset before which its records are synced. Beyond it, a power cut may keep any part
+of any file: a segment can be torn although the next one is complete, and an index or snapshot can be older or newer
+than the log. Except for `sync_files`, these functions must not be used on an open log.
+
+Kafka counterpart: LogManager.flushDirtyLogs and LogLoader.recoverLog.
+"""
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from brokerdemo.broker.storage.log_directory import (
+    LogDirectory,
+    holds_only_log_files,
+    is_log_directory,
+    is_log_file,
+    log_files,
+    read_offset,
+    read_topic_id,
+    write_offset,
+)
+from brokerdemo.broker.storage.segment import CLEANED, SWAP, LogFile, Segment
+from brokerdemo.broker.storage.segments import finish_replacement
+from brokerdemo.kafka.record_batch import CorruptBatchError
+from coordination import durable_file
+from coordination.faults import disk
+
+_REBUILT = (".index", ".timeindex", ".txnindex", ".snapshot")
+_REWRITE_BYTES = 1 << 20
+
+
+class SyncError(OSError):
+    """An fsync has failed. The kernel may have dropped the pages that it could not write, and reports that once."""
+
+
+def sync_files(paths: Iterable[str]) -> None:
+    """Fsync files and directories, skipping those that were deleted. This blocks, and may raise `OSError`."""
+    disk.before_write()
+    last: LogFile | None = None
+    for path in dict.fromkeys(paths):
+        with suppress(FileNotFoundError):
+            previous, last = last, LogFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+            if previous is not None:
+                _sync(os.fsync, previous)
+    if last is not None:
+        _sync(durable_file.fsync, last)  # on macOS this also empties the drive's cache, once for all files
+
+
+def _sync(fsync: Callable[[int], None], file: LogFile) -> None:
+    try:
+        with disk.writing:
+            fsync(file.fd)
+    except OSError as error:
+        raise SyncError(*error.args) from error
+
+
+def log_directories(data_dir: Path) -> list[Path]:
+    """Return the directories of all logs. A data directory that does not exist has none."""
+    return sorted(path for path in data_dir.glob("*-*") if is_log_directory(path))
+
+
+def stored_end_offset(directory: Path) -> int:
+    """Return the offset after a log's last complete batch, or 0 if there is no log. The files are not changed."""
+    segments = _segments(directory)
+    return segments[-1].stored_end_offset() if segments else 0
+
+
+def sync_logs(data_dir: Path) -> None:
+    """Sync every log with its indexes and snapshots, and move its recovery point to its end."""
+    directories = log_directories(data_dir)
+    sync_files(map(str, [*(path for log in directories for path in (*_files(log), log)), data_dir]))
+    for directory in directories:
+        write_offset(LogDirectory(str(directory), b"").recovery_point_path, stored_end_offset(directory))
+
+
+def rewrite_unsynced(directory: Path) -> None:
+    """Write a log's start offset and the bytes after its recovery point again, so that the next sync covers them.
+
+    After a failed fsync, Linux may keep the unwritten pages in its cache and mark them clean. They then look intact,
+    but no later sync writes them, and a power cut leaves a hole before records that were synced.
+    """
+    files = LogDirectory(str(directory), b"")
+    recovery_point = read_offset(files.recovery_point_path)
+    with suppress(FileNotFoundError):
+        _rewrite(files.start_path, 0)
+    for segment, later in _with_later(_segments(directory)):
+        if _ends_by(recovery_point, later):
+            continue
+        synced_bytes = 0
+        with suppress(CorruptBatchError):
+            for position, header in segment.headers(0, segment.size_bytes):
+                if not segment.base_offset <= header.last_offset < recovery_point:
+                    break
+                synced_bytes = position + header.size_bytes
+        _rewrite(segment.path, synced_bytes)
+
+
+def _rewrite(path: str, position: int) -> None:
+    """Overwrite a file with its own content, from `position` to its end."""
+    file = LogFile(os.open(path, os.O_RDWR | os.O_CLOEXEC))
+    while data := file.read(_REWRITE_BYTES, position):
+        durable_file.write_at(file.fd, data, position)
+        position += len(data)
+
+
+def repair_log(directory: Path) -> None:
+    """Truncate a log at the first damage after its recovery point. Delete its indexes and snapshots for rebuilding.
+
+    A log that then ends before its log start offset continues at that offset, as in Kafka. Consumers have passed the
+    offsets before it, and would miss new records there.
+    """
+    files = LogDirectory(str(directory), b"")
+    if read_topic_id(files.metadata_path) is None and not read_offset(files.recovery_point_path):
+        # Nothing of it was ever synced, and it may belong to an earlier topic of the same name.
+        if holds_only_log_files(directory):
+            files.discard()
+        return
+    for path in _files(directory):
+        if path.name.endswith((CLEANED, SWAP)):
+            finish_replacement(str(directory), path.name)
+    for path in (Path(files.epochs_path), *(path for path in _files(directory) if path.suffix in _REBUILT)):
+        path.unlink(missing_ok=True)
+    start_offset = read_offset(files.start_path)
+    _delete([segment for segment, later in _with_later(_segments(directory)) if _ends_by(start_offset, later)])
+    _truncate_at_damage(files)
+    if stored_end_offset(directory) < start_offset:
+        lost = _segments(directory)
+        Segment(files.path, start_offset).create()
+        _delete(lost)
+
+
+def _ends_by(offset: int, later: list[Segment]) -> bool:
+    """Return True if the segment before the segments `later` ends by `offset`."""
+    return bool(later) and later[0].base_offset <= offset
+
+
+def _truncate_at_damage(files: LogDirectory) -> None:
+    # Compaction leaves gaps between segments, but only in records that it has synced.
+    trusted_offset = max(read_offset(files.recovery_point_path), read_offset(files.clean_path))
+    for segment, later in _with_later(_segments(Path(files.path))):
+        if _ends_by(trusted_offset, later):
+            _cut_at(segment, later[0].base_offset)
+            segment.rebuild_indexes()
+            continue
+        segment.resume_at(segment.base_offset)
+        for _ in segment.recover():
+            if later and segment.end_offset == later[0].base_offset:
+                break  # the power cut may have undone a truncation here
+        is_last = not later or segment.end_offset != later[0].base_offset
+        if is_last:
+            _delete(later)
+        os.truncate(segment.path, segment.size_bytes)
+        segment.close()
+        if is_last:
+            return
+
+
+def _cut_at(segment: Segment, end_offset: int) -> None:
+    """Remove whatever follows `end_offset` in a synced segment: the power cut may have undone its truncation."""
+    size_bytes = 0
+    for position, header in segment.headers(0, segment.size_bytes):
+        if header.base_offset >= end_offset:
+            break
+        size_bytes = position + header.size_bytes
+        if header.last_offset + 1 == end_offset:
+            break  # what follows may be torn
+    if size_bytes < segment.size_bytes:
+        os.truncate(segment.path, size_bytes)
+        segment.size_bytes = size_bytes
+
+
+def discard_unsynced(directory: Path) -> None:
+    """Simulate the worst power cut: keep the records before the recovery point, and half of the next batch."""
+    recovery_point = read_offset(LogDirectory(str(directory), b"").recovery_point_path)
+    for segment, later in _with_later(_segments(directory)):
+        for position, header in segment.headers(0, segment.size_bytes):
+            if header.last_offset >= recovery_point:
+                _delete(later)
+                os.truncate(segment.path, min(position + header.size_bytes // 2, segment.size_bytes))
+                return
+
+
+def _files(directory: Path) -> list[Path]:
+    return [directory / name for name in log_files(directory)]
+
+
+def _segments(directory: Path) -> list[Segment]:
+    paths = sorted(path for path in directory.glob("[0-9]*.log") if is_log_file(path.name))
+    return [Segment(str(directory), int(path.stem), path.stat().st_size) for path in paths]
+
+
+def _with_later(segments: list[Segment]) -> Iterator[tuple[Segment, list[Segment]]]:
+    return ((segment, segments[number:]) for number, segment in enumerate(segments, 1))
+
+
+def _delete(segments: list[Segment]) -> None:
+    """Delete segments from last to first, so that an interruption leaves no gap."""
+    for segment in reversed(segments):
+        for path in (*segment.index_paths, segment.path):
+            Path(path).unlink(missing_ok=True)

@@ -1,4 +1,0 @@
-"""Collects what a user's clients did, so that `brokerdemo.judge` can decide whether they lost or duplicated records.
-
-Start with `watch.py`. The other files read the brokers' request logs.
-"""

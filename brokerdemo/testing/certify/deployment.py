@@ -1,0 +1,308 @@
+"""The user's program on a cluster, with its feed, its topics and its requests."""
+
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import cache, partial
+from pathlib import Path
+
+import trio
+
+from brokerdemo.cluster.external.requirements import FILES, REQUEST_LOGS
+from brokerdemo.common.durations import NS_PER_S, format_ms
+from brokerdemo.kafka.client import real_time as time
+from brokerdemo.kafka.client.admin import AdminClient, connected
+from brokerdemo.kafka.client.client_config import parse_bootstrap
+from brokerdemo.testing.certify.faults import WITHIN
+from brokerdemo.testing.certify.feeder import Feeder
+from brokerdemo.testing.certify.initial_state import Workspace
+from brokerdemo.testing.certify.options import CertifyOptions
+from brokerdemo.testing.certify.outcome import Outcome
+from brokerdemo.testing.certify.progress import Progress
+from brokerdemo.testing.certify.traffic import Traffic
+from brokerdemo.testing.harness.clients import request_log_reader
+from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.programs.feed import FIRST_NUMBER, offer
+from brokerdemo.testing.harness.programs.program import STOP_WITHIN_S, STOPPED, Program, client_access, client_variables
+from brokerdemo.testing.harness.programs.run_variables import RunVariables
+from brokerdemo.testing.harness.programs.service_spec import DELIVERED
+from brokerdemo.testing.harness.programs.user_commands import failure_of
+from brokerdemo.testing.judge.matching import TopicRecord
+
+FIRST, SECOND = "first", "second"
+OUTPUT = "output.txt"
+WITHIN_S = 60.0
+LATE_OUTPUT_S = 15.0
+"""How long to wait for a missing record if others are missing already."""
+QUIET_S = 2.0
+"""A service that has made no progress for this long has nothing in hand that it could finish by itself."""
+SETTLE_S_MAX = 600.0
+"""Ends the wait for a service that never commits and never falls quiet, as one that writes heartbeats."""
+COUNTING_POLL_S = 0.2
+
+
+class Deployment:
+    """A program that can be started on a cluster, and the means to feed and to observe it."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        options: CertifyOptions,
+        directory: Path,
+        variables: RunVariables,
+        admin: AdminClient,
+        progress: Progress,
+        workspace: Workspace | None,
+    ) -> None:
+        self.cluster = cluster
+        self.options = options
+        self.directory = directory
+        self.variables = variables
+        self.admin = admin
+        self.progress = progress
+        self._workspace = workspace
+        self.has_request_logs = not options.cluster.lacks(REQUEST_LOGS)
+        self.within_s = WITHIN_S if options.within_ms is None else options.within_ms / 1000
+        self.late_output_s = LATE_OUTPUT_S if options.within_ms is None else self.within_s
+        self.stop_within_s = options.stop_within_ms / 1000
+        self.bootstrap = parse_bootstrap(cluster.bootstrap)
+        self.feeder = feeder = Feeder(options, self.within_s)
+        self.traffic = Traffic(options, self.bootstrap, options.cluster.login, admin)
+        self.identifiers = options.service.identifiers(lambda: feeder.numbers)
+        self.index_of = cache(self._index_of)
+        """Returns the index of an input in the feed, or None if that is unknown."""
+        expect = options.expect
+        if options.is_counted:
+            expect = tuple(replace(expectation, new_matcher=self.identifiers.matcher) for expectation in expect)
+        self.logs = request_log_reader.RequestLogs(
+            cluster, expect, start_ns=time.monotonic_ns(), copy=directory / "requests.ndjson"
+        )
+        self.history = self.logs.history
+        self.program = self.command(options.command, OUTPUT, is_under_test=True)
+        self.started_ns = 0
+        """When the program was last started."""
+        self.exited_ns: int | None = None
+        """When the program exited during the current fault of a broker, if it has."""
+        self.reported_bytes = 0
+        """How much the program had printed at the end of the previous fault."""
+        self.is_in_last_fault = False
+        self.is_short = False
+        """True if the program exited during the warm-up. Faults are then injected as soon as it starts to work."""
+
+    # --- processes
+
+    def command(
+        self,
+        line: str,
+        output: str,
+        *,
+        is_under_test: bool = False,
+        instance: str = FIRST,
+        environment: Mapping[str, str] | None = None,
+    ) -> Program:
+        """Return one of the user's commands, with the cluster's address and the port of an instance."""
+        if self.options.cluster.lacks(FILES):
+            bootstrap, access = self.cluster.bootstrap, client_variables(self.cluster.secure_settings)
+        else:
+            bootstrap, access = client_access(self.cluster, is_under_test=is_under_test)
+        variables = {**access, **self.variables.of_instance(instance), **(environment or {})}
+        if workspace := self._workspace:
+            line, variables = workspace.redirect(line), workspace.environment | variables
+        directory = workspace.directory if workspace else None
+        return Program(line, bootstrap, self.directory / output, directory=directory, environment=variables)
+
+    async def start(self) -> None:
+        self.started_ns = time.monotonic_ns()
+        self.history.started(self.started_ns)
+        await self.program.start()
+
+    async def stop_cleanly(self, program: Program, outcome: Outcome, who: str) -> None:
+        """Send SIGTERM to a program, and record a failure if it does not exit cleanly in time."""
+        if not await program.stop(self.stop_within_s):
+            within = format_ms(self.options.stop_within_ms)
+            outcome.conduct.ended = f"{who} had not ended {within} after SIGTERM, so certify killed it (--stop-within)"
+        elif program.exit_code not in STOPPED:
+            outcome.conduct.ended = f"{who} ended with exit code {program.exit_code} after SIGTERM"
+        else:
+            return
+        outcome.conduct.last_output = program.excerpt()
+
+    async def stop_for_restart(self) -> None:
+        """Stop the program without a verdict."""
+        await self.program.stop(self.stop_within_s)
+        self.logs.read()
+        self.history.killed(time.monotonic_ns())
+
+    async def empty_groups(self) -> None:
+        """Remove the members that the program has left in its groups, to save the wait for their session timeouts."""
+        for group in self.history.group_ids:  # none on an external cluster, whose groups are not ours
+            await self.admin.remove_members(group)
+
+    def note_exit(self, outcome: Outcome, when: str = "") -> None:
+        """Store the program's exit code and output in `outcome`, and record an unexpected exit as a failure."""
+        code = outcome.conduct.exit_code = self.program.exit_code
+        if code:
+            outcome.conduct.ended = f"it crashed{when}: it ended with exit code {code}"
+        elif code == 0 and not self.may_end:
+            outcome.conduct.ended = (
+                f"it ended with exit code 0{when}, but a service must keep running (for a script: --script)"
+            )
+        if outcome.conduct.ended:
+            outcome.conduct.last_output = self.program.excerpt()
+
+    def note_last_output(self, outcome: Outcome) -> None:
+        """Store what the program has printed during the current fault, unless its exit has explained more."""
+        outcome.conduct.last_output = outcome.conduct.last_output or self.program.excerpt(since=self.reported_bytes)
+
+    @property
+    def may_end(self) -> bool:
+        """True if exit code 0 means that the program has done its work: it has neither a group nor unread input."""
+        if self.options.is_counted:
+            return False
+        if self.is_short or self.options.is_script:
+            return True
+        reads = self.history.reads
+        is_group_member = any(group.members for group in reads.groups.values())
+        reads_endless_feed = self.options.feed_per_s > 0 and bool(reads.topics)
+        return not is_group_member and not reads_endless_feed
+
+    @property
+    def relay_topics(self) -> set[str]:
+        """The topics from which the service can finish an input after a crash, although it has committed that input.
+
+        These are the topics that it both writes and reads, such as those for retries, and Kafka Streams' changelogs.
+        """
+        service, history = self.options.service, self.history
+        written = {topic for topic, _ in history.writes.partitions} - {*service.output_topics}
+        return {topic for topic in written if topic in history.reads.topics or topic.endswith("-changelog")}
+
+    @property
+    def may_write_after_commit(self) -> bool:
+        """True if an output that follows the commit of its input would not fail the service, and is worth the wait."""
+        is_accepted = "at-risk" in self.options.service.accepted
+        return is_accepted or not self.has_request_logs or bool(self.relay_topics)
+
+    # --- the input
+
+    async def feed(self) -> None:
+        """Deliver the input until cancelled."""
+        if self.options.service.deliver:
+            await self.feeder.offer_each(self.users_feed(), self._note_accepted)
+        else:
+            await self.feeder.write_to(self.bootstrap, self.options.cluster.login)
+
+    def users_feed(self) -> Callable[[int], Awaitable[str]]:
+        """Return a function that gives the user's feed the record with an index, and returns any refusal."""
+        deliver, options = self.options.service.deliver, self.options
+        if callable(deliver):
+            return lambda index: failure_of(deliver, self.feeder.line(index))
+        command = self.command(deliver, "feed.txt")
+        line = partial(options.service.feed.line, key_delimiter=options.service.key_delimiter)
+        return lambda index: offer(command, line(index), self.directory / "record")
+
+    def _index_of(self, record: TopicRecord) -> int | None:
+        if (index := self.feeder.index_of(record)) is not None:
+            return index
+        readable = self.identifiers.readable(record)
+        numbers = map(int, re.findall(rb"\d{6}", b"%b %b" % (readable.key or b"", readable.value or b"")))
+        return next((number - FIRST_NUMBER for number in numbers if number in self.feeder.numbers), None)
+
+    def line_of(self, record: TopicRecord) -> int | None:
+        """Return the index of the line of the feed that an input was made from, or None if that is unknown."""
+        index = self.index_of(record)
+        return None if index is None else index % len(self.options.service.feed.templates)
+
+    def _note_accepted(self, index: int, began_ns: int) -> None:
+        if not self.options.counted_topic:  # a topic's records count when they can be read
+            self.traffic.inputs_ns[TopicRecord(DELIVERED, -1, index, *self.options.service.feed.record(index))] = (
+                began_ns
+            )
+
+    # --- waiting
+
+    @property
+    def takeover_s(self) -> float:
+        """How long the brokers may make a new instance wait for the session of the previous one."""
+        return self.history.takeover_ns / NS_PER_S if self.has_request_logs else WITHIN_S
+
+    @property
+    def start_within_s(self) -> float:
+        """How long the program may take to get to work. A short `--within` does not limit that."""
+        may_take_over = self.has_request_logs or self.traffic.outputs_ns  # without logs, only outputs show an instance
+        return max(self.within_s, WITHIN_S) + (self.takeover_s if may_take_over else 0)
+
+    async def until(self, holds: Callable[[], object], within_s: float) -> bool:
+        """Read the request logs until a condition holds. Return False on a timeout or if the program exits first."""
+        with trio.move_on_after(within_s):
+            while self.program.runs():
+                await trio.sleep(COUNTING_POLL_S if self.options.is_counted else request_log_reader.POLL_S)
+                self.logs.read()
+                if (
+                    self.options.service.decode or self.options.service.id_of
+                ):  # they may be slow, and must not hold up the feed
+                    records = [*self.traffic.inputs_ns, *self.traffic.outputs_ns]
+                    await trio.to_thread.run_sync(self.identifiers.prepare, records)
+                if holds():
+                    return True
+        self.logs.read()
+        return False
+
+    async def settle(self, quiet_s: float = QUIET_S, is_complete: Callable[[], bool] = lambda: False) -> None:
+        """Wait until the service has committed all input and then written nothing for `quiet_s`, or `is_complete`.
+
+        A service that leaves some input uncommitted is done when it has stopped making progress.
+        """
+        traffic = self.traffic
+        self.progress.activity = "waiting for the service to commit its input"
+
+        async def advances(within_s: float) -> bool:
+            before = len(traffic.outputs_ns), traffic.committed
+            has_advanced = await self.until(lambda: (len(traffic.outputs_ns), traffic.committed) != before, within_s)
+            return has_advanced and not is_complete()
+
+        with trio.move_on_after(SETTLE_S_MAX):
+            while not traffic.has_committed_all and not is_complete():
+                if not await advances(self.within_s if traffic.group else self.late_output_s):
+                    return
+        self.progress.activity = "waiting for late outputs"
+        with trio.move_on_after(quiet_s + LATE_OUTPUT_S):
+            while not is_complete() and await advances(quiet_s):
+                pass
+
+
+@asynccontextmanager
+async def deployed(
+    cluster: Cluster,
+    options: CertifyOptions,
+    directory: Path,
+    variables: RunVariables,
+    progress: Progress,
+    workspace: Workspace | None = None,
+) -> AsyncIterator[tuple[Deployment, trio.Nursery]]:
+    """Yield a deployment whose program has not started yet. Its program and the nursery's tasks end with the block."""
+    await cluster.steady(within=WITHIN, leaders=False)
+    if options.imitates_kafka:
+        await _replicate_new_topics(cluster)
+    async with (
+        connected(parse_bootstrap(cluster.bootstrap), options.cluster.login) as admin,
+        trio.open_nursery() as nursery,
+    ):
+        deployment = Deployment(cluster, options, directory, variables, admin, progress, workspace)
+        nursery.start_soon(progress.break_silences)
+        if options.is_counted:
+            nursery.start_soon(deployment.traffic.follow_group)
+            nursery.start_soon(deployment.traffic.follow_topics)
+        try:
+            yield deployment, nursery
+        finally:
+            with trio.CancelScope(shield=True):
+                await deployment.program.stop(min(deployment.stop_within_s, STOP_WITHIN_S / 3))
+        nursery.cancel_scope.cancel()
+
+
+async def _replicate_new_topics(cluster: Cluster) -> None:
+    """Give the topics that the program creates three replicas. With Kafka's default of one, none can fail over."""
+    setting = "default.replication.factor"
+    if setting not in await cluster.config.get("cluster"):
+        await cluster.configure("cluster", {setting: str(min(3, len(cluster.brokers)))})

@@ -1,0 +1,98 @@
+"""Puts the instances of a program behind the ZooKeeper proxy, and ends their sessions as their timeouts would."""
+
+import time
+from collections.abc import Awaitable, Callable, Mapping
+
+import trio
+
+from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.testing.explore.plan import FIRST
+from brokerdemo.testing.explore.run import Run
+from brokerdemo.testing.explore.run_states import RunState
+from brokerdemo.testing.explore.zookeeper.interference import Interference
+from brokerdemo.testing.explore.zookeeper.server import LazyProxy, Server
+from brokerdemo.testing.harness.programs.program import CONNECT_VARIABLES, Program
+
+CONNECT_VARIABLE, INSTANCE_VARIABLE = "ZOOKEEPER_CONNECT", "BROKERDEMO_INSTANCE"
+ABANDONED_NS = 5 * NS_PER_S
+"""How long a session may be without a connection before we expire it.
+
+The real session timeout is 60 s (see `server.py`). An instance that waits for an ephemeral znode of an abandoned
+session would count as stuck long before that. The time in which the program has yet to reconnect after a fault does not
+count.
+"""
+
+NewProgram = Callable[[str, str, Mapping[str, str]], Program]
+"""Returns a program, given the name of its output file, its connect string and further environment variables."""
+
+
+class Instances:
+    """The instances of a program in one run. `evict` removes a paused instance from its Kafka groups."""
+
+    def __init__(
+        self,
+        run: Run,
+        server: Server,
+        nursery: trio.Nursery,
+        new_program: NewProgram,
+        evict: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._run = run
+        self._history = run.zookeeper.history
+        self._proxy = LazyProxy(server, self._history, nursery, self._note_connections)
+        self.programs = {
+            name: new_program("output.txt" if name == FIRST else f"output-{number}.txt", *self.access(name, number))
+            for number, name in enumerate(run.plan.names, 1)
+        }
+        self._interference = Interference(run.zookeeper, self._proxy, self.programs[FIRST], nursery, evict)
+        self._connections: set[object] = set()
+        self._connected_ns: dict[int, int] = {}
+        """When each session last had a connection, or a reason to lack one."""
+
+    def access(self, name: str, number: int = 1) -> tuple[str, dict[str, str]]:
+        """Return the connect string and the environment variables of an instance, or of another command of the run.
+
+        An inherited `$ZOOKEEPER_CONNECT` is replaced, because it may name a server that other people use.
+        """
+        address = self._proxy.address_for(name)
+        # The setup, the feed command and the check pass no `number`, and so share that of instance 1, and its port.
+        return address, dict.fromkeys(CONNECT_VARIABLES, address) | {INSTANCE_VARIABLE: str(number)}
+
+    def _note_connections(self) -> None:
+        """Tell the run which sessions have a connection. The proxy calls this after each change."""
+        zookeeper, sessions = self._run.zookeeper, self._history.sessions
+        established = {connection for connection in self._proxy.connections if connection.session in sessions}
+        for connection in established - self._connections:
+            zookeeper.session_connected(sessions[connection.session].program, time.monotonic_ns())
+        self._connections = set(established)
+        zookeeper.connected = {connection.session for connection in established}
+
+    async def expire_abandoned_sessions(self) -> None:
+        """Expire each session that has had no connection for `ABANDONED_NS`, as its timeout would."""
+        run, now_ns = self._run, time.monotonic_ns()
+        connected = {connection.session for connection in self._proxy.connections}
+        may_reconnect = run.state in (RunState.IN_FAULT, RunState.RECOVERING) and not run.zookeeper.has_reconnected
+        for session_id, session in list(self._history.sessions.items()):
+            if session_id in connected or may_reconnect:
+                self._connected_ns[session_id] = now_ns
+            # A session that has connected and disconnected between two calls has no entry yet. Its time starts now.
+            elif now_ns > self._connected_ns.setdefault(session_id, now_ns) + ABANDONED_NS:
+                run.note("explore expires a session that has no connection", now_ns, session.program)
+                run.zookeeper.ended_by_us.add(session_id)
+                await self._proxy.expire(session_id)
+                # This restarts the idle time, so that an instance that waits for the session's znodes can react.
+                run.zookeeper.progressed("expiry", now_ns)
+
+    async def stop(self, within_s: float) -> None:
+        """Send SIGTERM to all instances, kill them after `within_s`, and end their sessions."""
+        self._proxy.before_request = self._proxy.before_reply = None
+        async with trio.open_nursery() as nursery:
+            for program in self.programs.values():
+                nursery.start_soon(program.stop, within_s)
+        for name in self.programs:
+            await self.close_sessions(name)
+
+    async def close_sessions(self, name: str) -> None:
+        """End the sessions of a process that has exited, so that nobody waits for their timeout."""
+        for session_id in self._history.sessions_of(name):
+            await self._proxy.close_session(session_id)

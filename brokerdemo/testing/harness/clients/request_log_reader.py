@@ -1,0 +1,138 @@
+"""Reads the brokers' request logs and partition logs from disk, and passes them to the judge."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import trio
+
+from brokerdemo.cluster.external.requirements import REQUEST_LOGS
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.kafka.client import real_time as time
+from brokerdemo.kafka.request_log_entry import LogEntry
+from brokerdemo.testing.harness.clients.request_log_tail import RequestLogTail
+from brokerdemo.testing.harness.observation.observer import ClusterObserver
+from brokerdemo.testing.judge.expectations import Expectation, WrongExpectationError
+from brokerdemo.testing.judge.findings import Findings, Judge
+from brokerdemo.testing.judge.history import ProgramHistory
+from brokerdemo.testing.judge.records import Convert, Log, SentBatch
+
+POLL_S = 0.05
+OUTPUT_WITHIN_S = 1.5
+"""How long to wait for the output of a committed input, or for the append of a batch with `acks=0`."""
+
+
+class TopicDeletion(NamedTuple):
+    t_ns: int
+    topic: str
+
+
+class RequestLogs:
+    """Follows the request logs of all brokers and judges them. `positions` and `copy` go to `RequestLogTail`.
+
+    `deletions` are those since `start_ns`. `convert` is applied to each stored record, and the entries for which
+    `is_excluded` is true are ignored. An external cluster has no request logs, so its history stays empty.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterObserver,
+        expectations: Sequence[Expectation] = (),
+        *,
+        start_ns: int,
+        positions: Mapping[str, int] | None = None,
+        copy: Path | None = None,
+        deletions: Iterable[TopicDeletion] = (),
+        convert: Convert | None = None,
+        is_excluded: Callable[[LogEntry], bool] | None = None,
+    ) -> None:
+        self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
+        self.judge = Judge(self.history, expectations)
+        self._cluster = cluster
+        self._convert = convert
+        self._is_excluded = is_excluded
+        self._deletions = sorted(deletions)
+        self._logs: dict[TopicPartition, Log] = {}
+        self._tail = None if cluster._lacks(REQUEST_LOGS) else RequestLogTail(cluster.place, positions, copy)
+
+    def read(self) -> None:
+        """Add the new request log entries to the history."""
+        for entry in self._tail.read() if self._tail else ():
+            self._apply_deletions(entry.t_ns)
+            if not (self._is_excluded and self._is_excluded(entry)):
+                self.history.add(entry)
+        self._apply_deletions(time.monotonic_ns())
+
+    def _apply_deletions(self, until_ns: int) -> None:
+        while self._deletions and self._deletions[0].t_ns < until_ns:
+            t_ns, topic = self._deletions.pop(0)
+            self.history.topic_deleted(topic, t_ns)
+
+    async def look(self) -> None:
+        """Sleep for one polling interval, then read the new request log entries."""
+        await trio.sleep(POLL_S)
+        self.read()
+
+    async def findings(
+        self, may_retry: Callable[[SentBatch], bool], *, runs: bool = True, until_ns: int | None = None
+    ) -> Findings:
+        """Return the losses from the previous call to `until_ns` or now. Raises ClusterError for a wrong expectation.
+
+        A batch that was never stored counts as given up, unless `may_retry` returns true for it. Pass `runs=False` if
+        the program has exited, so that no late output can arrive.
+        """
+        until_ns = until_ns or time.monotonic_ns()
+        deadline = trio.current_time() + OUTPUT_WITHIN_S
+        while True:
+            is_last = trio.current_time() >= deadline
+            findings = await self.preview(until_ns, may_retry)
+            is_late = runs and any(comparison.gone for comparison in findings.comparisons)
+            if is_last or not (is_late or any(not batch.acks for batch in findings.lost)):
+                break
+            await trio.sleep(OUTPUT_WITHIN_S / 5)
+        self.judge.mark_reported(findings)
+        self.history.waits.note_open(findings.given_up, until_ns, runs=runs)
+        return findings
+
+    async def partition_logs(self) -> dict[TopicPartition, Log]:
+        """Read the logs of the partitions that the clients have used, and bring the history up to date with them."""
+        await self._cluster.refresh()
+        self.read()
+        self._logs = await trio.to_thread.run_sync(self._partition_logs, self.judge.topics)
+        self.read()  # the requests that wrote the last batches of these logs
+        return self._logs
+
+    async def preview(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
+        """Return what `findings` would report at this moment, without marking it as reported."""
+        logs = await self.partition_logs()
+        pending = [batch for batch in self.history.writes.unsettled(until_ns) if may_retry(batch)]
+        try:
+            return await trio.to_thread.run_sync(self.judge.findings, logs, until_ns, pending)
+        except WrongExpectationError as error:
+            do = "name the topics that the service reads and writes; an expectation is OUTPUT=INPUT"
+            raise ClusterError(Code.USAGE, str(error), "", do) from None
+
+    def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
+        """Read every partition of the given topics from its leader's data directory."""
+        view = self._cluster.view
+        return {
+            key: _log(key, Path(view.broker(row["leader"])["data_dir"]), self._logs.get(key), self._convert)
+            for topic in view.status["topics"]
+            for row in topic["partitions"]
+            if (key := TopicPartition(topic["name"], row["partition"])).topic in topics and row["leader"] >= 0
+        }
+
+
+def _log(partition: TopicPartition, data_dir: Path, previous: Log | None, convert: Convert | None) -> Log:
+    while True:
+        paths = sorted((data_dir / f"{partition.topic}-{partition.partition}").glob("*.log"))
+        with suppress(FileNotFoundError):  # retention or compaction has just replaced a segment
+            starts = [int(path.stem) for path in paths] or [0]
+            segments = [path.read_bytes() for path in paths]
+            break
+    log = Log(partition, segments, starts[0], previous, active_start=starts[-1], convert=convert)
+    if convert:
+        _ = log.records  # a user's decoder blocks, so it runs in this thread, and not in the event loop
+    return log

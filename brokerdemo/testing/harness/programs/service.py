@@ -1,0 +1,142 @@
+"""A service under test, started by `brokers.service(...)` and stopped when its test ends."""
+
+import os
+import shlex
+import signal
+import socket
+import stat
+import threading
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from brokerdemo.common.durations import parse_ms
+from brokerdemo.common.redaction import shown_command
+from brokerdemo.kafka.client.admin import connected
+from brokerdemo.kafka.client.connection import Address
+from brokerdemo.testing.harness.observation.observer import ClusterObserver
+from brokerdemo.testing.harness.observation.waiting import run_in_real_time
+from brokerdemo.testing.harness.programs.program import STOPPED, Program, client_access
+from brokerdemo.testing.judge.history import ProgramHistory
+
+_T = TypeVar("_T")
+
+
+class Service:
+    """A program that runs beside a test, in its own process group. Pass it to faults such as `kill_client`.
+
+    The methods block, also in an async test.
+    """
+
+    def __init__(
+        self,
+        command: str | Sequence[str | os.PathLike[str]],
+        cluster: ClusterObserver,
+        output: Path,
+        *,
+        cwd: Path | None,
+        env: Mapping[str, str],
+    ) -> None:
+        self.command = command if isinstance(command, str) else shlex.join(os.fspath(word) for word in command)
+        """The command line."""
+        bootstrap, environment = client_access(cluster)
+        self._program = Program(self.command, bootstrap, output, directory=cwd, environment={**environment, **env})
+        self._output = output
+        self._crashes: list[str] = []
+        self._is_expected_to_run = False
+        self._lock = threading.RLock()  # the `explore` marker restarts a service from another thread
+
+    @property
+    def pid(self) -> int:
+        """The id of the current process."""
+        return self._program.pid
+
+    @property
+    def exit_code(self) -> int | None:
+        """The exit code, None while the service is running, or the negated number of the signal that killed it."""
+
+        async def poll() -> int | None:
+            return self._program.exit_code  # trio can reap a process only inside an event loop
+
+        return self._call(poll)
+
+    @property
+    def output(self) -> str:
+        """Everything that the service has written to stdout and stderr, over all its starts."""
+        return self._output.read_text(encoding="utf-8", errors="replace")
+
+    def start(self) -> None:
+        """Start the service again. If it is still running, it is killed first."""
+        self._note_crash()
+        self._call(self._program.start)
+        self._is_expected_to_run = True
+
+    def stop(self, within: str = "30s") -> int | None:
+        """Send SIGTERM, and SIGKILL if the service is still running after `within`. Return its exit code."""
+        self._note_crash()
+        self._is_expected_to_run = False
+        self._call(partial(self._program.stop, parse_ms(within) / 1000))
+        return self.exit_code
+
+    def kill(self) -> None:
+        """Send SIGKILL, and wait until the service is gone."""
+        self._note_crash()
+        self._call(self._program.kill)
+
+    def _note_crash(self) -> None:
+        """Record a crash if the service has exited with an error although it should be running.
+
+        An exit by SIGKILL, SIGTERM or SIGINT is not a crash, because the test has probably sent that signal itself.
+        """
+        if self._is_expected_to_run and self.exit_code not in (None, -signal.SIGKILL, *STOPPED):
+            self._is_expected_to_run = False
+            self._crashes.append("\n".join(self._describe()))
+
+    def _take_crashes(self) -> list[str]:
+        """Return a description of each crash since the last call, with the service's last lines."""
+        self._note_crash()
+        crashes, self._crashes = self._crashes, []
+        return crashes
+
+    def _describe(self) -> list[str]:
+        """Return the lines for a failure report: the state of the service, and the end of its output."""
+        exit_code = self.exit_code
+        state = "was running" if exit_code is None else f"had ended with exit code {exit_code}"
+        return [
+            f"{shown_command(self.command)} {state}",
+            *(f"| {line}" for line in self._program.excerpt().splitlines()),
+        ]
+
+    def _call(self, work: Callable[[], Awaitable[_T]]) -> _T:
+        with self._lock, ThreadPoolExecutor(1) as thread:  # the caller may be inside an event loop
+            return thread.submit(run_in_real_time, work).result()
+
+
+async def forget_dead_clients(addresses: Sequence[Address], history: ProgramHistory) -> None:
+    """Remove the group members and abort the transactions of other processes, as their timeouts would."""
+    own = _own_addresses()
+    members = {(entry.group, entry.member): entry.client for entry in history.requests if entry.member}
+    producers = {entry.transactional_id: entry.client for entry in history.requests if entry.transactional_id}
+    async with connected(addresses) as admin:
+        for (group, member), client in members.items():
+            if client not in own:
+                await admin.remove_members(group, [member])
+        for transactional_id, client in producers.items():
+            if client not in own:
+                await admin.fence_producer(transactional_id)
+
+
+def _own_addresses() -> set[str]:
+    """Return the `host:port` of each socket of this process, as a broker sees it."""
+    addresses = set()
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):
+            if not stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                continue
+            with socket.socket(fileno=os.dup(descriptor)) as copy:
+                if isinstance(address := copy.getsockname(), tuple):
+                    addresses.add(f"{address[0]}:{address[1]}")
+    return addresses

@@ -1,8 +1,0 @@
-import pytest
-
-from tests.brokerdemo.external.drill import Drill
-
-
-@pytest.fixture
-async def drill(nursery, monkeypatch):
-    return Drill(nursery, monkeypatch)
