@@ -101,8 +101,17 @@ def main(argv: Sequence[str] | None = None) -> int:
     }
     if options.json:
         load_average = load.load_average()
-        print(json.dumps({"schema": "brokerdemo.bench.ensemble/1", "medians": medians, "values": found,
-                          "peer_missing_because": missing, "load_average": load_average}))  # fmt: skip
+        print(
+            json.dumps(
+                {
+                    "schema": "brokerdemo.bench.ensemble/1",
+                    "medians": medians,
+                    "values": found,
+                    "peer_missing_because": missing,
+                    "load_average": load_average,
+                }
+            )
+        )
         return 0
     print(f"{'median of n':<46}{'n':>4}{OURS:>12}{PEER:>12}")
     for name, by_server in medians.items():

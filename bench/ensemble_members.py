@@ -126,18 +126,32 @@ def main(argv: Sequence[str] | None = None) -> int:
         found.append(measure(voters, observers, seconds, writes))
     replacement = replace_under_load()
     if options.json:
-        print(json.dumps({"schema": "brokerdemo.bench.ensemble_members/1", "shapes": [asdict(each) for each in found],
-                          "replacement": asdict(replacement), "processors": os.cpu_count()}))  # fmt: skip
+        print(
+            json.dumps(
+                {
+                    "schema": "brokerdemo.bench.ensemble_members/1",
+                    "shapes": [asdict(each) for each in found],
+                    "replacement": asdict(replacement),
+                    "processors": os.cpu_count(),
+                }
+            )
+        )
         return 0
-    print(f"{'voters':>6}{'observers':>11}{'write, ms':>11}{'reads/s':>10}{'messages per write: to a follower':>35}"
-          f"{'to an observer':>16}")  # fmt: skip
+    print(
+        f"{'voters':>6}{'observers':>11}{'write, ms':>11}{'reads/s':>10}{'messages per write: to a follower':>35}"
+        f"{'to an observer':>16}"
+    )
     for each in found:
         messages = (f"{value:.1f}" if value is not None else "-" for value in (each.to_follower, each.to_observer))
         follower, observer = messages
-        print(f"{each.voters:>6}{each.observers:>11}{each.write_ms:>11.2f}{each.reads_per_s:>10.0f}{follower:>35}"
-              f"{observer:>16}")  # fmt: skip
-    print(f"a follower replaced by a new machine in {replacement.replaced_ms:.0f} ms; "
-          f"the longest write meanwhile took {replacement.longest_write_ms:.1f} ms")  # fmt: skip
+        print(
+            f"{each.voters:>6}{each.observers:>11}{each.write_ms:>11.2f}{each.reads_per_s:>10.0f}{follower:>35}"
+            f"{observer:>16}"
+        )
+    print(
+        f"a follower replaced by a new machine in {replacement.replaced_ms:.0f} ms; "
+        f"the longest write meanwhile took {replacement.longest_write_ms:.1f} ms"
+    )
     print(f"{os.cpu_count()} processors, load average {load.load_average():.1f}")
     return 0
 

@@ -40,9 +40,13 @@ OPTIONS = {
     "programs.payments": ("--topic", "payments:1"),
     "programs.ledger": (*ORDERS, "--check", _command("programs.ledger", "check")),
     "programs.shipping": (
-        *ORDERS, "--setup", _command("programs.shipping", "setup"), "--check", _command("programs.shipping", "check"),
+        *ORDERS,
+        "--setup",
+        _command("programs.shipping", "setup"),
+        "--check",
+        _command("programs.shipping", "check"),
     ),
-}  # fmt: skip
+}
 """The `explore` options that provide input, by module. The other programs expect JSON with keys."""
 
 
@@ -123,10 +127,13 @@ def explore_command(command: str, options: Sequence[str], checkout: Path = ROOT,
     with tempfile.TemporaryDirectory() as home:
         start_s = time.monotonic()
         done = subprocess.run(
-            [sys.executable, "-P", "-m", "brokerdemo", "explore", command, *options, "--json"], cwd=ROOT,
+            [sys.executable, "-P", "-m", "brokerdemo", "explore", command, *options, "--json"],
+            cwd=ROOT,
             env={**os.environ, **variables, "BROKERDEMO_HOME": home, "PYTHONPATH": str(checkout)},
-            capture_output=True, text=True, check=False,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            check=False,
+        )
     seconds = round(time.monotonic() - start_s, 1)
     return {
         "points": [],

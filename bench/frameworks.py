@@ -45,7 +45,7 @@ FINDINGS = (
     Finding("sarama", "go", "./pipeline", "Produce#1:after:kill_leader_ahead", "lost"),
     Finding("aiokafka 0.12", "python", AIOKAFKA.format("0.12"), "EndTxn#1:after:kill_broker", "stuck"),
     Finding("aiokafka 0.14", "python", AIOKAFKA.format("0.14"), "EndTxn#1:after:kill_broker", ""),
-)  # fmt: skip
+)
 
 
 def reproduces(finding: Finding, build: Path, kafka_version: str) -> bool:

@@ -25,9 +25,16 @@ from bench.shapes import truth
 
 SYSTEMS = ("4.3", "like-kafka")
 RELAYS = (
-    "sarama_relay", "kafka_go_relay", "kafkajs_relay", "franz_deadline_5s_relay", "sarama_20_retries",
-    "sarama_careful_relay", "kafka_go_careful_relay", "kafkajs_careful_relay", "franz_careful_relay",
-)  # fmt: skip
+    "sarama_relay",
+    "kafka_go_relay",
+    "kafkajs_relay",
+    "franz_deadline_5s_relay",
+    "sarama_20_retries",
+    "sarama_careful_relay",
+    "kafka_go_careful_relay",
+    "kafkajs_careful_relay",
+    "franz_careful_relay",
+)
 
 
 class Shape(NamedTuple):

@@ -22,9 +22,14 @@ from typing import Any, NamedTuple
 ROOT = Path(__file__).resolve().parent.parent
 VERDICTS = {0: "passed", 10: "failed"}
 ABOUT_WAITS_AND_REPEATS = (
-    "session.timeout.ms", "socket.timeout.ms", "request.timeout.ms",
-    "transaction.timeout.ms", "reconnect.backoff.max.ms", "auto.commit.interval.ms", "enable.idempotence=true",
-)  # fmt: skip
+    "session.timeout.ms",
+    "socket.timeout.ms",
+    "request.timeout.ms",
+    "transaction.timeout.ms",
+    "reconnect.backoff.max.ms",
+    "auto.commit.interval.ms",
+    "enable.idempotence=true",
+)
 EARLY_COMMIT = "commit an offset only after"
 
 
@@ -84,8 +89,11 @@ def certify(service: Service, faults: Sequence[str] = ()) -> dict[str, Any]:
         start_s = time.monotonic()
         done = subprocess.run(
             [sys.executable, "-m", "brokerdemo", "certify", command, *options],
-            cwd=ROOT, capture_output=True, text=True, check=False,
-        )  # fmt: skip
+            cwd=ROOT,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
     outcomes = json.loads(done.stdout or "{}").get("faults", [])
     advice = [item for fault in outcomes for item in fault["advice"] if item["setting"] not in ABOUT_WAITS_AND_REPEATS]
     texts = [f"{item['setting']}: {item['why']}" for item in advice]

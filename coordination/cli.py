@@ -57,9 +57,11 @@ def build_parser() -> argparse.ArgumentParser:
     option("--ready-fd", type=int, metavar="FD", help="write 'ready PORT' to this file descriptor once serving")
     option("--log-fd", type=int, metavar="FD", help="also write the server's log to this file descriptor")
     option(
-        "--4lw", dest="words", metavar="WORDS",
+        "--4lw",
+        dest="words",
+        metavar="WORDS",
         help="comma-separated four letter words to enable, or 'all' (default: srvr)",
-    )  # fmt: skip
+    )
     for name, text in (
         ("tick-time", "length of a tick, such as 500ms (default: 2s)"),
         ("min-session-timeout", "shortest session timeout granted to clients (default: 2 ticks)"),
@@ -67,9 +69,11 @@ def build_parser() -> argparse.ArgumentParser:
     ):
         option(f"--{name}", dest=f"{name.replace('-', '_')}_ms", type=milliseconds, metavar="DURATION", help=text)
     option(
-        "--log-level", choices=("debug", "info", "warning", "error"), default="info",
+        "--log-level",
+        choices=("debug", "info", "warning", "error"),
+        default="info",
         help="lowest level of messages to log (default: info)",
-    )  # fmt: skip
+    )
     option("--log-file", type=Path, metavar="FILE", help="also log to FILE as JSON lines; see log.maxfilesize")
     serve.set_defaults(run=_serve)
     for name, (_, what) in COMMANDS.items():

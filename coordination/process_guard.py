@@ -29,9 +29,12 @@ class ProcessGuard:
         assert self._shell is None, "a guard has one process group at a time"
         self._shell = subprocess.Popen(
             ["/bin/sh", "-c", _SCRIPT],
-            stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
             bufsize=0,  # a buffered pipe has a lock, on which `_close_pipes` would hang if another thread held it
-        )  # fmt: skip
+        )
         assert self._shell.stdin is not None
         pipe = self._shell.stdin.fileno()
         try:

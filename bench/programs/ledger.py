@@ -19,9 +19,13 @@ def main() -> None:
     from kafka.errors import KafkaError
 
     consumer = KafkaConsumer(
-        "orders", bootstrap_servers=os.environ["KAFKA_BOOTSTRAP_SERVERS"].split(","), group_id="ledger",
-        auto_offset_reset="earliest", enable_auto_commit=False, heartbeat_interval_ms=500,
-    )  # fmt: skip
+        "orders",
+        bootstrap_servers=os.environ["KAFKA_BOOTSTRAP_SERVERS"].split(","),
+        group_id="ledger",
+        auto_offset_reset="earliest",
+        enable_auto_commit=False,
+        heartbeat_interval_ms=500,
+    )
     while True:
         if not (orders := [order for records in consumer.poll(100, max_records=4).values() for order in records]):
             continue

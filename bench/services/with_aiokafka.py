@@ -32,9 +32,14 @@ async def bill(consumer: Any, producer: Any) -> None:
 
 async def main() -> None:
     consumer = AIOKafkaConsumer(
-        "orders", bootstrap_servers=BOOTSTRAP, group_id="billing", auto_offset_reset="earliest",
-        enable_auto_commit=False, session_timeout_ms=6000, heartbeat_interval_ms=500,
-    )  # fmt: skip
+        "orders",
+        bootstrap_servers=BOOTSTRAP,
+        group_id="billing",
+        auto_offset_reset="earliest",
+        enable_auto_commit=False,
+        session_timeout_ms=6000,
+        heartbeat_interval_ms=500,
+    )
     # Without idempotence, aiokafka's default is acks=1.
     async with (
         consumer,

@@ -18,9 +18,14 @@ def main() -> None:
     weak = {"acks": 1, "enable_idempotence": False} if VARIANT == "acks_1" else {}
     producer = KafkaProducer(bootstrap_servers=BOOTSTRAP.split(","), **weak)
     consumer = KafkaConsumer(
-        "orders", bootstrap_servers=BOOTSTRAP.split(","), group_id="billing", auto_offset_reset="earliest",
-        enable_auto_commit=False, session_timeout_ms=6000, heartbeat_interval_ms=500,
-    )  # fmt: skip
+        "orders",
+        bootstrap_servers=BOOTSTRAP.split(","),
+        group_id="billing",
+        auto_offset_reset="earliest",
+        enable_auto_commit=False,
+        session_timeout_ms=6000,
+        heartbeat_interval_ms=500,
+    )
     while not stopping.is_set():
         if not (orders := [order for records in consumer.poll(100, max_records=20).values() for order in records]):
             continue

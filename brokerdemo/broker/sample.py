@@ -77,9 +77,14 @@ def _logs_of(broker: int, replicas: list[Replica], ack_table: AckTableWriter) ->
         if replica.partition.role is Role.LEADER
     }
     return {
-        "broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs, "stable": stable, "waiting": waiting,
-        "acked": acked, "lagging": lagging,
-    }  # fmt: skip
+        "broker": broker,
+        "t_ns": time.monotonic_ns(),
+        "partitions": logs,
+        "stable": stable,
+        "waiting": waiting,
+        "acked": acked,
+        "lagging": lagging,
+    }
 
 
 def _first(replicas: list[Replica], count: int) -> list[Replica]:

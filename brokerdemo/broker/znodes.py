@@ -68,9 +68,18 @@ DATA_DIRECTORIES = "/data_directories"
 
 # The first broker of a cluster creates them in this order, parents first.
 PERSISTENT_PARENTS = (
-    WORKERS, TOPICS, CONFIG, CONFIG_BROKERS, CONFIG_TOPICS, ADMIN, DELETE_TOPICS, STOPPING, LOST_BROKERS,
-    DATA_DIRECTORIES, DRAINING,
-)  # fmt: skip
+    WORKERS,
+    TOPICS,
+    CONFIG,
+    CONFIG_BROKERS,
+    CONFIG_TOPICS,
+    ADMIN,
+    DELETE_TOPICS,
+    STOPPING,
+    LOST_BROKERS,
+    DATA_DIRECTORIES,
+    DRAINING,
+)
 
 NO_LEADER = -1
 UNTHROTTLED = -1
@@ -219,9 +228,14 @@ class Master:
     def decode(cls, value: bytes, znode: str = MASTER) -> "Master":
         read = Reader(znode, value)
         return cls(
-            read.whole("broker", 0), read.whole("controller_epoch", 0), read.text("owner"), read.text("incarnation"),
-            read.text("host", ""), read.whole("port", 0, 0), read.rest(),
-        )  # fmt: skip
+            read.whole("broker", 0),
+            read.whole("controller_epoch", 0),
+            read.text("owner"),
+            read.text("incarnation"),
+            read.text("host", ""),
+            read.whole("port", 0, 0),
+            read.rest(),
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,10 +327,18 @@ class Worker:
         except ValueError as error:
             raise ZnodeValueError(znode, "endpoints", text, str(error)) from None
         return cls(
-            read.text("host"), read.whole("port", 0), read.text("rack", ""), read.text("owner", ""),
-            read.text("incarnation", ""), read.whole("secure_port", 0, 0), read.rest(), intact_since, endpoints,
-            is_bound_to_loopback, clean_since,
-        )  # fmt: skip
+            read.text("host"),
+            read.whole("port", 0),
+            read.text("rack", ""),
+            read.text("owner", ""),
+            read.text("incarnation", ""),
+            read.whole("secure_port", 0, 0),
+            read.rest(),
+            intact_since,
+            endpoints,
+            is_bound_to_loopback,
+            clean_since,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -600,9 +622,19 @@ class PartitionState:
                 None  # an operator, or the controller of an earlier release, has elected one and left the field
             )
         return cls(
-            leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends, loss, elr,
+            leader,
+            leader_epoch,
+            isr,
+            controller_epoch,
+            epochs,
+            topic_id,
+            read.rest(),
+            former,
+            log_ends,
+            loss,
+            elr,
             last_leader,
-        )  # fmt: skip
+        )
 
 
 _Record = TypeVar("_Record", FormerMember, LogEnd)

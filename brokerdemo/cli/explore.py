@@ -262,13 +262,38 @@ def explore(
     behaviour = chosen_behaviour(**behaviour_flags._asdict())
     reads, writes = _with_expectations(reads or [], writes or [], expect or [])
     options = Options(
-        command=command or "", topic=topic or [], reads=reads, writes=writes, feed=feed, feed_from=feed_from or [],
-        key_delimiter=key_delimiter, header=header or [], encode=encode, decode=decode, id=id_places or [], group=group,
-        feed_command=feed_command, id_field=id_field, once=once, ordered=ordered, odd_input=odd_input, setup=setup,
-        check=check, destination=destination, instances=instances, at=at or [], accept=accept or [], strict=strict,
-        within=within, stop_within=stop_within, brokers=brokers, jobs=jobs, proxy_host=proxy_host,
-        filter=is_filter, **listeners._asdict(),
-    )  # fmt: skip
+        command=command or "",
+        topic=topic or [],
+        reads=reads,
+        writes=writes,
+        feed=feed,
+        feed_from=feed_from or [],
+        key_delimiter=key_delimiter,
+        header=header or [],
+        encode=encode,
+        decode=decode,
+        id=id_places or [],
+        group=group,
+        feed_command=feed_command,
+        id_field=id_field,
+        once=once,
+        ordered=ordered,
+        odd_input=odd_input,
+        setup=setup,
+        check=check,
+        destination=destination,
+        instances=instances,
+        at=at or [],
+        accept=accept or [],
+        strict=strict,
+        within=within,
+        stop_within=stop_within,
+        brokers=brokers,
+        jobs=jobs,
+        proxy_host=proxy_host,
+        filter=is_filter,
+        **listeners._asdict(),
+    )
     if resume:
         typed = {name: setting for name, setting in behaviour.items() if f"--{name}" in setting.origin}
         exploration, options = resumed_exploration(options.with_behaviour(typed), resume)

@@ -112,15 +112,23 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
     jobs_max = min(JOBS_MAX, JOBS_PER_CORE * _cores())
     takes_turns = options.check and not subject.needs_isolation
     return Exploration(
-        subject=subject, clean=CleanRuns(subject.plan, options.id_field or None), cluster=cluster,
+        subject=subject,
+        clean=CleanRuns(subject.plan, options.id_field or None),
+        cluster=cluster,
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
-        points=points, are_chosen=bool(points), needs_crash=not points,
+        points=points,
+        are_chosen=bool(points),
+        needs_crash=not points,
         needs_destination=bool(options.destination) and not points,
-        accept=tuple(map(_pattern, patterns)), accepted=accepted, strict=options.strict,
+        accept=tuple(map(_pattern, patterns)),
+        accepted=accepted,
+        strict=options.strict,
         jobs=opt.whole_if_given(options.jobs, "--jobs", 1) or (1 if takes_turns else jobs_max),
         zookeeper_jobs=1 if options.jobs or re.search(r"\bcd ", options.command) else jobs_max,
-        are_jobs_chosen=bool(options.jobs), cores=_cores(), odd_input=options.odd_input,
-    )  # fmt: skip
+        are_jobs_chosen=bool(options.jobs),
+        cores=_cores(),
+        odd_input=options.odd_input,
+    )
 
 
 def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Options]:
@@ -171,9 +179,12 @@ def save_progress(exploration: Exploration, options: Options) -> None:
     if options.sasl:
         options = replace(options, sasl=NOT_SAVED)
     SavedProgress(
-        options=asdict(options), origin=exploration.subject.origin, input_digest=_input_digest(exploration),
-        points=exploration.points, outcomes=exploration.outcomes,
-    ).save(exploration.directory)  # fmt: skip
+        options=asdict(options),
+        origin=exploration.subject.origin,
+        input_digest=_input_digest(exploration),
+        points=exploration.points,
+        outcomes=exploration.outcomes,
+    ).save(exploration.directory)
 
 
 def _input_digest(exploration: Exploration) -> str:
@@ -188,9 +199,13 @@ def _input_digest(exploration: Exploration) -> str:
 
 def _cluster(options: Options) -> ClusterSpec:
     cluster = program_options.cluster_options(
-        options.host, options.advertise, options.tls, options.sasl, options.behaviour,
+        options.host,
+        options.advertise,
+        options.tls,
+        options.sasl,
+        options.behaviour,
         session_timeout_ms=SESSION_TIMEOUT_MS,
-    )  # fmt: skip
+    )
     return ClusterSpec(cluster).changed(brokers=_brokers(options), topics=(), base_port=0, logs_requests=True)
 
 

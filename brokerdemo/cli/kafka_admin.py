@@ -27,9 +27,12 @@ T = TypeVar("T")
 
 LED_WITHIN_MS = 30_000
 SOURCES: Mapping[int, str] = {
-    ConfigSource.TOPIC: "the topic", ConfigSource.BROKER: "the broker", ConfigSource.ALL_BROKERS: "the cluster",
-    ConfigSource.BROKER_FILE: "the broker's file", ConfigSource.GROUP: "the group",
-}  # fmt: skip
+    ConfigSource.TOPIC: "the topic",
+    ConfigSource.BROKER: "the broker",
+    ConfigSource.ALL_BROKERS: "the cluster",
+    ConfigSource.BROKER_FILE: "the broker's file",
+    ConfigSource.GROUP: "the group",
+}
 EXIT_CODES = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: Code.NOT_FOUND,
     ErrorCode.GROUP_ID_NOT_FOUND: Code.NOT_FOUND,
@@ -121,12 +124,18 @@ async def _partitions(admin: AdminClient) -> dict[str, list[dict[str, Any]]]:
     topics: dict[str, list[dict[str, Any]]] = {}
     for (topic, number), partition in sorted(partitions.items()):
         move = moves.get((topic, number))
-        topics.setdefault(topic, []).append({
-            "partition": number, "leader": partition.leader_id, "leader_epoch": partition.leader_epoch,
-            "replicas": list(partition.replica_nodes), "isr": list(partition.isr_nodes),
-            "adding": move.adding_replicas if move else [], "removing": move.removing_replicas if move else [],
-            "waiting_for": [],
-        })  # fmt: skip
+        topics.setdefault(topic, []).append(
+            {
+                "partition": number,
+                "leader": partition.leader_id,
+                "leader_epoch": partition.leader_epoch,
+                "replicas": list(partition.replica_nodes),
+                "isr": list(partition.isr_nodes),
+                "adding": move.adding_replicas if move else [],
+                "removing": move.removing_replicas if move else [],
+                "waiting_for": [],
+            }
+        )
     return topics
 
 
@@ -211,9 +220,12 @@ def _described(setting: DescribeConfigsResourceResult, *, is_cluster: bool) -> d
         value, source = synonym.value, synonym.source
     default = next((synonym.value for synonym in setting.synonyms if synonym.source == ConfigSource.DEFAULT), None)
     return {
-        "name": setting.name, "value": value or "", "default": default or "",
-        "source": SOURCES.get(source, "default"), "does": setting.documentation or "",
-    }  # fmt: skip
+        "name": setting.name,
+        "value": value or "",
+        "default": default or "",
+        "source": SOURCES.get(source, "default"),
+        "does": setting.documentation or "",
+    }
 
 
 async def _config_set(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:

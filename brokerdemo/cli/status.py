@@ -229,10 +229,15 @@ def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide
     rows = []
     for b in brokers:
         row = [
-            b["id"], health.state_of(b), "controller" if b["id"] == controller else "-", b["leads"], b["follows"],
-            b["pid"] or "-", host_and_port(b["host"], b["port"]) if b["port"] else "-",
+            b["id"],
+            health.state_of(b),
+            "controller" if b["id"] == controller else "-",
+            b["leads"],
+            b["follows"],
+            b["pid"] or "-",
+            host_and_port(b["host"], b["port"]) if b["port"] else "-",
             clock(b["uptime_ms"]) if "uptime_ms" in b else "-",
-        ]  # fmt: skip
+        ]
         if wide:
             row += [b["epoch"] or "-", b["rack"] or "-", f"{b['rss_mib']:.0f} MiB" if b.get("rss_mib") else "-"]
         elif has_racks:

@@ -11,9 +11,30 @@ from dataclasses import dataclass
 _OF_ANY_KAFKA = ("produce", "consume", "topics", "config", "groups", "reassign", "elect")
 """The commands that take `--bootstrap` and `--client-config`."""
 _ON_A_CLUSTER = (
-    *_OF_ANY_KAFKA, "up", "down", "status", "ps", "dashboard", "add", "remove", "restart", "kill", "pause", "resume",
-    "cut", "slow", "disk", "on", "heal", "events", "timeline", "logs", "reset", "watch", "zk",
-)  # fmt: skip
+    *_OF_ANY_KAFKA,
+    "up",
+    "down",
+    "status",
+    "ps",
+    "dashboard",
+    "add",
+    "remove",
+    "restart",
+    "kill",
+    "pause",
+    "resume",
+    "cut",
+    "slow",
+    "disk",
+    "on",
+    "heal",
+    "events",
+    "timeline",
+    "logs",
+    "reset",
+    "watch",
+    "zk",
+)
 _WORD = r"""(?:[\w/=@%+!-]|[,.:#](?=[^\s`]| -)|(?<=[. ])[,.:]|(?<=-\w)[,.:]|'[^'\n]*'|"[^"\n]*")+"""
 """A word of the shell. Punctuation at its end belongs to the surrounding sentence."""
 _SUGGESTION = re.compile(rf"\bbrokerdemo ({'|'.join(_ON_A_CLUSTER)})(?![\w'])((?: (?!-- ){_WORD})*)")

@@ -27,10 +27,23 @@ if TYPE_CHECKING:
 
 # These events occur once per partition, or a chart says the same.
 _HIDDEN = {
-    "leader_started", "follower_started", "isr_changed", "process_started", "config_written", "assignment_planned",
-    "assignment_written", "first_ack", "writes_refused", "write_failed", "fault_unnoticed", "registration_ended",
-    "znodes_read", "brokers_sampled", "read_replica_chosen", "move_ended",
-}  # fmt: skip
+    "leader_started",
+    "follower_started",
+    "isr_changed",
+    "process_started",
+    "config_written",
+    "assignment_planned",
+    "assignment_written",
+    "first_ack",
+    "writes_refused",
+    "write_failed",
+    "fault_unnoticed",
+    "registration_ended",
+    "znodes_read",
+    "brokers_sampled",
+    "read_replica_chosen",
+    "move_ended",
+}
 _EXPECTED_WHILE_STOPPING = {"broker_lost", "replica_moves_scheduled", "partition_offline", "coordination_suspended"}
 
 

@@ -131,11 +131,15 @@ class RequestFaults:
     async def _announce(self) -> None:
         rows = [
             {
-                "rule": name, "at": str(armed.rule.point), "group": armed.rule.group, "client": armed.rule.client,
-                "times": armed.rule.times, "tally": os.fspath(armed.tally.path),
+                "rule": name,
+                "at": str(armed.rule.point),
+                "group": armed.rule.group,
+                "client": armed.rule.client,
+                "times": armed.rule.times,
+                "tally": os.fspath(armed.tally.path),
             }
             for name, armed in self._armed.items()
-        ]  # fmt: skip
+        ]
         await self._table.announce("requests", {EVERY_PROCESS: rows})
 
     @property

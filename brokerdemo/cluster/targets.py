@@ -27,9 +27,20 @@ Target: TypeAlias = int | Coordination
 COORDINATION: Coordination = "coordination"
 
 Kind: TypeAlias = Literal[
-    "ids", "controller", "worker", "leader", "follower", "random", "all", "dead",
-    "coordination", "coordination-leader", "coordination-follower", "coordinator", "rack",
-]  # fmt: skip
+    "ids",
+    "controller",
+    "worker",
+    "leader",
+    "follower",
+    "random",
+    "all",
+    "dead",
+    "coordination",
+    "coordination-leader",
+    "coordination-follower",
+    "coordinator",
+    "rack",
+]
 _WORDS: dict[str, Kind] = {
     "controller": "controller",
     "master": "controller",

@@ -1141,26 +1141,76 @@ class Mark(Attributable):
 
 
 SupervisorEvent: TypeAlias = (
-    ClusterStarting | ClusterReady | ClusterStopping | ProcessStarted | ProcessExited | BrokerRemoved
-    | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
-    | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
-    | PartitionsChecked | ZnodesRead | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
-    | BrokersSampled | RecordsLost | StopBegan | BrokerContinued | BrokerInSync | MoveEnded | ReplicasCopying
-)  # fmt: skip
+    ClusterStarting
+    | ClusterReady
+    | ClusterStopping
+    | ProcessStarted
+    | ProcessExited
+    | BrokerRemoved
+    | CoordinationStarted
+    | CoordinationSuspended
+    | CoordinationResumed
+    | CoordinationTakenOver
+    | FaultInjected
+    | RequestFaultArmed
+    | RequestFaultDisarmed
+    | FaultHealed
+    | FaultUnnoticed
+    | FaultRecovered
+    | PartitionsChecked
+    | ZnodesRead
+    | RecordsGivenUp
+    | RegistrationEnded
+    | SessionClosed
+    | ConfigWritten
+    | TopicCreated
+    | BrokersSampled
+    | RecordsLost
+    | StopBegan
+    | BrokerContinued
+    | BrokerInSync
+    | MoveEnded
+    | ReplicasCopying
+)
 ElectionEvent: TypeAlias = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving
 )
 BrokerEvent: TypeAlias = (
-    BrokerRegistered | SessionTimeoutChanged | BrokerFenced | BrokerUnfenced | SessionExpired | DiskFailed
-    | BrokerStopping | ControllerElected | ControllerResigned | LeaderStarted | FollowerStarted | IsrChanged
-    | LogTruncated | LogDiscarded | SessionGivenUp
-    | GroupResumed | GroupStoodStill | ConfigApplied | ConfigRejected | RequestFaultStruck
-    | LoginRejected | ConnectionClosed | ShareGroupRejected | ReadReplicaChosen
-)  # fmt: skip
+    BrokerRegistered
+    | SessionTimeoutChanged
+    | BrokerFenced
+    | BrokerUnfenced
+    | SessionExpired
+    | DiskFailed
+    | BrokerStopping
+    | ControllerElected
+    | ControllerResigned
+    | LeaderStarted
+    | FollowerStarted
+    | IsrChanged
+    | LogTruncated
+    | LogDiscarded
+    | SessionGivenUp
+    | GroupResumed
+    | GroupStoodStill
+    | ConfigApplied
+    | ConfigRejected
+    | RequestFaultStruck
+    | LoginRejected
+    | ConnectionClosed
+    | ShareGroupRejected
+    | ReadReplicaChosen
+)
 ControllerEvent: TypeAlias = (
-    BrokerLost | AssignmentPlanned | AssignmentWritten | ReplicaMovesScheduled | ReplicaMovesFinished
-    | PartitionOffline | UncleanElection | TopicDeleted
-)  # fmt: skip
+    BrokerLost
+    | AssignmentPlanned
+    | AssignmentWritten
+    | ReplicaMovesScheduled
+    | ReplicaMovesFinished
+    | PartitionOffline
+    | UncleanElection
+    | TopicDeleted
+)
 ProberEvent: TypeAlias = (
     FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed | LoadLimited | RecordsChecked
 )
@@ -1179,22 +1229,85 @@ BY_SOURCE: Final[dict[str, object]] = {
 """The union of the event types that each kind of process emits."""
 
 EventName: TypeAlias = Literal[
-    "assignment_planned", "assignment_written", "broker_continued", "broker_fenced", "broker_in_sync", "broker_lost",
-    "broker_registered", "broker_removed", "broker_stopping", "broker_unfenced", "brokers_sampled", "client_checked",
-    "cluster_ready", "cluster_starting", "cluster_stopping", "config_applied", "config_rejected", "config_written",
-    "connection_closed", "controller_elected", "controller_resigned", "coordination_following", "coordination_leading",
-    "coordination_looking", "coordination_observing", "coordination_resumed", "coordination_started",
-    "coordination_suspended", "coordination_taken_over", "coordination_voted", "disk_failed", "fault_healed",
-    "fault_injected", "fault_recovered", "fault_unnoticed", "first_ack", "follower_started", "group_resumed",
-    "group_stood_still", "isr_changed", "leader_started", "load_limited", "log_discarded", "log_truncated",
-    "login_rejected", "mark", "move_ended", "partition_offline", "partitions_checked", "process_exited",
-    "process_started", "read_replica_chosen", "records_checked", "records_given_up", "records_lost",
-    "registration_ended", "replica_moves_finished", "replica_moves_scheduled", "request_fault_armed",
-    "request_fault_disarmed", "request_fault_struck", "scenario_ended", "scenario_started", "session_closed",
-    "session_expired", "session_given_up", "session_timeout_changed", "share_group_rejected", "stop_began",
-    "topic_created", "topic_deleted", "unclean_election", "write_failed", "writes_refused", "writes_resumed",
-    "writes_stalled", "znodes_read", "replicas_copying",
-]  # fmt: skip
+    "assignment_planned",
+    "assignment_written",
+    "broker_continued",
+    "broker_fenced",
+    "broker_in_sync",
+    "broker_lost",
+    "broker_registered",
+    "broker_removed",
+    "broker_stopping",
+    "broker_unfenced",
+    "brokers_sampled",
+    "client_checked",
+    "cluster_ready",
+    "cluster_starting",
+    "cluster_stopping",
+    "config_applied",
+    "config_rejected",
+    "config_written",
+    "connection_closed",
+    "controller_elected",
+    "controller_resigned",
+    "coordination_following",
+    "coordination_leading",
+    "coordination_looking",
+    "coordination_observing",
+    "coordination_resumed",
+    "coordination_started",
+    "coordination_suspended",
+    "coordination_taken_over",
+    "coordination_voted",
+    "disk_failed",
+    "fault_healed",
+    "fault_injected",
+    "fault_recovered",
+    "fault_unnoticed",
+    "first_ack",
+    "follower_started",
+    "group_resumed",
+    "group_stood_still",
+    "isr_changed",
+    "leader_started",
+    "load_limited",
+    "log_discarded",
+    "log_truncated",
+    "login_rejected",
+    "mark",
+    "move_ended",
+    "partition_offline",
+    "partitions_checked",
+    "process_exited",
+    "process_started",
+    "read_replica_chosen",
+    "records_checked",
+    "records_given_up",
+    "records_lost",
+    "registration_ended",
+    "replica_moves_finished",
+    "replica_moves_scheduled",
+    "request_fault_armed",
+    "request_fault_disarmed",
+    "request_fault_struck",
+    "scenario_ended",
+    "scenario_started",
+    "session_closed",
+    "session_expired",
+    "session_given_up",
+    "session_timeout_changed",
+    "share_group_rejected",
+    "stop_began",
+    "topic_created",
+    "topic_deleted",
+    "unclean_election",
+    "write_failed",
+    "writes_refused",
+    "writes_resumed",
+    "writes_stalled",
+    "znodes_read",
+    "replicas_copying",
+]
 
 
 class BaseEvent(Stamped):

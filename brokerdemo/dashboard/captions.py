@@ -31,13 +31,28 @@ TIMER_MIN_MS: Final = 500
 """A timer with less time left gets no caption."""
 
 _LABELS: Final[Mapping[object, str]] = {
-    t.FaultBegan: "fault", t.FaultHealed: "healed", t.ZnodeChanged: "znode", t.ControllerElected: "controller",
-    t.RoleChanged: "election", t.LeaderChanged: "leaders", t.Truncated: "truncated", t.MovesDue: "delay",
-    t.FirstAck: "first record", t.RecordsChecked: "check", t.Rebalanced: "rebalance", t.RecordsLost: "lost",
-    ProcessStep.EXITED: "exit", ProcessStep.FENCED: "fenced", ProcessStep.RESUMED: "resumed",
-    ReplicaStep.LEADS: "first leader", ReplicaStep.ADDED: "copy", ReplicaStep.LEFT_ISR: "ISR",
-    ReplicaStep.JOINED_ISR: "in sync", ReplicaStep.REMOVED: "moved", WritesStep.ALL_RESUMED: "writes",
-}  # fmt: skip
+    t.FaultBegan: "fault",
+    t.FaultHealed: "healed",
+    t.ZnodeChanged: "znode",
+    t.ControllerElected: "controller",
+    t.RoleChanged: "election",
+    t.LeaderChanged: "leaders",
+    t.Truncated: "truncated",
+    t.MovesDue: "delay",
+    t.FirstAck: "first record",
+    t.RecordsChecked: "check",
+    t.Rebalanced: "rebalance",
+    t.RecordsLost: "lost",
+    ProcessStep.EXITED: "exit",
+    ProcessStep.FENCED: "fenced",
+    ProcessStep.RESUMED: "resumed",
+    ReplicaStep.LEADS: "first leader",
+    ReplicaStep.ADDED: "copy",
+    ReplicaStep.LEFT_ISR: "ISR",
+    ReplicaStep.JOINED_ISR: "in sync",
+    ReplicaStep.REMOVED: "moved",
+    WritesStep.ALL_RESUMED: "writes",
+}
 """The labels on the replay's time axis."""
 _FREQUENT: Final = (t.ProcessChanged, t.ReplicaChanged, t.LeaderChanged, t.Truncated)
 """The types of which only the first caption of each variant gets a label and the full time for reading."""

@@ -19,9 +19,17 @@ from brokerdemo.observe.statements.wording import explain, sentence
 DETAIL_MAX: Final = 150
 """The number of characters that fit into two lines of the projector view."""
 _PRECEDENCE: Final = (
-    t.ProcessStep.STOPPING, t.Truncated, t.MemberSilent, t.Copying, t.MemberExpired, t.OwnerChanged,
-    t.ReplicaChanged, t.PartitionState.WATERMARK_WAITS, t.AckedOnlyOn, t.PartitionState.TRANSACTION_OPEN,
-)  # fmt: skip
+    t.ProcessStep.STOPPING,
+    t.Truncated,
+    t.MemberSilent,
+    t.Copying,
+    t.MemberExpired,
+    t.OwnerChanged,
+    t.ReplicaChanged,
+    t.PartitionState.WATERMARK_WAITS,
+    t.AckedOnlyOn,
+    t.PartitionState.TRANSACTION_OPEN,
+)
 """What can be the title while all partitions take writes."""
 _NOT_UP: Final = {
     None: ("There is no cluster.", "Start one: brokerdemo up"),

@@ -33,9 +33,13 @@ from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.state import State
 
 _CHANGES_TIMERS: Final = {
-    "replica_moves_scheduled", "assignment_planned", "assignment_written", "broker_registered", "broker_lost",
+    "replica_moves_scheduled",
+    "assignment_planned",
+    "assignment_written",
+    "broker_registered",
+    "broker_lost",
     "fault_injected",
-}  # fmt: skip
+}
 """The timers are computed only after these events, because that may visit every partition."""
 
 

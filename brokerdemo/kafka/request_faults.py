@@ -120,9 +120,13 @@ EXPIRED_ID: Final = "INVALID_PRODUCER_ID_MAPPING"
 IMPLICIT_ADDS: Final = ("Produce", "TxnOffsetCommit")
 """The requests that add their partitions to a transaction in version 2 of the transaction protocol."""
 CONTROLLER_REQUESTS: Final = (
-    "CreateTopics", "DeleteTopics", "CreatePartitions", "ElectLeaders", "AlterPartitionReassignments",
+    "CreateTopics",
+    "DeleteTopics",
+    "CreatePartitions",
+    "ElectLeaders",
+    "AlterPartitionReassignments",
     "ListPartitionReassignments",
-)  # fmt: skip
+)
 """The admin requests that only the controller serves in Kafka's ZooKeeper mode. Here, every broker does."""
 AUTHENTICATE: Final = "SaslAuthenticate"
 _TOPIC, _GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"

@@ -76,11 +76,25 @@ GROUP_VERSION = "group.version"  # the feature whose level 1 is the consumer pro
 TRANSACTION_VERSION = "transaction.version"
 FEATURE_LEVELS_MAX = {GROUP_VERSION: 1, TRANSACTION_VERSION: V2}
 OLDEST_IN_KAFKA_4 = {
-    "Produce": 3, "Fetch": 4, "ListOffsets": 1, "OffsetCommit": 2, "OffsetFetch": 1, "CreateTopics": 2,
-    "DeleteTopics": 1, "OffsetForLeaderEpoch": 2, "DescribeAcls": 1, "CreateAcls": 1, "DeleteAcls": 1,
-    "DescribeConfigs": 1, "AlterReplicaLogDirs": 1, "DescribeLogDirs": 1, "CreateDelegationToken": 1,
-    "RenewDelegationToken": 1, "ExpireDelegationToken": 1, "DescribeDelegationToken": 1,
-}  # fmt: skip
+    "Produce": 3,
+    "Fetch": 4,
+    "ListOffsets": 1,
+    "OffsetCommit": 2,
+    "OffsetFetch": 1,
+    "CreateTopics": 2,
+    "DeleteTopics": 1,
+    "OffsetForLeaderEpoch": 2,
+    "DescribeAcls": 1,
+    "CreateAcls": 1,
+    "DeleteAcls": 1,
+    "DescribeConfigs": 1,
+    "AlterReplicaLogDirs": 1,
+    "DescribeLogDirs": 1,
+    "CreateDelegationToken": 1,
+    "RenewDelegationToken": 1,
+    "ExpireDelegationToken": 1,
+    "DescribeDelegationToken": 1,
+}
 """The oldest version of each API from which Kafka 4 has removed some (KIP-896)."""
 LISTED_FROM_0 = ("Produce", "SaslHandshake")
 """The APIs whose version 0 is listed even where it is not served, because librdkafka looks for it.

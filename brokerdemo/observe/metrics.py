@@ -95,9 +95,15 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "config_delay_ms": Metric("ms", "the writing of a setting", "the broker has applied it", "nothing was set"),
 }
 OF_AWAITED_FAULTS: Final = (
-    "detect_ms", "elect_ms", "leader_election_ms", "serve_ms", "recovery_ms", "first_ack_ms",
-    "writable_ms", "replicated_ms",
-)  # fmt: skip
+    "detect_ms",
+    "elect_ms",
+    "leader_election_ms",
+    "serve_ms",
+    "recovery_ms",
+    "first_ack_ms",
+    "writable_ms",
+    "replicated_ms",
+)
 """The metrics that have no value unless the scenario passes a fault to `recovered`."""
 
 

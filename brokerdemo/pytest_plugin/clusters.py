@@ -134,11 +134,22 @@ class Clusters:
         check_names(more)
         if n == 0 and not more.get("broker_ids"):
             raise ValueError("0 brokers cannot be started; the `zookeeper` fixture has an ensemble without brokers")
-        described = options_of({
-            "n": n, "session_timeout": session_timeout, "topics": topics, "seed": seed, "tls": tls, "sasl": sasl,
-            "host": host, "advertise": advertise, "kafka_version": kafka_version, "like_kafka": like_kafka,
-            **({} if certificates is ... else {"certificates": certificates}), **more,
-        })  # fmt: skip
+        described = options_of(
+            {
+                "n": n,
+                "session_timeout": session_timeout,
+                "topics": topics,
+                "seed": seed,
+                "tls": tls,
+                "sasl": sasl,
+                "host": host,
+                "advertise": advertise,
+                "kafka_version": kafka_version,
+                "like_kafka": like_kafka,
+                **({} if certificates is ... else {"certificates": certificates}),
+                **more,
+            }
+        )
         options = replace(described, name=name, logs_requests=True, load_per_s=0)  # each test starts the load anew
         with ExitStack() as stack:
             if self._keep:

@@ -298,9 +298,13 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
         call.outcome, call.longrepr = "failed", mistake or f"nothing to explore: {whose} sent a request in this test"
     elif points:
         results = Results[_TestRun](
-            points=points, are_chosen=is_chosen, accept=patterns, accepted=accepted, strict=options.strict,
+            points=points,
+            are_chosen=is_chosen,
+            accept=patterns,
+            accepted=accepted,
+            strict=options.strict,
             needs_destination=bool(options.destination) and not is_chosen,
-        )  # fmt: skip
+        )
         _print_progress(item, _opening(results, options))
         try:
             _try_points(item, results, options, call)
@@ -422,9 +426,11 @@ def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Res
     run = _run(item, point, options)
     is_triggered = run.history.first_trigger is not None or bool(run.destination and run.destination.struck)
     evidence = Evidence(
-        is_triggered=is_triggered, is_finished=True, check_failed=run.failure is not None,
+        is_triggered=is_triggered,
+        is_finished=True,
+        check_failed=run.failure is not None,
         is_compared=not any(report.skipped for report in run.reports),
-    )  # fmt: skip
+    )
     watch = run.failed_watch if run.failure else run.marker_watch
     if watch and not run.failed_subtests and evidence.is_compared:  # the watch knows what has gone wrong
         seen = watch._evidence

@@ -21,9 +21,23 @@ if TYPE_CHECKING:
     from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper
 
 __all__ = [
-    "Brokers", "Cluster", "ClusterError", "Code", "ConfigChange", "Fault", "NotInTime", "NotRecovered", "NotStruck",
-    "Recovery", "RequestFault", "Scenario", "Service", "View", "ZooKeeper", "scenario",
-]  # fmt: skip
+    "Brokers",
+    "Cluster",
+    "ClusterError",
+    "Code",
+    "ConfigChange",
+    "Fault",
+    "NotInTime",
+    "NotRecovered",
+    "NotStruck",
+    "Recovery",
+    "RequestFault",
+    "Scenario",
+    "Service",
+    "View",
+    "ZooKeeper",
+    "scenario",
+]
 
 _NAMES_BY_MODULE = {
     "brokerdemo.common.errors": ("ClusterError", "Code"),

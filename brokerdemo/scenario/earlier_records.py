@@ -17,10 +17,19 @@ from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.testing.harness.control.cluster import Cluster
 
-_DELETING_SETTINGS: Final = frozenset({
-    "cleanup.policy", "retention.bytes", "retention.ms", "log.cleanup.policy", "log.retention.bytes",
-    "log.retention.hours", "log.retention.minutes", "log.retention.ms", UNCLEAN_ELECTIONS,
-})  # fmt: skip
+_DELETING_SETTINGS: Final = frozenset(
+    {
+        "cleanup.policy",
+        "retention.bytes",
+        "retention.ms",
+        "log.cleanup.policy",
+        "log.retention.bytes",
+        "log.retention.hours",
+        "log.retention.minutes",
+        "log.retention.ms",
+        UNCLEAN_ELECTIONS,
+    }
+)
 
 
 async def topics_with_records(cluster: Cluster) -> list[str]:

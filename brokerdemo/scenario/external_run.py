@@ -30,9 +30,16 @@ from brokerdemo.scenario.variants import varies_topics
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
 
 _POSSIBLE_ANYWHERE = (
-    "brokers", "topics", "session_timeout_ms", "certificates", "load_per_s", "coordination", "seed", "kafka_version",
+    "brokers",
+    "topics",
+    "session_timeout_ms",
+    "certificates",
+    "load_per_s",
+    "coordination",
+    "seed",
+    "kafka_version",
     "like_kafka",
-)  # fmt: skip
+)
 """The `up_fields` with which a scenario still runs on an external cluster. Its report names those not applied."""
 
 

@@ -12,10 +12,21 @@ from brokerdemo.scenario.thresholds import Threshold
 
 NOTICEABLE_MS = 100
 """A fault that lasted this long, and delayed a write by as much, has had an effect even if no process reacted to it."""
-_REACTIONS = frozenset({
-    "broker_fenced", "broker_lost", "controller_elected", "coordination_looking", "coordination_suspended",
-    "disk_failed", "isr_changed", "leader_started", "process_exited", "session_expired", "write_failed",
-})  # fmt: skip
+_REACTIONS = frozenset(
+    {
+        "broker_fenced",
+        "broker_lost",
+        "controller_elected",
+        "coordination_looking",
+        "coordination_suspended",
+        "disk_failed",
+        "isr_changed",
+        "leader_started",
+        "process_exited",
+        "session_expired",
+        "write_failed",
+    }
+)
 
 
 def of_faults(faults: Sequence[FaultReport], awaited: Container[str], thresholds: Sequence[Threshold]) -> Iterator[str]:

@@ -36,8 +36,16 @@ _PASSWORD_SEED = 0xB3415C00
 
 class Session:
     __slots__ = (
-        "bucket_ms", "closing", "connection", "id", "is_committed", "learner", "owner", "timeout_ms", "touched_ms",
-    )  # fmt: skip
+        "bucket_ms",
+        "closing",
+        "connection",
+        "id",
+        "is_committed",
+        "learner",
+        "owner",
+        "timeout_ms",
+        "touched_ms",
+    )
 
     def __init__(self, id_: int, timeout_ms: int, now_ms: int) -> None:
         self.id = id_

@@ -290,13 +290,18 @@ def digest(argv: list[str]) -> int:
     description = "Hash a user name and password for use in a digest ACL or the superDigest setting."
     parser = Parser("coordination digest", description, _DIGEST)
     parser.add_argument(
-        "text", nargs="?", default="-", metavar="USER:PASSWORD",
+        "text",
+        nargs="?",
+        default="-",
+        metavar="USER:PASSWORD",
         help="credentials to hash; if omitted or '-', prompt for them or read them from stdin",
-    )  # fmt: skip
+    )
     parser.add_argument(
-        "--algorithm", default="SHA1", metavar="NAME",
+        "--algorithm",
+        default="SHA1",
+        metavar="NAME",
         help="hash algorithm; must match the server's digestAlg property (default: SHA1)",
-    )  # fmt: skip
+    )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     options = parser.parse_args(argv)
     text: str = options.text

@@ -28,9 +28,11 @@ exit codes: 0 success, 2 usage error, 3 no instance found, 5 server unreachable"
 def run(argv: list[str]) -> int:
     parser = recipe_commands.new_parser("discovery", "Register service instances and look them up.", _EXAMPLES)
     parser.add_argument(
-        "--base-path", default="/services", metavar="PATH",
+        "--base-path",
+        default="/services",
+        metavar="PATH",
         help="znode under which services are registered (default: %(default)s)",
-    )  # fmt: skip
+    )
     actions = parser.add_subparsers(
         title="actions", dest="action", required=True, metavar="ACTION", parser_class=argparse.ArgumentParser
     )

@@ -123,8 +123,12 @@ def _lock(directory: Path) -> Finding:
     path = directory / LOCK_FILE
     pid_file = directory / "zookeeper_server.pid"
     if pid_file.exists() and (pid := _pid_in(pid_file)) and _is_running(pid):
-        return Finding("lock", WARN, f"Apache ZooKeeper seems to serve from {directory} (pid {pid}); it takes no lock",
-                       "stop it before another server starts here")  # fmt: skip
+        return Finding(
+            "lock",
+            WARN,
+            f"Apache ZooKeeper seems to serve from {directory} (pid {pid}); it takes no lock",
+            "stop it before another server starts here",
+        )
     if not path.exists():
         return Finding("lock", OK, f"no server uses {directory}")
     try:
@@ -221,8 +225,12 @@ def _layout(data_dir: Path, log_dir: Path) -> Iterator[Finding]:
         # Ignore the lock file, because even a server that fails to start leaves one.
         names = sorted(path.name for path in data_dir.iterdir() if path.name not in _NORMAL_FILES)
         if any(_FILE.fullmatch(name) for name in names):
-            yield Finding("layout", FAIL, f"{data_dir} contains log or snapshot files; they belong in {version}",
-                          f"coordination doctor {shlex.quote(str(data_dir.parent))}")  # fmt: skip
+            yield Finding(
+                "layout",
+                FAIL,
+                f"{data_dir} contains log or snapshot files; they belong in {version}",
+                f"coordination doctor {shlex.quote(str(data_dir.parent))}",
+            )
         elif names:
             more = ", ..." if len(names) > 3 else ""
             text = f"{data_dir} has no ZooKeeper data, only {', '.join(names[:3])}{more}: a server would start empty"
@@ -250,8 +258,12 @@ def _leftovers(data_dir: Path, log_dir: Path) -> Iterator[Finding]:
             partial += [path for path in sorted(directory.iterdir()) if path.name.endswith(".tmp")]
     if partial:
         names = ", ".join(path.name for path in partial[:3])
-        yield Finding("leftovers", WARN, f"{len(partial)} unfinished files: {names} (a crash while writing; harmless)",
-                      "a server removes its own when it starts")  # fmt: skip
+        yield Finding(
+            "leftovers",
+            WARN,
+            f"{len(partial)} unfinished files: {names} (a crash while writing; harmless)",
+            "a server removes its own when it starts",
+        )
 
 
 def _logs(logs: list[LogReport], data_dir: Path, log_dir: Path) -> Iterator[Finding]:
@@ -265,17 +277,25 @@ def _logs(logs: list[LogReport], data_dir: Path, log_dir: Path) -> Iterator[Find
         where = f"{report.path.name}: after zxid 0x{report.sound_to_zxid:x}, at offset {report.offset}: {report.fault}"
         if report.end == log_scan.DAMAGED:
             bad = True
-            yield Finding("logs", FAIL, f"damaged, {where}",
-                          "restore the file from a copy or another member; else "
-                          + repair_command(report.sound_to_zxid, data_dir, log_dir))  # fmt: skip
+            yield Finding(
+                "logs",
+                FAIL,
+                f"damaged, {where}",
+                "restore the file from a copy or another member; else "
+                + repair_command(report.sound_to_zxid, data_dir, log_dir),
+            )
         elif report.end == log_scan.TORN and newest:
             yield Finding("logs", WARN, f"torn tail, {where}", "nothing to do: a server truncates it at startup")
         elif report.end == log_scan.TORN:
             following = next((each.first_zxid for each in logs[at + 1 :] if each.txns), 0)
             if following != report.last_zxid + 1:
                 bad = True
-                yield Finding("logs", FAIL, f"torn, and the next file does not continue from there, {where}",
-                              "restore the file from a copy or another member")  # fmt: skip
+                yield Finding(
+                    "logs",
+                    FAIL,
+                    f"torn, and the next file does not continue from there, {where}",
+                    "restore the file from a copy or another member",
+                )
         if not report.txns and report.end == log_scan.CLEAN:
             level = OK if newest else WARN
             yield Finding("logs", level, f"{report.path.name} contains no txn (a crash after creating it)")
@@ -291,9 +311,13 @@ def _logs(logs: list[LogReport], data_dir: Path, log_dir: Path) -> Iterator[Find
         yield Finding("logs", OK, f"{len(logs)} files, {txns} txns, all checksums are valid")
     for before, after, missing in log_scan.gaps(logs):
         problem = f"{missing} txns are missing" if missing > 0 else "zxids go backwards"
-        yield Finding("gaps", FAIL, f"{problem} between {before.path.name} (to 0x{before.last_zxid:x}) and "
-                      f"{after.path.name} (from 0x{after.first_zxid:x})",
-                      "restore the missing file from a copy or another member")  # fmt: skip
+        yield Finding(
+            "gaps",
+            FAIL,
+            f"{problem} between {before.path.name} (to 0x{before.last_zxid:x}) and "
+            f"{after.path.name} (from 0x{after.first_zxid:x})",
+            "restore the missing file from a copy or another member",
+        )
 
 
 def _snapshots(snapshots: list[SnapshotReport]) -> Iterator[Finding]:

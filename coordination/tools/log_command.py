@@ -59,9 +59,12 @@ def run(argv: list[str]) -> int:
     option("--json", action="store_true", help="print JSON (dump prints one object per transaction)")
     option = parser.add_argument_group("options for dump").add_argument
     option(
-        "--zxid", type=zxid_range, default=(0, ZXID_MAX), metavar="RANGE",
+        "--zxid",
+        type=zxid_range,
+        default=(0, ZXID_MAX),
+        metavar="RANGE",
         help="show only these zxids: A-B, A- (from A), -B (up to B) or A; prefix hexadecimal numbers with 0x",
-    )  # fmt: skip
+    )
     option("--path", metavar="PATH", help="show only transactions that affect PATH or its descendants")
     option("--session", type=partial(_number, "session id"), metavar="ID", help="show only this session's transactions")
     option("-d", "--data", action="store_true", help="show znode data in full instead of abbreviating it")

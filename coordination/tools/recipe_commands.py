@@ -57,9 +57,11 @@ def new_parser(name: str, description: str, examples: str) -> Parser:
         "--auth", action="append", default=[], metavar="SCHEME:CREDENTIAL", type=_credential, help=AUTH_HELP
     )
     parser.add_argument(
-        "--sasl", metavar="USER:PASSWORD", default=os.environ.get("COORDINATION_SASL"),
+        "--sasl",
+        metavar="USER:PASSWORD",
+        default=os.environ.get("COORDINATION_SASL"),
         help="authenticate with SASL DIGEST-MD5 (default: $COORDINATION_SASL, which keeps the password out of ps)",
-    )  # fmt: skip
+    )
     add_tls_options(parser)
     return parser
 
@@ -197,9 +199,12 @@ def lock(argv: list[str]) -> int:
     """Run `coordination lock PATH -- COMMAND`, which holds a lock while the command runs, like flock(1)."""
     parser = new_parser("lock", "Run a command while holding a distributed lock.", _LOCK)
     parser.add_argument(
-        "--timeout", type=seconds, default=math.inf, metavar="DURATION",
+        "--timeout",
+        type=seconds,
+        default=math.inf,
+        metavar="DURATION",
         help="how long to wait for the lock; 0s fails at once if it is held (default: no limit)",
-    )  # fmt: skip
+    )
     parser.add_argument("path", metavar="PATH", help="znode of the lock; created if missing")
     add_command(parser, "command to run")
     options = parser.parse_in_any_order(argv, command_follows=has_path)
@@ -308,13 +313,17 @@ def queue(argv: list[str]) -> int:
     """Run `coordination queue put|take|peek|ls PATH`."""
     parser = new_parser("queue", "Use a distributed FIFO queue. Each item is delivered to one consumer.", _QUEUE)
     parser.add_argument(
-        "--timeout", type=seconds, default=math.inf, metavar="DURATION",
+        "--timeout",
+        type=seconds,
+        default=math.inf,
+        metavar="DURATION",
         help="how long 'take' waits for an item (default: no limit)",
-    )  # fmt: skip
+    )
     parser.add_argument(
-        "action", choices=("put", "take", "peek", "ls"),
+        "action",
+        choices=("put", "take", "peek", "ls"),
         help="add items, remove and print the first item, print the first item, or print all items",
-    )  # fmt: skip
+    )
     parser.add_argument("path", metavar="PATH", help="znode of the queue")
     parser.add_argument("items", nargs="*", metavar="ITEM", help="items to add with 'put'")
     options = parser.parse_in_any_order(argv)

@@ -93,9 +93,12 @@ def run(argv: list[str]) -> int:
     parser = Parser("coordination 4lw", "Send a four letter word to ZooKeeper servers and print the replies.", _EPILOG)
     parser.add_argument("word", metavar="WORD", help="the command to send; see words below")
     parser.add_argument(
-        "server", nargs="?", default=os.environ.get("COORDINATION_CONNECT") or DEFAULT_CONNECT, metavar="HOST:PORT",
+        "server",
+        nargs="?",
+        default=os.environ.get("COORDINATION_CONNECT") or DEFAULT_CONNECT,
+        metavar="HOST:PORT",
         help=f"server address, or several separated by commas (default: $COORDINATION_CONNECT or {DEFAULT_CONNECT})",
-    )  # fmt: skip
+    )
     parser.add_argument("--timeout", default="5s", metavar="DURATION", help="timeout for each server (default: 5s)")
     parser.add_argument("--json", action="store_true", help="print the reply and its parsed fields as JSON")
     add_tls_options(parser)

@@ -49,9 +49,12 @@ def run(argv: list[str]) -> int:
     option = parser.add_argument
     option("action", choices=tuple(_ACTIONS), metavar="dump|verify|diff|convert", help="see commands below")
     option(
-        "places", nargs="+", type=Path, metavar="FILE|DATADIR",
+        "places",
+        nargs="+",
+        type=Path,
+        metavar="FILE|DATADIR",
         help="a snapshot file, or a data directory (its newest snapshot; for verify, all its snapshots)",
-    )  # fmt: skip
+    )
     option("--json", action="store_true", help="print JSON (dump and diff print one object per znode)")
     option("--path", metavar="PATH", help="limit dump and diff to PATH and its descendants")
     option("-d", "--data", action="store_true", help="include znode data in the dump, in base64")

@@ -57,9 +57,13 @@ def code(text: str) -> str:
 
 def wrap(text: str, bullet: str = "") -> str:
     return textwrap.fill(
-        one_line(text), WIDTH, initial_indent=bullet, subsequent_indent=" " * len(bullet),
-        break_long_words=False, break_on_hyphens=False,
-    )  # fmt: skip
+        one_line(text),
+        WIDTH,
+        initial_indent=bullet,
+        subsequent_indent=" " * len(bullet),
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
 
 
 def table(header: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
@@ -362,7 +366,16 @@ def metrics() -> Iterator[str]:
 SECTIONS: dict[str, Callable[..., Iterator[str]]] = {
     section.__name__: section
     for section in (
-        commands, events, exports, fixtures, keeper_errors, marker_brokers, marker_explore, metrics, objects,
-        pytest_options, settings,
+        commands,
+        events,
+        exports,
+        fixtures,
+        keeper_errors,
+        marker_brokers,
+        marker_explore,
+        metrics,
+        objects,
+        pytest_options,
+        settings,
     )
-}  # fmt: skip
+}

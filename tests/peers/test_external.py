@@ -27,9 +27,13 @@ pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).parents[2]
 ONE_BROKER_DOWN = [
-    "bounce_before_expiry", "kill_leader_under_load", "kill_master", "kill_worker", "pause_leader_under_load",
+    "bounce_before_expiry",
+    "kill_leader_under_load",
+    "kill_master",
+    "kill_worker",
+    "pause_leader_under_load",
     "pause_master",
-]  # fmt: skip
+]
 TWO_BROKERS_DOWN = ["fast_double_failover", "kill_two_brokers"]
 
 STOCK_CLIENT = """

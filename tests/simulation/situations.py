@@ -34,39 +34,55 @@ def _has_expired(cleaner: Cleaner, record: Any, header: Any) -> bool:
 CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a truncation": (PartitionLog, "truncate_to", lambda log, offset: offset < log.log_end_offset),
     "a truncation below a snapshot": (
-        PartitionLog, "truncate_to", lambda log, offset: offset < max(log._producers.offsets, default=0)
+        PartitionLog,
+        "truncate_to",
+        lambda log, offset: offset < max(log._producers.offsets, default=0),
     ),
     "a truncation with an open transaction": (
-        PartitionLog, "truncate_to", lambda log, _: log.producers.with_open_transaction()
+        PartitionLog,
+        "truncate_to",
+        lambda log, _: log.producers.with_open_transaction(),
     ),
     "a deletion within an open transaction": (PartitionLog, "_advance_start", _begins_before),
     "a coordinator's log is compacted": (PartitionLog, "delete_after_sync", lambda log, at: at > log.first_offset),
     "a compaction merges segments": (segments.Segments, "replace", lambda _, old, _new: len(old) > 1),
     "a tombstone expires": (
-        Cleaner, "_stays", lambda cleaner, *rest: _has_expired(cleaner, *rest) and cleaner.may_remove_tombstones
+        Cleaner,
+        "_stays",
+        lambda cleaner, *rest: _has_expired(cleaner, *rest) and cleaner.may_remove_tombstones,
     ),
     "a tombstone waits for a replica": (
-        Cleaner, "_stays", lambda cleaner, *rest: _has_expired(cleaner, *rest) and not cleaner.may_remove_tombstones
+        Cleaner,
+        "_stays",
+        lambda cleaner, *rest: _has_expired(cleaner, *rest) and not cleaner.may_remove_tombstones,
     ),
     "a kill while a compaction copies": (log_loader, "finish_replacement", lambda _, name: name.endswith(".cleaned")),
     "a kill while a compaction swaps": (log_loader, "finish_replacement", lambda _, name: name.endswith(".swap")),
     "a power cut within a compaction": (power_cuts, "finish_replacement", lambda *_: True),
     "a log ends before its start offset": (power_cuts, "stored_end_offset", _lost_its_start),
     "a producer's epochs are used up": (
-        transaction.Transaction, "end_and_bump_epoch", lambda _, old, *__, **___: old.epoch + 1 == transaction.EPOCH_MAX
+        transaction.Transaction,
+        "end_and_bump_epoch",
+        lambda _, old, *__, **___: old.epoch + 1 == transaction.EPOCH_MAX,
     ),
     "a transaction of version 2 times out": (
-        transaction.Transaction, "time_out", lambda _, _now_ms, version, _loss: version == V2
+        transaction.Transaction,
+        "time_out",
+        lambda _, _now_ms, version, _loss: version == V2,
     ),
     "a transactional id expires": (transaction.Transaction, "expire", lambda *_: True),
     "an eligible replica outside the last ISR is elected": (
-        Election, "_led_by", lambda self, leader, **_: leader in set(self.state.elr or ()) - {*self.state.isr}
+        Election,
+        "_led_by",
+        lambda self, leader, **_: leader in set(self.state.elr or ()) - {*self.state.isr},
     ),
     "the last leader is elected after an unclean stop": (
-        Election, "_led_by_ineligible", lambda election, leader: leader == election.state.last_leader
+        Election,
+        "_led_by_ineligible",
+        lambda election, leader: leader == election.state.last_leader,
     ),
     "a disk is full": (Disk, "fail", lambda disk, *_: disk.is_full),
-}  # fmt: skip
+}
 """The situations that a call reveals: its class or module, its name, and a condition on its arguments."""
 
 LOG_EVENTS = {

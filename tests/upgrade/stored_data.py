@@ -39,9 +39,20 @@ from kazoo.security import make_digest_acl
 ROOT = Path(__file__).resolve().parents[2]
 STORED = Path(__file__).with_name("stored")
 RELEASES = (
-    "41f4bd1", "8e2d3b9", "d5367be", "34d4b522", "3aa574fe", "c7aea2b5", "9cb20d55", "6fd3b7f9", "32000754", "543e532f",
-    "da0c9b85", "09a49fc8", "d5f138fa",
-)  # fmt: skip
+    "41f4bd1",
+    "8e2d3b9",
+    "d5367be",
+    "34d4b522",
+    "3aa574fe",
+    "c7aea2b5",
+    "9cb20d55",
+    "6fd3b7f9",
+    "32000754",
+    "543e532f",
+    "da0c9b85",
+    "09a49fc8",
+    "d5f138fa",
+)
 EXAMPLE_TESTS = (
     "tests/tour/test_readme.py",
     "tests/docs/test_examples.py",
@@ -91,9 +102,22 @@ def _expire_an_id(run: Run, bootstrap: str) -> None:
 
 
 FURTHER_FAULTS = (
-    "pause 2", "resume 2", "kill 1 --signal TERM", "restart 1", "cut 1 2", "heal", "slow 3 400ms", "heal",
-    "on Produce:after:drop", "heal", "kill 3 --lose-disk", "restart 3", "restart 2", "kill coordination", "heal",
-)  # fmt: skip
+    "pause 2",
+    "resume 2",
+    "kill 1 --signal TERM",
+    "restart 1",
+    "cut 1 2",
+    "heal",
+    "slow 3 400ms",
+    "heal",
+    "on Produce:after:drop",
+    "heal",
+    "kill 3 --lose-disk",
+    "restart 3",
+    "restart 2",
+    "kill coordination",
+    "heal",
+)
 
 
 def _record_faults(run: Run, home: Path, *, records: bool) -> dict[str, Any]:

@@ -48,9 +48,14 @@ def test_rolling_upgrade_of_an_ensemble(released: Path) -> None:  # noqa: F811
 def test_only_down_works_on_the_cluster_of_a_release(released: Path, tmp_path: Path) -> None:  # noqa: F811
     def run(source: Path, command: str, code: int = Code.OK) -> subprocess.CompletedProcess[str]:
         done = subprocess.run(
-            python(source, "-m", "brokerdemo", *command.split()), input="", text=True, capture_output=True,
-            cwd=tmp_path, env=os.environ | {"BROKERDEMO_HOME": str(tmp_path / "home")}, timeout=2 * PATIENCE_S,
-        )  # fmt: skip
+            python(source, "-m", "brokerdemo", *command.split()),
+            input="",
+            text=True,
+            capture_output=True,
+            cwd=tmp_path,
+            env=os.environ | {"BROKERDEMO_HOME": str(tmp_path / "home")},
+            timeout=2 * PATIENCE_S,
+        )
         assert done.returncode == code, done.stdout + done.stderr
         return done
 

@@ -154,9 +154,13 @@ class MetadataWatch:
                     if name not in self._cache.topics and stat.czxid > self._replicas.broker_epoch:
                         await self._wait_for_settings(name)
                     self._cache.put_topic(
-                        name, topic_id_bytes(topic.topic_id), topic.partitions, stat.version,
-                        topic.first_leader_epoch, topic.hashed_partitions,
-                    )  # fmt: skip
+                        name,
+                        topic_id_bytes(topic.topic_id),
+                        topic.partitions,
+                        stat.version,
+                        topic.first_leader_epoch,
+                        topic.hashed_partitions,
+                    )
                     self._cache.topics[name].watch = changes
                     self._replicas.topic_changed(name)
                     self._watch_states(name, topic.partitions.keys() - before.partitions.keys(), watches, nursery)

@@ -153,10 +153,18 @@ class ProducerActivity:
         """Note the time of a response, and return the counts to which it belongs."""
         slices = self._writes.setdefault((exchange.client_id, key), [])
         if not slices or slices[-1]["answered_ns"] // STALL_NS != sent_ns // STALL_NS:
-            slices.append({
-                "client_id": exchange.client_id, "partition": str(TopicPartition(*key)), "acks": "", "answered_ns": 0,
-                "records": 0, "errors": {}, "acked": None, "rejected": None,
-            })  # fmt: skip
+            slices.append(
+                {
+                    "client_id": exchange.client_id,
+                    "partition": str(TopicPartition(*key)),
+                    "acks": "",
+                    "answered_ns": 0,
+                    "records": 0,
+                    "errors": {},
+                    "acked": None,
+                    "rejected": None,
+                }
+            )
             if len(slices) > SLICES_MAX:
                 _merge(slices[0], slices.pop(1))
             if len(self._writes) > ENTRIES_MAX:

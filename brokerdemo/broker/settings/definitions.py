@@ -66,17 +66,26 @@ def _replica_selector(text: str) -> str:
 SETTINGS = ConfigDef()
 
 LOG_LEVEL = SETTINGS.define(
-    "log.level", "info", one_of("debug", "info", "warning", "error"), (CLUSTER, BROKER),
+    "log.level",
+    "info",
+    one_of("debug", "info", "warning", "error"),
+    (CLUSTER, BROKER),
     "The minimum severity of the messages that a broker writes to its log file.",
-)  # fmt: skip
+)
 SESSION_TIMEOUT_MS = SETTINGS.define(
-    "session.timeout.ms", 10_000, integer(SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX), (CLUSTER, BROKER),
+    "session.timeout.ms",
+    10_000,
+    integer(SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX),
+    (CLUSTER, BROKER),
     "The broker's session timeout: it is considered dead after this long. The server may grant a different value.",
-)  # fmt: skip
+)
 REASSIGN_DELAY_MS = SETTINGS.define(
-    "reassign.delay.ms", 10_000, integer(NEVER, 30 * DAY_MS), (CLUSTER, TOPIC),
+    "reassign.delay.ms",
+    10_000,
+    integer(NEVER, 30 * DAY_MS),
+    (CLUSTER, TOPIC),
     "How long a broker may be down before its replicas are moved to other brokers; 0 is immediately, and -1 never.",
-)  # fmt: skip
+)
 REASSIGN_THROTTLE_RATE = SETTINGS.define(
     "reassign.throttle.rate",
     UNTHROTTLED,
@@ -105,85 +114,137 @@ THROTTLED_REPLICAS = {
     for side in THROTTLED_RATE
 }
 AUTO_LEADER_REBALANCE = SETTINGS.define(
-    "auto.leader.rebalance.enable", True, boolean, (CLUSTER,),
+    "auto.leader.rebalance.enable",
+    True,
+    boolean,
+    (CLUSTER,),
     "Return leadership to a partition's preferred replica once it is back in sync.",
-)  # fmt: skip
+)
 # librdkafka may wait this long (reconnect.backoff.max.ms) before it reconnects to a broker that was unreachable.
 # Returning leadership to that broker any sooner would make records wait for the reconnect.
 LEADER_IMBALANCE_CHECK_INTERVAL_S = SETTINGS.define(
-    "leader.imbalance.check.interval.seconds", 10, integer(0, DAY_MS // 1000), (CLUSTER,),
+    "leader.imbalance.check.interval.seconds",
+    10,
+    integer(0, DAY_MS // 1000),
+    (CLUSTER,),
     "How long a restarted broker must be up before it gets its preferred leaderships back.",
-)  # fmt: skip
+)
 AUTO_REPLICA_REBALANCE = SETTINGS.define(
-    "auto.replica.rebalance.enable", True, boolean, (CLUSTER,),
+    "auto.replica.rebalance.enable",
+    True,
+    boolean,
+    (CLUSTER,),
     "Move a share of the replicas to a broker that has none, or that was down while replicas were placed.",
-)  # fmt: skip
+)
 BROKER_RACK = SETTINGS.define(
-    "broker.rack", "", short_text(RACK_LENGTH_MAX), (BROKER,),
+    "broker.rack",
+    "",
+    short_text(RACK_LENGTH_MAX),
+    (BROKER,),
     "The broker's rack. The replicas of a partition are spread across racks.",
-)  # fmt: skip
+)
 REPLICA_SELECTOR = SETTINGS.define(
-    "replica.selector.class", "", Validator(_replica_selector, ConfigType.STRING), (CLUSTER,),
+    "replica.selector.class",
+    "",
+    Validator(_replica_selector, ConfigType.STRING),
+    (CLUSTER,),
     f"With {RACK_AWARE_SELECTOR}, consumers fetch from a replica in their client.rack.",
-)  # fmt: skip
+)
 ADVERTISED_LISTENERS = SETTINGS.define(
-    "advertised.listeners", "", Validator(lambda text: format_endpoints(parse_endpoints(text)), ConfigType.STRING),
-    (BROKER,), "The addresses for clients, as NAME://HOST:PORT,... A listener left out keeps its startup address.",
-)  # fmt: skip
+    "advertised.listeners",
+    "",
+    Validator(lambda text: format_endpoints(parse_endpoints(text)), ConfigType.STRING),
+    (BROKER,),
+    "The addresses for clients, as NAME://HOST:PORT,... A listener left out keeps its startup address.",
+)
 # Kafka's default is ten minutes.
 CONNECTIONS_MAX_IDLE_MS = SETTINGS.define(
-    "connections.max.idle.ms", -1, integer(-1, INT64_MAX), (CLUSTER, BROKER),
+    "connections.max.idle.ms",
+    -1,
+    integer(-1, INT64_MAX),
+    (CLUSTER, BROKER),
     "Close a client's connection when it has had no request in progress for this long; -1 keeps it open.",
-)  # fmt: skip
+)
 # Kafka's default is 55 MiB.
 FETCH_MAX_BYTES = SETTINGS.define(
-    "fetch.max.bytes", INT32_MAX, integer(1024, INT32_MAX), (CLUSTER,),
+    "fetch.max.bytes",
+    INT32_MAX,
+    integer(1024, INT32_MAX),
+    (CLUSTER,),
     "The most record bytes in a response to a fetch. A larger first batch is still returned.",
-)  # fmt: skip
+)
 
 AUTO_CREATE_TOPICS = SETTINGS.define(
-    "auto.create.topics.enable", True, boolean, (CLUSTER,),
+    "auto.create.topics.enable",
+    True,
+    boolean,
+    (CLUSTER,),
     "Create a topic automatically when a client first requests it.",
-)  # fmt: skip
+)
 AUTO_CREATE_TOPICS_WAIT = SETTINGS.define(
-    "auto.create.topics.wait.enable", True, boolean, (CLUSTER,),
+    "auto.create.topics.wait.enable",
+    True,
+    boolean,
+    (CLUSTER,),
     "Answer the request that creates a topic automatically with that topic. If false, it gets an error, as in Kafka.",
-)  # fmt: skip
+)
 NUM_PARTITIONS = SETTINGS.define(
-    "num.partitions", 1, integer(1, PARTITIONS_MAX), (CLUSTER,),
+    "num.partitions",
+    1,
+    integer(1, PARTITIONS_MAX),
+    (CLUSTER,),
     "The default number of partitions of a new topic.",
-)  # fmt: skip
+)
 DEFAULT_REPLICATION_FACTOR = SETTINGS.define(
-    "default.replication.factor", 3, integer(1, 100), (CLUSTER,),
+    "default.replication.factor",
+    3,
+    integer(1, 100),
+    (CLUSTER,),
     "The default replication factor, capped at the number of live brokers. A topic grows to it as they return.",
-)  # fmt: skip
+)
 OFFSETS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
-    "offsets.topic.num.partitions", 8, integer(1, 1000), (CLUSTER,),
+    "offsets.topic.num.partitions",
+    8,
+    integer(1, 1000),
+    (CLUSTER,),
     "The number of partitions of __consumer_offsets, which is created when a client first looks for a coordinator.",
-)  # fmt: skip
+)
 # This is also long enough for a client to fetch its topics' metadata. kafka-python 3.0.12 joins without waiting for it,
 # and stays without partitions if the metadata arrives during the assignment.
 GROUP_INITIAL_REBALANCE_DELAY_MS = SETTINGS.define(
-    "group.initial.rebalance.delay.ms", 300, integer(0, INT32_MAX), (CLUSTER,),
+    "group.initial.rebalance.delay.ms",
+    300,
+    integer(0, INT32_MAX),
+    (CLUSTER,),
     "How long an empty consumer group waits for more members before its first rebalance.",
-)  # fmt: skip
+)
 # Kafka's default is 5000. Members see each change at their next heartbeat, so this sets the speed of a rebalance.
 GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS = SETTINGS.define(
-    "group.consumer.heartbeat.interval.ms", 1000, integer(1, 60_000), (CLUSTER,),
+    "group.consumer.heartbeat.interval.ms",
+    1000,
+    integer(1, 60_000),
+    (CLUSTER,),
     "The heartbeat interval with group.protocol=consumer. Members receive their assignments with heartbeats.",
-)  # fmt: skip
+)
 # Kafka's default is 45000. The partitions of a dead member are not consumed for this long.
 GROUP_CONSUMER_SESSION_TIMEOUT_MS = SETTINGS.define(
-    "group.consumer.session.timeout.ms", 10_000, integer(1, 1_800_000), (CLUSTER,),
+    "group.consumer.session.timeout.ms",
+    10_000,
+    integer(1, 1_800_000),
+    (CLUSTER,),
     "The session timeout with group.protocol=consumer: a member without a heartbeat for this long is removed.",
-)  # fmt: skip
+)
 CONSUMER_HEARTBEAT_INTERVAL_MS, CONSUMER_SESSION_TIMEOUT_MS = (
     SETTINGS.define(
-        _default.name.removeprefix("group."), _default.default, _default.parse, (GROUP,),
-        f"Overrides {_default.name} for one group.", broker_setting=_default.name,
+        _default.name.removeprefix("group."),
+        _default.default,
+        _default.parse,
+        (GROUP,),
+        f"Overrides {_default.name} for one group.",
+        broker_setting=_default.name,
     )
     for _default in (GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS, GROUP_CONSUMER_SESSION_TIMEOUT_MS)
-)  # fmt: skip
+)
 
 
 def _rebalance_protocols(text: str) -> str:
@@ -201,73 +262,118 @@ def _assignors(text: str) -> str:
 
 
 GROUP_REBALANCE_PROTOCOLS = SETTINGS.define(
-    "group.coordinator.rebalance.protocols", "classic,consumer", Validator(_rebalance_protocols, ConfigType.LIST),
-    (CLUSTER,), "Without consumer, a client with group.protocol=consumer fails. streams has no effect.",
-)  # fmt: skip
+    "group.coordinator.rebalance.protocols",
+    "classic,consumer",
+    Validator(_rebalance_protocols, ConfigType.LIST),
+    (CLUSTER,),
+    "Without consumer, a client with group.protocol=consumer fails. streams has no effect.",
+)
 GROUP_CONSUMER_ASSIGNORS = SETTINGS.define(
-    "group.consumer.assignors", "uniform,range", Validator(_assignors, ConfigType.LIST), (CLUSTER,),
+    "group.consumer.assignors",
+    "uniform,range",
+    Validator(_assignors, ConfigType.LIST),
+    (CLUSTER,),
     "The assignors that members may request with group.protocol=consumer. The first is the default.",
-)  # fmt: skip
+)
 GROUP_MIGRATION_POLICY = SETTINGS.define(
-    "group.consumer.migration.policy", "bidirectional", one_of("bidirectional", "upgrade", "downgrade", "disabled"),
-    (CLUSTER,), "Whether a group with members may change to the consumer protocol (upgrade), and back (downgrade).",
-)  # fmt: skip
+    "group.consumer.migration.policy",
+    "bidirectional",
+    one_of("bidirectional", "upgrade", "downgrade", "disabled"),
+    (CLUSTER,),
+    "Whether a group with members may change to the consumer protocol (upgrade), and back (downgrade).",
+)
 # Kafka's default is ten minutes.
 OFFSETS_RETENTION_CHECK_INTERVAL_MS = SETTINGS.define(
-    "offsets.retention.check.interval.ms", 60_000, integer(1, INT64_MAX), (CLUSTER,),
+    "offsets.retention.check.interval.ms",
+    60_000,
+    integer(1, INT64_MAX),
+    (CLUSTER,),
     "How often groups are checked for offsets.retention.minutes.",
-)  # fmt: skip
+)
 OFFSETS_RETENTION_MINUTES = SETTINGS.define(
-    "offsets.retention.minutes", 7 * 24 * 60, integer(1, INT32_MAX), (CLUSTER,),
+    "offsets.retention.minutes",
+    7 * 24 * 60,
+    integer(1, INT32_MAX),
+    (CLUSTER,),
     "How long a consumer group and its offsets are kept once it has no members and no commits.",
-)  # fmt: skip
+)
 TRANSACTIONS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
-    "transaction.state.log.num.partitions", 8, integer(1, 1000), (CLUSTER,),
+    "transaction.state.log.num.partitions",
+    8,
+    integer(1, 1000),
+    (CLUSTER,),
     "The number of partitions of __transaction_state, which is created when a client first uses transactions.",
-)  # fmt: skip
+)
 TRANSACTION_MAX_TIMEOUT_MS = SETTINGS.define(
-    "transaction.max.timeout.ms", 900_000, integer(1, INT32_MAX), (CLUSTER,),
+    "transaction.max.timeout.ms",
+    900_000,
+    integer(1, INT32_MAX),
+    (CLUSTER,),
     "The largest transaction.timeout.ms that a producer may use.",
-)  # fmt: skip
+)
 # Kafka's default is seven days.
 TRANSACTIONAL_ID_EXPIRATION_MS = SETTINGS.define(
-    "transactional.id.expiration.ms", -1, integer(-1, INT32_MAX), (CLUSTER,),
+    "transactional.id.expiration.ms",
+    -1,
+    integer(-1, INT32_MAX),
+    (CLUSTER,),
     "Forget a transactional id that has had no transaction for this long; -1 keeps it forever.",
-)  # fmt: skip
+)
 TRANSACTION_VERSION = SETTINGS.define(
-    "transaction.version", 1, integer(0, 2), (CLUSTER,),
+    "transaction.version",
+    1,
+    integer(0, 2),
+    (CLUSTER,),
     "With 2, clients that can do so use the transaction protocol of Kafka 4 (KIP-890). 0 is the same as 1.",
-)  # fmt: skip
+)
 LEGACY_API_VERSIONS = SETTINGS.define(
-    "legacy.api.versions.enable", True, boolean, (CLUSTER,),
+    "legacy.api.versions.enable",
+    True,
+    boolean,
+    (CLUSTER,),
     "Serve the request versions that Kafka 4 has removed (KIP-896), which clients older than Kafka 2.1 may need.",
-)  # fmt: skip
+)
 LEGACY_CONFIGS = SETTINGS.define(
-    "legacy.configs.enable", True, boolean, (CLUSTER,),
+    "legacy.configs.enable",
+    True,
+    boolean,
+    (CLUSTER,),
     "Accept the settings that Kafka 4 rejects: segments below 1 MiB (KIP-1030), and those of old message formats.",
-)  # fmt: skip
+)
 INTERNAL_REPLICATION_FACTORS = {
     topic: SETTINGS.define(
-        name, DEFAULT_REPLICATION_FACTOR.default, DEFAULT_REPLICATION_FACTOR.parse, (CLUSTER,),
+        name,
+        DEFAULT_REPLICATION_FACTOR.default,
+        DEFAULT_REPLICATION_FACTOR.parse,
+        (CLUSTER,),
         f"If set, replaces default.replication.factor for {topic}.",
     )
     for topic, name in (
         (OFFSETS_TOPIC, "offsets.topic.replication.factor"),
         (TRANSACTIONS_TOPIC, "transaction.state.log.replication.factor"),
     )
-}  # fmt: skip
+}
 TRANSACTIONS_TOPIC_MIN_ISR = SETTINGS.define(
-    "transaction.state.log.min.isr", 2, integer(1, 100), (CLUSTER,),
+    "transaction.state.log.min.isr",
+    2,
+    integer(1, 100),
+    (CLUSTER,),
     "If set, replaces min.insync.replicas for __transaction_state.",
-)  # fmt: skip
+)
 MIN_INSYNC_REPLICAS = SETTINGS.define(
-    "min.insync.replicas", 2, integer(1, 100), (CLUSTER, TOPIC),
+    "min.insync.replicas",
+    2,
+    integer(1, 100),
+    (CLUSTER, TOPIC),
     "With acks=all, writes are rejected while fewer replicas are in sync. Capped at the replication factor.",
-)  # fmt: skip
+)
 REPLICA_LAG_TIME_MAX_MS = SETTINGS.define(
-    "replica.lag.time.max.ms", 10_000, integer(100, DAY_MS), (CLUSTER,),
+    "replica.lag.time.max.ms",
+    10_000,
+    integer(100, DAY_MS),
+    (CLUSTER,),
     "A follower that has not caught up for this long is removed from the ISR.",
-)  # fmt: skip
+)
 
 
 def _define_for_topics(name: str, default: int, parse: Validator[int], does: str, broker_setting: str) -> Setting[int]:
@@ -277,136 +383,203 @@ def _define_for_topics(name: str, default: int, parse: Validator[int], does: str
 
 
 RETENTION_MS = _define_for_topics(
-    "retention.ms", 7 * DAY_MS, integer(-1, INT64_MAX),
+    "retention.ms",
+    7 * DAY_MS,
+    integer(-1, INT64_MAX),
     "Delete a segment when all of its records are older than this; -1 keeps records forever.",
     broker_setting="log.retention.ms",
-)  # fmt: skip
+)
 RETENTION_BYTES = _define_for_topics(
-    "retention.bytes", -1, integer(-1, INT64_MAX),
+    "retention.bytes",
+    -1,
+    integer(-1, INT64_MAX),
     "Delete the oldest segments while a partition is larger than this; -1 means no limit.",
     broker_setting="log.retention.bytes",
-)  # fmt: skip
+)
 LOG_RETENTION_CHECK_INTERVAL_MS = SETTINGS.define(
-    "log.retention.check.interval.ms", 300_000, integer(1, DAY_MS), (CLUSTER, BROKER),
+    "log.retention.check.interval.ms",
+    300_000,
+    integer(1, DAY_MS),
+    (CLUSTER, BROKER),
     "How often retention is checked. Expired records stay readable until the next check.",
-)  # fmt: skip
+)
 SEGMENT_BYTES = _define_for_topics(
-    "segment.bytes", 1 << 30, integer(14, INT32_MAX),
+    "segment.bytes",
+    1 << 30,
+    integer(14, INT32_MAX),
     "The maximum size of a segment file. Retention deletes whole segments.",
     broker_setting="log.segment.bytes",
-)  # fmt: skip
+)
 SEGMENT_MS = _define_for_topics(
-    "segment.ms", 7 * DAY_MS, integer(1, INT64_MAX),
+    "segment.ms",
+    7 * DAY_MS,
+    integer(1, INT64_MAX),
     "Start a new segment when the timestamps in the current one span this long.",
     broker_setting="log.roll.ms",
-)  # fmt: skip
+)
 MAX_MESSAGE_BYTES = _define_for_topics(
-    "max.message.bytes", (1 << 20) + 12, integer(0, INT32_MAX),
+    "max.message.bytes",
+    (1 << 20) + 12,
+    integer(0, INT32_MAX),
     "The largest record batch that a producer may send.",
     broker_setting="message.max.bytes",
-)  # fmt: skip
+)
 FLUSH_MESSAGES = _define_for_topics(
-    "flush.messages", INT64_MAX, integer(1, INT64_MAX),
+    "flush.messages",
+    INT64_MAX,
+    integer(1, INT64_MAX),
     "Acknowledgements wait for an fsync once this many records are unsynced. With 1, records survive a power cut.",
     broker_setting="log.flush.interval.messages",
-)  # fmt: skip
+)
 FLUSH_MS = _define_for_topics(
-    "flush.ms", INT64_MAX, integer(0, INT64_MAX),
+    "flush.ms",
+    INT64_MAX,
+    integer(0, INT64_MAX),
     "Sync a record to disk at most this long after it was appended. Acknowledgements do not wait for the sync.",
     broker_setting="log.flush.interval.ms",
-)  # fmt: skip
+)
 for _name, (_in_ms, _unit_ms) in COARSER_UNITS.items():
     _lowest = -1 if _in_ms == "log.retention.ms" else 1
     SETTINGS.define(_name, SETTINGS[_in_ms].default // _unit_ms, integer(_lowest, INT32_MAX), (CLUSTER, BROKER), "")
 CLEANUP_POLICY = SETTINGS.define(
-    "cleanup.policy", "delete", list_of("delete", "compact"), (TOPIC,),
+    "cleanup.policy",
+    "delete",
+    list_of("delete", "compact"),
+    (TOPIC,),
     "delete: apply retention. compact: keep only the newest record of each key, except in the active segment.",
     broker_setting="log.cleanup.policy",
-)  # fmt: skip
+)
 DELETE_RETENTION_MS = SETTINGS.define(
-    "delete.retention.ms", DAY_MS, integer(0, INT64_MAX), (TOPIC,),
+    "delete.retention.ms",
+    DAY_MS,
+    integer(0, INT64_MAX),
+    (TOPIC,),
     "How long compaction keeps a tombstone, so that consumers can see the deletion.",
     broker_setting="log.cleaner.delete.retention.ms",
-)  # fmt: skip
+)
 MIN_CLEANABLE_DIRTY_RATIO = SETTINGS.define(
-    "min.cleanable.dirty.ratio", 0.5, decimal(0, 1), (TOPIC,),
+    "min.cleanable.dirty.ratio",
+    0.5,
+    decimal(0, 1),
+    (TOPIC,),
     "Compact a log when this fraction of it has not been compacted yet.",
     broker_setting="log.cleaner.min.cleanable.ratio",
-)  # fmt: skip
+)
 MIN_COMPACTION_LAG_MS = SETTINGS.define(
-    "min.compaction.lag.ms", 0, integer(0, INT64_MAX), (TOPIC,),
+    "min.compaction.lag.ms",
+    0,
+    integer(0, INT64_MAX),
+    (TOPIC,),
     "Do not compact a segment that has a record younger than this.",
     broker_setting="log.cleaner.min.compaction.lag.ms",
-)  # fmt: skip
+)
 MAX_COMPACTION_LAG_MS = SETTINGS.define(
-    "max.compaction.lag.ms", INT64_MAX, integer(1, INT64_MAX), (TOPIC,),
+    "max.compaction.lag.ms",
+    INT64_MAX,
+    integer(1, INT64_MAX),
+    (TOPIC,),
     "Compact a log when an uncompacted record is older than this, regardless of min.cleanable.dirty.ratio.",
     broker_setting="log.cleaner.max.compaction.lag.ms",
-)  # fmt: skip
+)
 MESSAGE_TIMESTAMP_TYPE = SETTINGS.define(
-    "message.timestamp.type", "CreateTime", one_of("CreateTime", "LogAppendTime"), (TOPIC,),
+    "message.timestamp.type",
+    "CreateTime",
+    one_of("CreateTime", "LogAppendTime"),
+    (TOPIC,),
     "CreateTime keeps the producer's timestamps. LogAppendTime uses the time at which the leader appends.",
     broker_setting="log.message.timestamp.type",
-)  # fmt: skip
+)
 MESSAGE_TIMESTAMP_BEFORE_MAX_MS = SETTINGS.define(
-    "message.timestamp.before.max.ms", INT64_MAX, integer(0, INT64_MAX), (TOPIC,),
+    "message.timestamp.before.max.ms",
+    INT64_MAX,
+    integer(0, INT64_MAX),
+    (TOPIC,),
     "Reject a batch with a timestamp further in the past than this.",
     broker_setting="log.message.timestamp.before.max.ms",
-)  # fmt: skip
+)
 MESSAGE_TIMESTAMP_AFTER_MAX_MS = SETTINGS.define(
-    "message.timestamp.after.max.ms", INT64_MAX, integer(0, INT64_MAX), (TOPIC,),
+    "message.timestamp.after.max.ms",
+    INT64_MAX,
+    integer(0, INT64_MAX),
+    (TOPIC,),
     "Reject a batch with a timestamp further in the future than this.",
     broker_setting="log.message.timestamp.after.max.ms",
-)  # fmt: skip
+)
 COMPRESSION_TYPE = SETTINGS.define(
-    "compression.type", PRODUCER, one_of(PRODUCER, *COMPRESSIONS), (CLUSTER, BROKER, TOPIC),
+    "compression.type",
+    PRODUCER,
+    one_of(PRODUCER, *COMPRESSIONS),
+    (CLUSTER, BROKER, TOPIC),
     "producer: store batches as they arrive. Any other value: the leader recompresses batches to that codec.",
-)  # fmt: skip
+)
 COMPRESSION_LEVELS = {
     codec: SETTINGS.define(
-        f"compression.{codec}.level", default, integer(lowest, highest), (CLUSTER, BROKER, TOPIC),
+        f"compression.{codec}.level",
+        default,
+        integer(lowest, highest),
+        (CLUSTER, BROKER, TOPIC),
         f"The compression level for compression.type={codec}.",
     )
     for codec, default, lowest, highest in (("gzip", -1, -1, 9), ("lz4", 9, 1, 17), ("zstd", 3, -131072, 22))
-}  # fmt: skip
+}
 
 UNCLEAN_LEADER_ELECTION = SETTINGS.define(
-    UNCLEAN_ELECTIONS, False, boolean, (CLUSTER, BROKER, TOPIC),
+    UNCLEAN_ELECTIONS,
+    False,
+    boolean,
+    (CLUSTER, BROKER, TOPIC),
     "Elect an out-of-sync replica if no in-sync one is alive, which loses records. For teaching; loopback only.",
-)  # fmt: skip
+)
 
 # Kafka topic settings that have no effect here, each with the name of its broker-level default. Tools that copy a topic
 # send all of them. Values that make no observable difference are accepted, and others are rejected. The last entries
 # have no description, which hides them from `config get`.
 _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
     (
-        "file.delete.delay.ms", 60_000, integer(0, INT64_MAX), "log.segment.delete.delay.ms",
+        "file.delete.delay.ms",
+        60_000,
+        integer(0, INT64_MAX),
+        "log.segment.delete.delay.ms",
         "No effect: a file is deleted as soon as no reader has it open.",
     ),
     (
-        "index.interval.bytes", 4096, integer(0, INT32_MAX), "log.index.interval.bytes",
+        "index.interval.bytes",
+        4096,
+        integer(0, INT32_MAX),
+        "log.index.interval.bytes",
         "No effect: an index has an entry for every 4 KiB.",
     ),
     (
-        "message.downconversion.enable", True, boolean, "log.message.downconversion.enable",
+        "message.downconversion.enable",
+        True,
+        boolean,
+        "log.message.downconversion.enable",
         "No effect: clients before Kafka 0.11 are always served.",
     ),
     ("preallocate", False, boolean, "log.preallocate", "No effect: files grow with their records."),
     (
-        "segment.index.bytes", 10 << 20, integer(4, INT32_MAX), "log.index.size.max.bytes",
+        "segment.index.bytes",
+        10 << 20,
+        integer(4, INT32_MAX),
+        "log.index.size.max.bytes",
         "No effect: an index grows with its segment.",
     ),
     (
-        "segment.jitter.ms", 0, integer(0, INT64_MAX), "log.roll.jitter.ms",
+        "segment.jitter.ms",
+        0,
+        integer(0, INT64_MAX),
+        "log.roll.jitter.ms",
         "No effect: segments roll after exactly segment.ms.",
     ),
     ("local.retention.bytes", -2, integer(-2, INT64_MAX), "log.local.retention.bytes", ""),
     ("local.retention.ms", -2, integer(-2, INT64_MAX), "log.local.retention.ms", ""),
     ("message.format.version", "3.0-IV1", version, "log.message.format.version", ""),
     (
-        "message.timestamp.difference.max.ms", INT64_MAX,
+        "message.timestamp.difference.max.ms",
+        INT64_MAX,
         only(INT64_MAX, "timestamp limits other than message.timestamp.before.max.ms and .after.max.ms"),
-        "log.message.timestamp.difference.max.ms", "",
+        "log.message.timestamp.difference.max.ms",
+        "",
     ),
     ("errors.deadletterqueue.group.enable", False, only(False, "share groups"), "", ""),
     ("remote.copy.lag.bytes", -1, integer(-1, INT64_MAX), "log.remote.copy.lag.bytes", ""),
@@ -414,17 +587,26 @@ _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
     ("remote.log.copy.disable", False, only(False, "remote logs (tiered storage)"), "", ""),
     ("remote.log.delete.on.disable", False, only(False, "remote logs (tiered storage)"), "", ""),
     ("remote.storage.enable", False, only(False, "remote logs (tiered storage)"), "", ""),
-)  # fmt: skip
+)
 for _name, _default, _parse, _broker_setting, _does in _UNREAD:
     SETTINGS.define(_name, _default, _parse, (TOPIC,), _does, broker_setting=_broker_setting)
 SETTINGS.define(
-    "max.decompressed.message.bytes", INT32_MAX - 8, only(INT32_MAX - 8, "limits on a decompressed record"),
-    (CLUSTER, BROKER, TOPIC), "",
-)  # fmt: skip
-NEWER_THAN_REPORTED = frozenset([
-    "errors.deadletterqueue.group.enable", "log.remote.copy.lag.bytes", "log.remote.copy.lag.ms",
-    "max.decompressed.message.bytes", "remote.copy.lag.bytes", "remote.copy.lag.ms",
-])  # fmt: skip
+    "max.decompressed.message.bytes",
+    INT32_MAX - 8,
+    only(INT32_MAX - 8, "limits on a decompressed record"),
+    (CLUSTER, BROKER, TOPIC),
+    "",
+)
+NEWER_THAN_REPORTED = frozenset(
+    [
+        "errors.deadletterqueue.group.enable",
+        "log.remote.copy.lag.bytes",
+        "log.remote.copy.lag.ms",
+        "max.decompressed.message.bytes",
+        "remote.copy.lag.bytes",
+        "remote.copy.lag.ms",
+    ]
+)
 """The settings that Kafka 4.4 has added. Brokers report an older version, and so do not list them by default."""
 
 # Broker settings that people copy from the configuration of an embedded or containerised Kafka, with Kafka's defaults.

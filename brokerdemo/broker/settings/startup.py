@@ -144,23 +144,34 @@ def parse(argv: Sequence[str], state_home: Callable[[], Path]) -> tuple[StartSet
     add("--host", default="127.0.0.1", help="address to bind (default %(default)s)")
     add("--port", type=int, default=0, help="Kafka port; 0 picks a free one (default %(default)s)")
     add(
-        "--advertise", default="", metavar="[NAME://]HOST[:PORT],...",
+        "--advertise",
+        default="",
+        metavar="[NAME://]HOST[:PORT],...",
         help="address to advertise to clients and brokers (default: --host and --port); each NAME adds a listener",
-    )  # fmt: skip
+    )
     add(
-        "--session-timeout", dest="session_timeout_ms", type=milliseconds, default=10_000, metavar="10s",
+        "--session-timeout",
+        dest="session_timeout_ms",
+        type=milliseconds,
+        default=10_000,
+        metavar="10s",
         help="session timeout, after which an unresponsive broker is considered dead (default 10s)",
-    )  # fmt: skip
+    )
     data = parser.add_mutually_exclusive_group()
     data.add_argument(
-        "--data", dest="data_dir", metavar="DIR",
+        "--data",
+        dest="data_dir",
+        metavar="DIR",
         help="directory for logs and the broker's identity (default: brokers/ID in the state directory)",
-    )  # fmt: skip
+    )
     data.add_argument("--temporary", action="store_true", help="delete the records on exit")
     add(
-        "--kafka-version", type=int, choices=(3, 4), default=3,
+        "--kafka-version",
+        type=int,
+        choices=(3, 4),
+        default=3,
         help="use the transaction protocol and the limits of this Apache Kafka version (default %(default)s)",
-    )  # fmt: skip
+    )
     add("--rack", default="", help="rack of this broker; replicas are spread across racks")
     add(
         "--log-level",

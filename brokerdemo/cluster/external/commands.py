@@ -60,10 +60,11 @@ class ExternalOptions:
             command = getattr(self, name)
             if command and BROKER not in command:
                 raise ClusterError(
-                    Code.USAGE, f"--{name} {self.command(name)!r} has no {BROKER}",
+                    Code.USAGE,
+                    f"--{name} {self.command(name)!r} has no {BROKER}",
                     "it is replaced by the id of the broker",
                     f"--{name} 'docker {'unpause' if name == 'resume' else name} kafka-{BROKER}'",
-                )  # fmt: skip
+                )
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -86,9 +87,11 @@ class ExternalOptions:
         """Raise ClusterError (SCENARIO_BROKEN) if the user has not supplied one of these commands."""
         if missing := [name for name in names if not getattr(self, name)]:
             raise ClusterError(
-                Code.SCENARIO_BROKEN, f"this needs a command to {' and one to '.join(missing)} a broker", "",
+                Code.SCENARIO_BROKEN,
+                f"this needs a command to {' and one to '.join(missing)} a broker",
+                "",
                 " ".join(f"--{name} 'COMMAND {BROKER}'" for name in missing),
-            )  # fmt: skip
+            )
 
     def command(self, name: str, broker: int | str = BROKER) -> str:
         """Return the user's command `name` for a broker as it may be shown, or "" if there is none."""
@@ -148,10 +151,11 @@ class ExternalOptions:
                 with trio.CancelScope(shield=True):
                     await process.wait()
                 raise CommandTimedOut(
-                    Code.ENVIRONMENT, f"{subject} has not ended after {COMMAND_WITHIN_S} s",
+                    Code.ENVIRONMENT,
+                    f"{subject} has not ended after {COMMAND_WITHIN_S} s",
                     "the command must not run as long as the broker; it may return before its effect",
                     f"--{name} '... &'",
-                )  # fmt: skip
+                )
             errors.seek(0)
             output = self._shown_output(name, errors.read().decode(errors="replace").strip())
         what = f"{subject} ended with exit code {process.returncode}"

@@ -60,9 +60,12 @@ IN_CLUSTER = f"in the cluster, by membership of the group {DRILL_GROUP}"
 _NO_OFFSETS_TOPIC = f"a group would create {OFFSETS_TOPIC}, which this cluster does not have"
 _DENIED = f"the client lacks Read on the group {DRILL_GROUP}"
 _NOT_ADMITTED = (
-    ErrorCode.INCONSISTENT_GROUP_PROTOCOL, ErrorCode.GROUP_MAX_SIZE_REACHED, ErrorCode.UNKNOWN_MEMBER_ID,
-    ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION,
-)  # fmt: skip
+    ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
+    ErrorCode.GROUP_MAX_SIZE_REACHED,
+    ErrorCode.UNKNOWN_MEMBER_ID,
+    ErrorCode.REBALANCE_IN_PROGRESS,
+    ErrorCode.ILLEGAL_GENERATION,
+)
 """The errors of a join that has lost a race. The next attempt finds out against whom."""
 
 
@@ -243,17 +246,24 @@ class DrillLock:
     async def _join(self, member_id: str) -> None:
         self._member = None
         join = JoinGroupRequest(
-            group_id=DRILL_GROUP, session_timeout_ms=SESSION_MS, rebalance_timeout_ms=SESSION_MS, member_id=member_id,
-            protocol_type=DRILL_GROUP, protocols=[JoinGroupRequestProtocol(name=self._protocol, metadata=b"")],
-        )  # fmt: skip
+            group_id=DRILL_GROUP,
+            session_timeout_ms=SESSION_MS,
+            rebalance_timeout_ms=SESSION_MS,
+            member_id=member_id,
+            protocol_type=DRILL_GROUP,
+            protocols=[JoinGroupRequestProtocol(name=self._protocol, metadata=b"")],
+        )
         joined = await self._ask(JOIN_GROUP, join, _JOIN_AT_ONCE, COORDINATOR_WITHIN_S)
         _check(joined.error_code)
         # Only this request makes the coordinator write the group to its log.
         sync = SyncGroupRequest(
-            group_id=DRILL_GROUP, generation_id=joined.generation_id, member_id=joined.member_id,
-            protocol_type=DRILL_GROUP, protocol_name=self._protocol,
+            group_id=DRILL_GROUP,
+            generation_id=joined.generation_id,
+            member_id=joined.member_id,
+            protocol_type=DRILL_GROUP,
+            protocol_name=self._protocol,
             assignments=[SyncGroupRequestAssignment(member_id=joined.member_id, assignment=b"")],
-        )  # fmt: skip
+        )
         _check((await self._ask(SYNC_GROUP, sync, within_s=COORDINATOR_WITHIN_S)).error_code)
         self._member = _Member(joined.member_id, joined.generation_id)
 

@@ -30,9 +30,19 @@ from brokerdemo.observe.model.settings import MIN_ISR
 READ_AGAIN_S = 0.5
 LOG_DIRS_WITHIN_S = 10.0
 _RELEASES = {
-    4: "3.3", 8: "3.4", 9: "3.5", 12: "3.6", 15: "3.7", 20: "3.8", 21: "3.9", 22: "4.0", 26: "4.1", 28: "4.2",
-    30: "4.3", 31: "4.4 or later",
-}  # fmt: skip
+    4: "3.3",
+    8: "3.4",
+    9: "3.5",
+    12: "3.6",
+    15: "3.7",
+    20: "3.8",
+    21: "3.9",
+    22: "4.0",
+    26: "4.1",
+    28: "4.2",
+    30: "4.3",
+    31: "4.4 or later",
+}
 """The releases of Apache Kafka, by the first level of the feature `metadata.version` that each has added."""
 
 

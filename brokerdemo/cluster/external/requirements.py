@@ -17,11 +17,28 @@ from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.syntax_trees import definition_of
 
 _UNREPORTED_EVENTS: Final = (
-    "assignment_planned", "broker_fenced", "broker_stopping", "broker_unfenced", "config_applied", "config_rejected",
-    "connection_closed", "login_rejected", "read_replica_chosen", "share_group_rejected", "replicas_copying",
-    "controller_resigned", "log_truncated", "process_exited", "process_started", "registration_ended",
-    "replica_moves_finished", "replica_moves_scheduled", "session_closed", "session_expired", "unclean_election",
-)  # fmt: skip
+    "assignment_planned",
+    "broker_fenced",
+    "broker_stopping",
+    "broker_unfenced",
+    "config_applied",
+    "config_rejected",
+    "connection_closed",
+    "login_rejected",
+    "read_replica_chosen",
+    "share_group_rejected",
+    "replicas_copying",
+    "controller_resigned",
+    "log_truncated",
+    "process_exited",
+    "process_started",
+    "registration_ended",
+    "replica_moves_finished",
+    "replica_moves_scheduled",
+    "session_closed",
+    "session_expired",
+    "unclean_election",
+)
 """The events of a failover that Kafka's protocol does not reveal."""
 REQUEST_LOGS, FILES, START_OPTIONS, MAJORITY_DOWN = "watch", "files", "options", "majority"
 _DECLARABLE: Final = {
@@ -57,10 +74,20 @@ NEEDS: Final = (*_COMMANDS, CONTROLLER, *_DECLARABLE)
 """The values that `@scenario(needs=...)` accepts."""
 
 NEED_OF_METHOD: Final = {
-    "kill": "kill", "kill_together": "kill", "terminate": "terminate", "restart": "restart", "pause": "pause",
-    "paused": "pause", "cut": "network", "slow": "network", "disk": "disk", "on": "requests", "watch": REQUEST_LOGS,
-    "add_broker": "resize", "remove_broker": "resize",
-}  # fmt: skip
+    "kill": "kill",
+    "kill_together": "kill",
+    "terminate": "terminate",
+    "restart": "restart",
+    "pause": "pause",
+    "paused": "pause",
+    "cut": "network",
+    "slow": "network",
+    "disk": "disk",
+    "on": "requests",
+    "watch": REQUEST_LOGS,
+    "add_broker": "resize",
+    "remove_broker": "resize",
+}
 """What each method of `Cluster` needs, and so does a request of the control socket that has its name."""
 _DAMAGES: Final = ("clean", "lose_disk", "power_cut")
 _MAY_BE_SKIPPED: Final = (ast.IfExp, ast.BoolOp, ast.Lambda, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)

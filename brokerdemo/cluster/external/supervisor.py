@@ -131,8 +131,10 @@ def _start(place: StateDir, request: dict[str, Any]) -> "subprocess.Popen[bytes]
     """Start a supervisor, and wait until it holds the lock and has found the cluster fit."""
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", "brokerdemo.cluster.external.supervisor", place.name],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True,
-    )  # fmt: skip
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        start_new_session=True,
+    )
     assert process.stdin is not None
     assert process.stdout is not None
     try:

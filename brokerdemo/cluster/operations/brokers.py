@@ -85,18 +85,20 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
         return {"restarted": []}
     if request.flag("clean") and any(isinstance(target, str) for target in targets):
         raise ClusterError(
-            Code.USAGE, "the coordination service of a running cluster cannot be restarted without its data",
+            Code.USAGE,
+            "the coordination service of a running cluster cannot be restarted without its data",
             "the brokers' logs would belong to topics that no longer exist; nothing was restarted",
             'zookeeper.restart("all", clean=True) in a test of the `zookeeper` fixture',
-        )  # fmt: skip
+        )
     ids, down_for_ms = brokers_among(targets), request.whole("down_for_ms", 0, most=FOR_MS_MAX)
     as_dead = _selected_as_dead(context, request, ids)
     if (request.flag("new_port") or down_for_ms) and len(ids) < len(targets):
         raise ClusterError(
-            Code.USAGE, "--down-for and --new-port apply to brokers only",
+            Code.USAGE,
+            "--down-for and --new-port apply to brokers only",
             "a coordination server restarts at once, on its own port; nothing was restarted",
             "brokerdemo pause coordination --for 5s",
-        )  # fmt: skip
+        )
     if any(broker.alive for broker in context.brokers.by_id.values() if broker.broker_id in ids):
         await context.sampler.before_fault()
     restart = _Restart(context, request, request.ms("within_ms"), down_for_ms, as_dead)

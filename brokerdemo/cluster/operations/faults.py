@@ -82,9 +82,11 @@ async def kill(context: ClusterContext, request: Request) -> FaultsReply:
         )
     if damage and name != "KILL":
         raise ClusterError(
-            Code.USAGE, f"--{damage} cannot be combined with the signal {name}", "it requires SIGKILL",
+            Code.USAGE,
+            f"--{damage} cannot be combined with the signal {name}",
+            "it requires SIGKILL",
             f"brokerdemo kill 3 --{damage}",
-        )  # fmt: skip
+        )
     outage_ms = request.whole("outage_ms", 0, most=FOR_MS_MAX)
     targets, state = await _find_live(context, request)
     if damage:
@@ -103,9 +105,11 @@ async def _kill_with_damage(
     ids = brokers_among(targets)
     if len(ids) < len(targets):
         raise ClusterError(
-            Code.USAGE, f"--{damage} applies to brokers only", "a coordination server syncs every write",
+            Code.USAGE,
+            f"--{damage} applies to brokers only",
+            "a coordination server syncs every write",
             f"brokerdemo kill leader --{damage}",
-        )  # fmt: skip
+        )
     async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000) as brokers:
         fields = {target: FaultCause(damage=damage) for target in targets}
         faults = context.faults.inject(targets, "kill", signal.SIGKILL, fields=fields)
@@ -269,9 +273,11 @@ async def disk(context: ClusterContext, request: Request) -> FaultsReply:
     delay_ms = request.whole("delay_ms", least=1, most=DELAY_MS_MAX)
     if f"disk {kind}" not in KINDS or (kind == "slow") != (delay_ms is not None):
         raise ClusterError(
-            Code.USAGE, "a disk fault must be slow (with a delay), full or failing",
-            f"kind {kind!r}, delay_ms {delay_ms}", "brokerdemo disk 2 slow 200ms",
-        )  # fmt: skip
+            Code.USAGE,
+            "a disk fault must be slow (with a delay), full or failing",
+            f"kind {kind!r}, delay_ms {delay_ms}",
+            "brokerdemo disk 2 slow 200ms",
+        )
     for_ms = request.whole("for_ms", most=FOR_MS_MAX)
     targets, _state = await _find_targets(context, request.targets())
     fields: FaultCause = {"disk": {"kind": kind, "delay_ms": delay_ms or 0}}

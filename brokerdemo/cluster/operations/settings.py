@@ -78,10 +78,12 @@ async def config_get(context: ClusterContext, request: Request) -> ConfigGetRepl
         broker: _effective(context, scope, _used_by(context, broker, written)) for broker in running if rejected
     }
     reply: ConfigGetReply = {
-        "scope": scope, "znode": znode, "version": version,
+        "scope": scope,
+        "znode": znode,
+        "version": version,
         "config": {name: SETTINGS.shown(name, text) for name, text in config.config.items() if key in ("", name)},
         "settings": [_value_in_force(setting, scope, of_znodes, by_broker) for setting in listed],
-    }  # fmt: skip
+    }
     if rejected:
         reply["rejected"] = rejected
     return reply
@@ -157,9 +159,12 @@ def _described(setting: Setting[Any], settings: Settings, scope: str) -> Setting
     elif source != "default":
         source = znodes.CONFIG_CLUSTER if source == CLUSTER else znode_of(scope)
     return {
-        "name": setting.name, "value": as_text(value), "default": as_text(setting.default), "source": source,
+        "name": setting.name,
+        "value": as_text(value),
+        "default": as_text(setting.default),
+        "source": source,
         "does": setting.does,
-    }  # fmt: skip
+    }
 
 
 async def config_set(context: ClusterContext, request: Request) -> ConfigSetReply:
@@ -308,9 +313,13 @@ async def _change(
         context.log, check, timeout, lambda: obstacles.of_brokers(context, waited - applied.keys())
     )
     result: ConfigSetReply = {
-        "scope": scope, "znode": znode, "version": stat.version, "settings": settings,
-        "applied": [applied[b] for b in sorted(applied)], "rejected": rejected,
-    }  # fmt: skip
+        "scope": scope,
+        "znode": znode,
+        "version": stat.version,
+        "settings": settings,
+        "applied": [applied[b] for b in sorted(applied)],
+        "rejected": rejected,
+    }
     # Example: somebody has overwritten the znode with text that is not JSON, and the brokers kept its last values.
     if dropped := sorted(removed - settings.keys()):
         result["warning"] = f"the brokers no longer use {some(dropped)}, which {znode} did not hold any more"

@@ -218,9 +218,11 @@ async def _request_rebalance(context: ClusterContext, timeout: Timeout) -> None:
             await zk.create(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest(rebalance=True).encode())
         except coordination.NodeExistsError:
             raise ClusterError(
-                Code.CONFLICT, "another request to move replicas is pending",
-                f"the controller has not processed {znodes.REASSIGN_PARTITIONS} yet", "brokerdemo status",
-            ) from None  # fmt: skip
+                Code.CONFLICT,
+                "another request to move replicas is pending",
+                f"the controller has not processed {znodes.REASSIGN_PARTITIONS} yet",
+                "brokerdemo status",
+            ) from None
 
         async def check() -> str:
             return "the controller to accept the request" if await zk.exists(znodes.REASSIGN_PARTITIONS) else ""

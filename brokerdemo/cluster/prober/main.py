@@ -182,10 +182,14 @@ class Prober:
                 reached_per_s = round((producer.acked - acked) * 1e9 / (now_ns - began_ns))
                 self._send(
                     LoadLimited(
-                        event="load_limited", t_ns=now_ns, source=CLIENT_ID, rate_per_s=self._rate_per_s,
-                        reached_per_s=reached_per_s, skipped=producer.skipped - skipped,
+                        event="load_limited",
+                        t_ns=now_ns,
+                        source=CLIENT_ID,
+                        rate_per_s=self._rate_per_s,
+                        reached_per_s=reached_per_s,
+                        skipped=producer.skipped - skipped,
                     )
-                )  # fmt: skip
+                )
             was_behind = is_behind
 
     def ask(self, request: dict[str, Any]) -> None:

@@ -166,9 +166,20 @@ class CoordinationServer(Process):
         if self._ensemble is not None:
             return ["serve", "--config", os.fspath(self._ensemble.write_config(self.name, self._data_dir))]
         return [
-            "serve", "--host", self._bind, "--port", str(self.port), "--data", os.fspath(self._data_dir),
-            "--min-session-timeout", "100ms", "--max-session-timeout", "60s", "--4lw", "all",
-        ]  # fmt: skip
+            "serve",
+            "--host",
+            self._bind,
+            "--port",
+            str(self.port),
+            "--data",
+            os.fspath(self._data_dir),
+            "--min-session-timeout",
+            "100ms",
+            "--max-session-timeout",
+            "60s",
+            "--4lw",
+            "all",
+        ]
 
     async def start(self, nursery: Background, *, again: bool = False) -> None:
         """Start the server unless it is running, and wait until it accepts clients.

@@ -23,20 +23,41 @@ Settings = Mapping[str, str]
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _KNOWN = {
     # SASL
-    "sasl.jaas.config", "sasl.mechanism", "sasl.mechanisms", "sasl.username", "sasl.password",
+    "sasl.jaas.config",
+    "sasl.mechanism",
+    "sasl.mechanisms",
+    "sasl.username",
+    "sasl.password",
     # TLS in librdkafka
-    "enable.ssl.certificate.verification", "ssl.ca.location", "ssl.ca.pem",
-    "ssl.certificate.location", "ssl.certificate.pem", "ssl.key.location", "ssl.key.pem",
+    "enable.ssl.certificate.verification",
+    "ssl.ca.location",
+    "ssl.ca.pem",
+    "ssl.certificate.location",
+    "ssl.certificate.pem",
+    "ssl.key.location",
+    "ssl.key.pem",
     # TLS in Java
-    "ssl.enabled.protocols", "ssl.keystore.certificate.chain", "ssl.keystore.key", "ssl.keystore.type",
-    "ssl.truststore.certificates", "ssl.truststore.location", "ssl.truststore.password", "ssl.truststore.type",
+    "ssl.enabled.protocols",
+    "ssl.keystore.certificate.chain",
+    "ssl.keystore.key",
+    "ssl.keystore.type",
+    "ssl.truststore.certificates",
+    "ssl.truststore.location",
+    "ssl.truststore.password",
+    "ssl.truststore.type",
     # TLS in both
-    "ssl.endpoint.identification.algorithm", "ssl.key.password", "ssl.keystore.location", "ssl.keystore.password",
-}  # fmt: skip
+    "ssl.endpoint.identification.algorithm",
+    "ssl.key.password",
+    "ssl.keystore.location",
+    "ssl.keystore.password",
+}
 _WITHOUT_EFFECT = {
-    "ssl.keymanager.algorithm", "ssl.protocol", "ssl.provider", "ssl.secure.random.implementation",
+    "ssl.keymanager.algorithm",
+    "ssl.protocol",
+    "ssl.provider",
+    "ssl.secure.random.implementation",
     "ssl.trustmanager.algorithm",
-}  # fmt: skip
+}
 """Settings that only select among Java's implementations, and are therefore ignored."""
 _OF_OTHER_MECHANISMS = ("sasl.kerberos.", "sasl.login.refresh.", "sasl.oauthbearer.")
 _VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}

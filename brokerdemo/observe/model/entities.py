@@ -226,14 +226,19 @@ class Partition(NamedTuple):
         replicas, adding = tuple(stored["replicas"]), tuple(stored["adding"])
         removing = tuple(stored["removing"])
         return self._replace(
-            replicas=replicas, leader=stored.get("elected_leader", stored["leader"]),
+            replicas=replicas,
+            leader=stored.get("elected_leader", stored["leader"]),
             leader_epoch=stored["leader_epoch"] if stored["isr"] else UNKNOWN_EPOCH,
-            isr=tuple(stored["isr"]), adding=adding, removing=removing,
-            waiting_for=tuple(stored["waiting_for"]), is_assigned=True,
+            isr=tuple(stored["isr"]),
+            adding=adding,
+            removing=removing,
+            waiting_for=tuple(stored["waiting_for"]),
+            is_assigned=True,
             original=tuple(broker for broker in replicas if broker not in adding) if adding or removing else (),
             last_leader=LastLeader(stored["last_leader"], stored.get("last_leader_damage"))
-            if "last_leader" in stored else None,
-        )  # fmt: skip
+            if "last_leader" in stored
+            else None,
+        )
 
 
 _STATUS_FIELDS: Final = Partition._fields.index("original")

@@ -8,10 +8,21 @@ from brokerdemo.observe.model.entities import Change
 from brokerdemo.observe.model.outages import OutageChange, Stall
 
 _OCCURRENCES: Final = {
-    "broker_lost", "controller_resigned", "disk_failed", "group_stood_still", "log_discarded",
-    "log_truncated", "process_exited", "records_given_up", "registration_ended", "session_expired", "session_given_up",
-    "unclean_election", "stop_began", "broker_continued",
-}  # fmt: skip
+    "broker_lost",
+    "controller_resigned",
+    "disk_failed",
+    "group_stood_still",
+    "log_discarded",
+    "log_truncated",
+    "process_exited",
+    "records_given_up",
+    "registration_ended",
+    "session_expired",
+    "session_given_up",
+    "unclean_election",
+    "stop_began",
+    "broker_continued",
+}
 
 
 class Occurrence(NamedTuple):

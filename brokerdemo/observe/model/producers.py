@@ -137,9 +137,12 @@ class Producers:
         samples: dict[str, ProducerSample] = {}
         for name, producer in self._producers.items():
             sample = samples[name] = ProducerSample(
-                records_per_s=producer.rate_per_s(now_ns), errors=dict(producer.errors), longest_gap=None,
-                acks=producer.acks, partitions=_first(producer.acked_ns),
-            )  # fmt: skip
+                records_per_s=producer.rate_per_s(now_ns),
+                errors=dict(producer.errors),
+                longest_gap=None,
+                acks=producer.acks,
+                partitions=_first(producer.acked_ns),
+            )
             waits = {write["partition"]: write["wait"] for write in unanswered if write["client_id"] == name}
             for during in measured:
                 _add_delays(sample, producer, during, waits, has_left=name in departed)

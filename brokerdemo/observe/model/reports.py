@@ -173,11 +173,15 @@ def _moved_leaders(fault: Fault) -> list[MovedLeader]:
     """Return the partitions of the target that a new leader serves, in the order of their names."""
     return [
         {
-            "topic": key.topic, "partition": key.partition, "from": fault.target, "to": takeover.leader,
-            "leader_epoch": takeover.leader_epoch, "ms": fault.ms(takeover.t_ns),
+            "topic": key.topic,
+            "partition": key.partition,
+            "from": fault.target,
+            "to": takeover.leader,
+            "leader_epoch": takeover.leader_epoch,
+            "ms": fault.ms(takeover.t_ns),
         }
         for key, takeover in sorted(fault.failover.partitions.takeovers.items(), key=lambda item: str(item[0]))
-    ]  # fmt: skip
+    ]
 
 
 def _controller_after(fault: Fault) -> Controller | None:

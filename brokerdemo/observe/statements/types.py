@@ -534,20 +534,67 @@ class MemberSilent(NamedTuple):
 
 
 Change: TypeAlias = (
-    FaultBegan | FaultHealed | ProcessChanged | ZnodeChanged | ControllerElected | ConfigChanged | TopicChanged
-    | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged | MemberExpired
-    | OwnerChanged | Reassigned | CoordinatorChanged | StopBegan
-)  # fmt: skip
+    FaultBegan
+    | FaultHealed
+    | ProcessChanged
+    | ZnodeChanged
+    | ControllerElected
+    | ConfigChanged
+    | TopicChanged
+    | RoleChanged
+    | Voted
+    | LeaderChanged
+    | ReplicaChanged
+    | Truncated
+    | RecordsGivenUp
+    | WritesChanged
+    | MemberExpired
+    | OwnerChanged
+    | Reassigned
+    | CoordinatorChanged
+    | StopBegan
+)
 Measurement: TypeAlias = (
-    Rebalanced | SlowWrites | ProducerGap | OutageLasted | Recovery | Replicated | FirstAck | LongestWait
-    | RecordsChecked | MachineBusy | Method | RecordsLost | NoLoss | PartitionsOut | Probed | ProducerSilent | GroupsOut
+    Rebalanced
+    | SlowWrites
+    | ProducerGap
+    | OutageLasted
+    | Recovery
+    | Replicated
+    | FirstAck
+    | LongestWait
+    | RecordsChecked
+    | MachineBusy
+    | Method
+    | RecordsLost
+    | NoLoss
+    | PartitionsOut
+    | Probed
+    | ProducerSilent
+    | GroupsOut
     | MoreProducers
-)  # fmt: skip
+)
 Condition: TypeAlias = (
-    FaultActive | ProcessesAre | Missing | Offline | Unwritable | PartitionsAre | TopicUnplaced | KeepsFencing
-    | TwoLeaders | MovesDue | SettingRejected | Availability | Copying | MemberSilent | AckedOnlyOn | AwaitingAck
-    | WouldBlock | SessionLasts | CopyProgress
-)  # fmt: skip
+    FaultActive
+    | ProcessesAre
+    | Missing
+    | Offline
+    | Unwritable
+    | PartitionsAre
+    | TopicUnplaced
+    | KeepsFencing
+    | TwoLeaders
+    | MovesDue
+    | SettingRejected
+    | Availability
+    | Copying
+    | MemberSilent
+    | AckedOnlyOn
+    | AwaitingAck
+    | WouldBlock
+    | SessionLasts
+    | CopyProgress
+)
 Statement: TypeAlias = Change | Measurement | Condition
 
 

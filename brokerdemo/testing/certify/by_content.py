@@ -109,10 +109,15 @@ def _conclude_by_content(pending: Pending, comparison: Comparison) -> None:
         its_twice = counted_twice if len(counted_twice) == len(twice[position]) else twice[position]
         outcome.coverage.shows_duplicates = comparison.shows_duplicates
         outcome.count = replace(
-            outcome.count, outputs=stage.written - run.stages[index - 1].written, duplicates=its_twice,
-            longest_wait_ms=None, is_exact=False, may_hide_loss=False,
-            missing=its_lost, without_output=max(0, unmatched - len(its_lost)),
-        )  # fmt: skip
+            outcome.count,
+            outputs=stage.written - run.stages[index - 1].written,
+            duplicates=its_twice,
+            longest_wait_ms=None,
+            is_exact=False,
+            may_hide_loss=False,
+            missing=its_lost,
+            without_output=max(0, unmatched - len(its_lost)),
+        )
         is_inconclusive = final.is_too_high and outcome.allows_duplicates and not final.missing
         if position >= first_wrong and is_inconclusive:
             pending.doubt_totals(outcome, differences[position].changed[0])

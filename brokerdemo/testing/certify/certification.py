@@ -152,9 +152,10 @@ async def _create_topics(cluster: Cluster, options: CertifyOptions) -> None:
     existing = {topic["name"] for topic in (await cluster.refresh()).status["topics"]}
     if taken := [topic.name for topic in options.service.topics if topic.name in existing]:
         raise ClusterError(
-            Code.CONFLICT, f"the cluster already has the topic {', '.join(taken)}",
+            Code.CONFLICT,
+            f"the cluster already has the topic {', '.join(taken)}",
             "certify writes only to topics that it has created, and deletes them afterwards",
             f"point the service at new topics, such as certify-{taken[0]}, and name those",
-        )  # fmt: skip
+        )
     for topic in options.service.topics:
         await cluster.create_topic(topic.name, partitions=topic.partitions, rf=topic.rf)

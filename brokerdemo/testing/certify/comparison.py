@@ -60,11 +60,14 @@ class Comparison:
         inputs = self._readable(run.all_inputs[: run.stages[stage].fed], [run.options.counted_topic or DELIVERED])
         return [
             Reference(
-                topic, inputs, [self._readable(control.outputs[stage], [topic]) for control in self._controls], None,
+                topic,
+                inputs,
+                [self._readable(control.outputs[stage], [topic]) for control in self._controls],
+                None,
                 has_check=False,
             )
             for topic in (choice.partition(",")[0] for choice in run.options.service.writes)
-        ]  # fmt: skip
+        ]
 
     def _differences(self, references: Sequence[Reference], outputs: Records) -> Differences:
         all_topics = Differences()

@@ -363,11 +363,15 @@ class CountingJudge:
         last_input = next(reversed(ledger.inputs_ns))
         used = used_in(self._deployment.history) if self._deployment.has_request_logs else Used(partition, -1, None)
         return replace(
-            used, partition=partition, is_output=True, inputs=(), between_inputs=self._between_inputs,
+            used,
+            partition=partition,
+            is_output=True,
+            inputs=(),
+            between_inputs=self._between_inputs,
             other_outputs=tuple(other_outputs),
             coordinator=await self._deployment.admin.find_coordinator(group, GROUP) if group else used.coordinator,
             last_read=last_input.topic_partition if self._options.counted_topic else None,
-        )  # fmt: skip
+        )
 
     @asynccontextmanager
     async def _between_inputs(self) -> AsyncIterator[None]:

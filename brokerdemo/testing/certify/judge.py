@@ -111,6 +111,10 @@ def _outage(deployment: Deployment, fault: str, events: Sequence[Event]) -> Prog
     if deployment.exited_ns is not None and deployment.exited_ns < kill["t_ns"]:
         return None  # the program had ended before the broker did
     return ProgramInOutage(
-        history=deployment.history, broker=kill["broker"], began_ns=kill["t_ns"], ended_ns=loss["t_ns"],
-        exited_ns=deployment.exited_ns, output=deployment.program.excerpt(since=deployment.reported_bytes),
-    )  # fmt: skip
+        history=deployment.history,
+        broker=kill["broker"],
+        began_ns=kill["t_ns"],
+        ended_ns=loss["t_ns"],
+        exited_ns=deployment.exited_ns,
+        output=deployment.program.excerpt(since=deployment.reported_bytes),
+    )

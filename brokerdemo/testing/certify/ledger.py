@@ -252,12 +252,16 @@ class Ledger:
                 duplicates += duplicates_in(match, requirement.per_input)
                 has_surplus |= 1 < len(match.inputs) < len(match.outputs)
         return Count(
-            inputs=len(inputs), outputs=len(outputs), missing=sorted({*inputs}.intersection(self.missing())),
-            duplicates=list(dict.fromkeys(duplicates)), may_hide_loss=has_surplus, is_exact=self.is_exact,
+            inputs=len(inputs),
+            outputs=len(outputs),
+            missing=sorted({*inputs}.intersection(self.missing())),
+            duplicates=list(dict.fromkeys(duplicates)),
+            may_hide_loss=has_surplus,
+            is_exact=self.is_exact,
             longest_wait_ms=round(max(0, *waits_ns) / NS_PER_MS, 1) if waits_ns else None,
             matched=[str(requirement) for requirement in self._requirements],
             without_output=len(self.omitted.intersection(inputs)),
-        )  # fmt: skip
+        )
 
     def reopened(self, without: Container[TopicRecord] = ()) -> "Ledger":
         """Return a ledger in which all inputs are open again, and the identifiers are chosen from all records."""

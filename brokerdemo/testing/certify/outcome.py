@@ -280,9 +280,15 @@ class Outcome:
         if fed is None:
             return self.count
         return Count(
-            inputs=fed.inputs, rejected=fed.rejected, outputs=None, missing=self.findings.gone,
-            duplicates=[], longest_wait_ms=self.longest_wait_ms, matched=[], may_hide_loss=False,
-        )  # fmt: skip
+            inputs=fed.inputs,
+            rejected=fed.rejected,
+            outputs=None,
+            missing=self.findings.gone,
+            duplicates=[],
+            longest_wait_ms=self.longest_wait_ms,
+            matched=[],
+            may_hide_loss=False,
+        )
 
     def as_junit(self) -> Case:
         """Return the fault as a test case. One without evidence is skipped."""

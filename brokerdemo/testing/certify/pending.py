@@ -108,9 +108,13 @@ class Pending:
         if self.ledger.is_exact:
             again = self.ledger.count(stage.inputs)
             outcome.count = replace(
-                outcome.count, outputs=again.outputs, longest_wait_ms=again.longest_wait_ms, matched=again.matched,
-                is_exact=True, may_hide_loss=False,
-            )  # fmt: skip
+                outcome.count,
+                outputs=again.outputs,
+                longest_wait_ms=again.longest_wait_ms,
+                matched=again.matched,
+                is_exact=True,
+                may_hide_loss=False,
+            )
             outcome.coverage.is_only_counted, outcome.decision.hint = False, ""
             if outcome.coverage.shows_early_commits and not stage.has_relay:
                 answered = self.ledger.outputs_by_input().keys() - self.lacking - self.ledger.omitted

@@ -93,9 +93,11 @@ class CleanRuns:
         # Such a run has missed input, so its times and commits are not typical. Keep only how the program must be fed.
         if self.plan.inputs and (was_fed_too_early or was_fed_too_late):
             self.baseline = replace(
-                self.baseline, starts_at_end=learned.starts_at_end, kind=learned.kind,
+                self.baseline,
+                starts_at_end=learned.starts_at_end,
+                kind=learned.kind,
                 input_topics=learned.input_topics,
-            )  # fmt: skip
+            )
             return False
         self.baseline = learned
         return True

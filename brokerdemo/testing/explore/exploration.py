@@ -232,9 +232,12 @@ class _Explorer:
         if is_fixed or self._clean.zookeeper.tree or self._usual_jobs == 1 or not is_measured:
             return self._usual_jobs
         jobs = capacity.waiting_jobs(
-            controls.cores_per_run + controls.cluster_cores_per_run, exploration.cores, self._load.per_core,
-            capacity.program_bytes(), self._free_bytes,
-        )  # fmt: skip
+            controls.cores_per_run + controls.cluster_cores_per_run,
+            exploration.cores,
+            self._load.per_core,
+            capacity.program_bytes(),
+            self._free_bytes,
+        )
         return max(self._usual_jobs, jobs)
 
     async def _start_spare_clusters(self) -> None:

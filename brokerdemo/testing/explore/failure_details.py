@@ -305,9 +305,13 @@ def advice(outcome: Outcome[Run]) -> list[Advice]:
     if on_symptoms := advise_on_symptoms(findings, kafka.history, failures, downtimes):
         return on_symptoms
     outage = ProgramInOutage(
-        history=kafka.history, broker=trigger.broker, began_ns=trigger.t_ns, ended_ns=kafka.outage.ended_ns,
-        exited_ns=run.crashes[0].t_ns if run.crashes else None, output=run.last_output,
-    )  # fmt: skip
+        history=kafka.history,
+        broker=trigger.broker,
+        began_ns=trigger.t_ns,
+        ended_ns=kafka.outage.ended_ns,
+        exited_ns=run.crashes[0].t_ns if run.crashes else None,
+        output=run.last_output,
+    )
     return list(filter(None, [advise_on_outage(outage)]))
 
 

@@ -36,13 +36,23 @@ from brokerdemo.testing.judge.known_bugs import always_hangs_at
 WRITES: Final = ("Produce", "OffsetCommit", "TxnOffsetCommit", "EndTxn")
 """The request types whose effects other programs can see. They get the most kinds of fault."""
 OTHERS: Final = (
-    "AddPartitionsToTxn", "AddOffsetsToTxn", "InitProducerId", "JoinGroup", "SyncGroup", "ConsumerGroupHeartbeat",
-    "OffsetFetch", "ListOffsets", "Fetch",
-)  # fmt: skip
+    "AddPartitionsToTxn",
+    "AddOffsetsToTxn",
+    "InitProducerId",
+    "JoinGroup",
+    "SyncGroup",
+    "ConsumerGroupHeartbeat",
+    "OffsetFetch",
+    "ListOffsets",
+    "Fetch",
+)
 """The request types on which only a lost response and the most common errors are tried."""
 COMMON_ERRORS: Final = (
-    "NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "NOT_LEADER_OR_FOLLOWER", "FENCED_LEADER_EPOCH",
-)  # fmt: skip
+    "NOT_COORDINATOR",
+    "COORDINATOR_LOAD_IN_PROGRESS",
+    "NOT_LEADER_OR_FOLLOWER",
+    "FENCED_LEADER_EPOCH",
+)
 DELAY_MS: Final = 2500
 """How late a request or a response is: beyond the timeouts of 1 or 2 s that programs commonly set."""
 OUTAGE_MS: Final = 4000

@@ -187,9 +187,13 @@ class Identifiers:
         if record not in self._readable:
             topic, partition, offset, key, value, headers = self.decoded(record)
             self._readable[record] = TopicRecord(
-                topic, partition, offset, self._as_text(key, (topic, "key")), self._as_text(value, (topic, "value")),
+                topic,
+                partition,
+                offset,
+                self._as_text(key, (topic, "key")),
+                self._as_text(value, (topic, "value")),
                 tuple((name, self._as_text(data, (topic, "header", name))) for name, data in headers),
-            )  # fmt: skip
+            )
         return self._readable[record]
 
     def _as_text(self, data: bytes | None, column: Hashable) -> bytes | None:

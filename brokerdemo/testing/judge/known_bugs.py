@@ -208,52 +208,77 @@ _OFFSET_FETCH_HANG: Final = KnownBug(
 KNOWN_BUGS: Final = (
     _OFFSET_FETCH_HANG,
     KnownBug(
-        "librdkafka", ((2, 16), (2, 16)), "lost",
+        "librdkafka",
+        ((2, 16), (2, 16)),
+        "lost",
         "librdkafka reuses a sequence number after it aborts a transaction whose stored batch awaits a retry, so the "
         "broker drops the next batch as a duplicate, as Apache Kafka 4.3 does",
-        _sequence_is_reused_after_abort, is_proved_by_requests=True,
+        _sequence_is_reused_after_abort,
+        is_proved_by_requests=True,
     ),
     KnownBug(
-        "librdkafka", ((2, 16), (2, 16)), "stuck", _STALL, _offsets_are_never_sent, is_proved_by_requests=True,
+        "librdkafka",
+        ((2, 16), (2, 16)),
+        "stuck",
+        _STALL,
+        _offsets_are_never_sent,
+        is_proved_by_requests=True,
     ),
     KnownBug(
-        "aiokafka", ((0, 14), (0, 15)), "lost",
+        "aiokafka",
+        ((0, 14), (0, 15)),
+        "lost",
         "aiokafka commits a transaction although one of its records was rejected; awaiting the result of each send() "
         "inside the transaction avoids it",
-        _commit_follows_rejection, is_proved_by_requests=True,
+        _commit_follows_rejection,
+        is_proved_by_requests=True,
     ),
     KnownBug(
-        "aiokafka", ((0, 14), (0, 15)), "stuck",
+        "aiokafka",
+        ((0, 14), (0, 15)),
+        "stuck",
         "an idempotent producer of aiokafka skips the sequence numbers of a rejected batch, so every later write to "
         "that partition fails with OutOfOrderSequenceNumber; create a new producer after a failed send",
-        _sequence_stays_out_of_order, is_proved_by_requests=True,
+        _sequence_stays_out_of_order,
+        is_proved_by_requests=True,
     ),
     KnownBug(
-        "aiokafka", ((0, 14), (0, 14)), "crashed",
+        "aiokafka",
+        ((0, 14), (0, 14)),
+        "crashed",
         "a transactional producer of aiokafka fails for good if a broker dies while it looks up a coordinator",
-        _broker_dies_in_transaction, message="Unexpected error during batch delivery",
+        _broker_dies_in_transaction,
+        message="Unexpected error during batch delivery",
     ),
     KnownBug(
-        "kafka-python", ((3, 0), (3, 0)), "stuck",
+        "kafka-python",
+        ((3, 0), (3, 0)),
+        "stuck",
         "kafka-python hangs in a transaction whose coordinator has just died",
         _new_coordinator_is_never_asked,
     ),
     KnownBug(
-        "kafka-python", ((3, 0), (3, 0)), "stuck",
+        "kafka-python",
+        ((3, 0), (3, 0)),
+        "stuck",
         "kafka-python hangs in send_offsets_to_transaction() after a broker has died",
         _offsets_are_never_sent_after_lookup,
     ),
     KnownBug(
-        "kafka-python", ((3, 0), (3, 0)), "stuck",
+        "kafka-python",
+        ((3, 0), (3, 0)),
+        "stuck",
         "kafka-python hangs in commit_transaction() after it has split a batch whose record is too large",
         _split_batch_is_never_finished,
     ),
     KnownBug(
-        "kafka-python", ((3, 0), (3, 0)), "stuck",
+        "kafka-python",
+        ((3, 0), (3, 0)),
+        "stuck",
         "kafka-python does not retry a failed SyncGroup when it rejoins its group because of new metadata",
         _rejoin_is_never_finished,
     ),
-)  # fmt: skip
+)
 
 
 def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> str:

@@ -26,11 +26,15 @@ _REPLACED: Final = {
     "delivery.timeout.ms": (None, "request_timeout_ms", "Producer.Retry.Max", "RecordDeliveryTimeout", "retry.retries"),
     "request.timeout.ms": ("socket.timeout.ms", None, "Net.ReadTimeout", "RequestTimeoutOverhead", "requestTimeout"),
     "metadata.max.age.ms": (
-        "topic.metadata.refresh.interval.ms", None, "Metadata.RefreshFrequency", "MetadataMaxAge", "metadataMaxAge",
+        "topic.metadata.refresh.interval.ms",
+        None,
+        "Metadata.RefreshFrequency",
+        "MetadataMaxAge",
+        "metadataMaxAge",
     ),
     "buffer.memory": ("queue.buffering.max.messages", "", "ChannelBufferSize", "MaxBufferedRecords", ""),
     "reconnect.backoff.max.ms": (None, "", "", "RetryBackoffFn", ""),
-}  # fmt: skip
+}
 """For each setting of the Java client, the equivalent setting of each of `_LIBRARIES`, in that order.
 
 None means that the library has the same setting, and "" that it has no equivalent.

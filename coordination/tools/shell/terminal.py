@@ -53,13 +53,20 @@ def _parser() -> Parser:
     parser = Parser("coordination cli", description, _EPILOG)
     option = parser.add_argument
     option(
-        "-c", "--connect", "-server", metavar="HOSTS", help=CONNECT_HELP,
+        "-c",
+        "--connect",
+        "-server",
+        metavar="HOSTS",
+        help=CONNECT_HELP,
         default=os.environ.get("COORDINATION_CONNECT", DEFAULT_CONNECT),
-    )  # fmt: skip
+    )
     option(
-        "--session-timeout", "-timeout", metavar="DURATION", default="30s",
+        "--session-timeout",
+        "-timeout",
+        metavar="DURATION",
+        default="30s",
         help="session timeout; a number without a unit is milliseconds (default: 30s)",
-    )  # fmt: skip
+    )
     option("--connect-timeout", metavar="DURATION", default="10s", help="how long to try to connect (default: 10s)")
     option("-r", "--read-only", action="store_true", help="allow connecting to a read-only server (one without quorum)")
     option(

@@ -34,18 +34,38 @@ STATUS: dict[str, Any] = {
     "coordination": {"connect": "127.0.0.1:12181", "mode": "embedded", "state": "connected"},
     "controller": {"id": 2, "epoch": 1},
     "brokers": [
-        {"id": i, "state": "live", "pid": 48210 + i, "host": "127.0.0.1", "port": 19091 + i, "epoch": 20 + i,
-         "rack": "", "leads": 2, "follows": 4, "uptime_ms": 130_000}
+        {
+            "id": i,
+            "state": "live",
+            "pid": 48210 + i,
+            "host": "127.0.0.1",
+            "port": 19091 + i,
+            "epoch": 20 + i,
+            "rack": "",
+            "leads": 2,
+            "follows": 4,
+            "uptime_ms": 130_000,
+        }
         for i in (1, 2, 3)
     ],
     "topics": [
-        {"name": "demo", "partitions": [
-            {"partition": p, "leader": p % 3 + 1, "leader_epoch": 0, "replicas": [1, 2, 3], "isr": [1, 2, 3], **SETTLED}
-            for p in range(6)
-        ]}
+        {
+            "name": "demo",
+            "partitions": [
+                {
+                    "partition": p,
+                    "leader": p % 3 + 1,
+                    "leader_epoch": 0,
+                    "replicas": [1, 2, 3],
+                    "isr": [1, 2, 3],
+                    **SETTLED,
+                }
+                for p in range(6)
+            ],
+        }
     ],
     "config_rejected": [],
-}  # fmt: skip
+}
 
 FAULT: dict[str, Any] = {
     "schema": "brokerdemo.fault/1",
@@ -237,9 +257,14 @@ def cli(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtu
 def in_a_process(home: Path, command: list[str], **environ: str) -> Ran:
     """Run a command in a subprocess without a terminal, with `home` as its BROKERDEMO_HOME."""
     done = subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=110, check=False,
+        command,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=110,
+        check=False,
         env=environ_of(home, **environ),
-    )  # fmt: skip
+    )
     return Ran(done.returncode, done.stdout, done.stderr)
 
 

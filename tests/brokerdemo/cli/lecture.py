@@ -45,21 +45,32 @@ FAULTS = {
     "delete": ["zk delete /master", "zk delete /workers/{a}"],
     "restart": ["restart {server}"],
     "cut": [
-        "cut {a}", "cut {a} {b}", "cut {a} {b} --one-way", "cut {a} clients", "cut {a} {servers}", "cut {server}",
-        "cut 1,2 {others}", "cut {a} --for 3s",
+        "cut {a}",
+        "cut {a} {b}",
+        "cut {a} {b} --one-way",
+        "cut {a} clients",
+        "cut {a} {servers}",
+        "cut {server}",
+        "cut 1,2 {others}",
+        "cut {a} --for 3s",
     ],
     "slow": ["slow {a} 20ms", "slow {a} {b} 2s", "slow {a} clients 2s", "slow {a} {servers} 900ms"],
     "disk slow": ["disk {a} slow 5ms", "disk {a} slow 3s", "disk {server} slow 50ms"],
     "disk full": ["disk {a} full"],
     "disk failing": ["disk {a} failing"],
     "request": ["on Produce#2:after:drop --topic demo", "on Produce#2:after:kill_broker --topic demo"],
-}  # fmt: skip
+}
 """The commands for each kind of fault. One that begins with `!` is done to the process from outside."""
 OPERATIONS = ["add", "remove {a}", "remove {a}", "remove {a} --drain", "remove {a} --drain &", "!reassign {a}", "elect"]
 STOPS = [
-    "restart {a}", "restart all --rolling", "restart {a} --down-for 2s --new-port", "!signal {a} STOP",
-    "restart all --rolling --down-for 1s &", "restart {a},{b} --rolling --down-for 3s &", "restart {a} --down-for 4s &",
-]  # fmt: skip
+    "restart {a}",
+    "restart all --rolling",
+    "restart {a} --down-for 2s --new-port",
+    "!signal {a} STOP",
+    "restart all --rolling --down-for 1s &",
+    "restart {a},{b} --rolling --down-for 3s &",
+    "restart {a} --down-for 4s &",
+]
 """A command that ends with `&` runs on during the next steps."""
 REPAIRS = ["heal", "resume all", "restart dead", "restart dead", "elect --unclean demo"]
 WAITING = ("kill", "pause", "resume", "restart", "add", "remove", "reassign", "elect")

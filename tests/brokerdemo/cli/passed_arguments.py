@@ -35,9 +35,14 @@ def passed(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Passed:
         raise ClusterError(Code.CONFLICT, "stopped by the test")
 
     for owner, name in [
-        (launcher, "start"), (fresh_cluster, "fresh_cluster"), (exploration, "explore"), (certification, "certify"),
-        (experiment, "Runner"), (ShellFixture, "begin_watch"), (ShellFixture, "end_watch"),
-    ]:  # fmt: skip
+        (launcher, "start"),
+        (fresh_cluster, "fresh_cluster"),
+        (exploration, "explore"),
+        (certification, "certify"),
+        (experiment, "Runner"),
+        (ShellFixture, "begin_watch"),
+        (ShellFixture, "end_watch"),
+    ]:
         monkeypatch.setattr(owner, name, stop)
 
     def run(line: str) -> tuple[Any, ...]:

@@ -27,8 +27,12 @@ class Terminal:
         fcntl.ioctl(other_end, termios.TIOCSWINSZ, struct.pack("HHHH", 40, 100, 0, 0))
         self.process = subprocess.Popen(
             [sys.executable, "-c", IN_ITS_TERMINAL, "-m", "brokerdemo", *words],
-            stdin=other_end, stdout=other_end, stderr=other_end, start_new_session=True, env=environ,
-        )  # fmt: skip
+            stdin=other_end,
+            stdout=other_end,
+            stderr=other_end,
+            start_new_session=True,
+            env=environ,
+        )
         os.close(other_end)
         self.shown = ""
 

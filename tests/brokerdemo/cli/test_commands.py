@@ -223,15 +223,21 @@ def test_up_starts_many_brokers_in_a_script_only_with_yes(cli: Cli, monkeypatch:
 
 def test_config_set_waits_and_shows_each_delay(fake: Fake, cli: Cli) -> None:
     fake.answers["config_set"] = lambda request: {
-        "scope": "cluster", "znode": "/config/cluster", "version": 3, "settings": request["settings"],
-        "applied": [{"broker": 1, "delay_ms": 2.5}, {"broker": 2, "delay_ms": 1.25}], "rejected": [],
-    }  # fmt: skip
+        "scope": "cluster",
+        "znode": "/config/cluster",
+        "version": 3,
+        "settings": request["settings"],
+        "applied": [{"broker": 1, "delay_ms": 2.5}, {"broker": 2, "delay_ms": 1.25}],
+        "rejected": [],
+    }
     ran = cli("config set cluster log.level=debug")
     assert ran.code == 0
     assert fake.requests[0]["settings"] == {"log.level": "debug"}
     assert ran.lines == [
-        "/config/cluster  log.level=debug", "  broker 2  applied after 1.2 ms", "  broker 1  applied after 2.5 ms",
-    ]  # fmt: skip
+        "/config/cluster  log.level=debug",
+        "  broker 2  applied after 1.2 ms",
+        "  broker 1  applied after 2.5 ms",
+    ]
     assert cli("config unset cluster log.level").lines[0] == "/config/cluster  log.level unset"
     assert fake.requests[-1]["settings"] == {"log.level": None}
 
@@ -239,9 +245,13 @@ def test_config_set_waits_and_shows_each_delay(fake: Fake, cli: Cli) -> None:
 def test_another_clients_invalid_setting_is_reported_with_the_fix(fake: Fake, cli: Cli) -> None:
     bad = {"broker": 1, "key": "log.levle", "value": "loud", "reason": "no such setting"}
     fake.answers["config_set"] = lambda request: {
-        "scope": "cluster", "znode": "/config/cluster", "version": 3, "settings": request["settings"],
-        "applied": [{"broker": 1, "delay_ms": 2.5}], "rejected": [bad],
-    }  # fmt: skip
+        "scope": "cluster",
+        "znode": "/config/cluster",
+        "version": 3,
+        "settings": request["settings"],
+        "applied": [{"broker": 1, "delay_ms": 2.5}],
+        "rejected": [bad],
+    }
     ran = cli("config set cluster log.level=debug")
     assert ran.code == 0
     assert "log.levle='loud', which the brokers reject: no such setting" in ran.err
@@ -251,8 +261,11 @@ def test_another_clients_invalid_setting_is_reported_with_the_fix(fake: Fake, cl
 def test_config_get(fake: Fake, cli: Cli) -> None:
     setting = {"name": "a", "value": "1", "default": "2", "source": "/config/cluster", "does": "Does this. " * 9}
     fake.answers["config_get"] = lambda request: {
-        "scope": "cluster", "znode": "/config/cluster", "config": {"a": "1", "old": "3"}, "settings": [setting],
-    }  # fmt: skip
+        "scope": "cluster",
+        "znode": "/config/cluster",
+        "config": {"a": "1", "old": "3"},
+        "settings": [setting],
+    }
     assert cli("config get cluster a").out == "1\n"
     ran = cli("config get", COLUMNS="80")
     assert ran.lines[:2] == [
@@ -290,8 +303,12 @@ def test_topics(fake: Fake, cli: Cli) -> None:
         == "topic t: 2 partitions, replication factor 1, ready after 12.3 ms\n"
     )
     assert fake.requests[-1] == {
-        "verb": "topics_create", "name": "t", "partitions": 2, "rf": 1, "configs": {"a": "b"},
-    }  # fmt: skip
+        "verb": "topics_create",
+        "name": "t",
+        "partitions": 2,
+        "rf": 1,
+        "configs": {"a": "b"},
+    }
     assert cli("topics delete t -y").out == "topic t is gone\n"
 
 

@@ -151,10 +151,16 @@ DISKS = [
     ("kill 3 --power-cut", "restart dead", True),
 ]
 POINTS = [
-    "Produce#3:after:drop", "Produce#1:before:NOT_ENOUGH_REPLICAS=2s", "Fetch#1:after:drop",
-    "Fetch#1:before:NOT_LEADER_OR_FOLLOWER", "Metadata#1:before:UNKNOWN_TOPIC_OR_PARTITION", "Heartbeat#1:before:expel",
-    "OffsetCommit#1:before:NOT_COORDINATOR", "Heartbeat#1:before:ILLEGAL_GENERATION", "Fetch#1:after:delay=3s",
-]  # fmt: skip
+    "Produce#3:after:drop",
+    "Produce#1:before:NOT_ENOUGH_REPLICAS=2s",
+    "Fetch#1:after:drop",
+    "Fetch#1:before:NOT_LEADER_OR_FOLLOWER",
+    "Metadata#1:before:UNKNOWN_TOPIC_OR_PARTITION",
+    "Heartbeat#1:before:expel",
+    "OffsetCommit#1:before:NOT_COORDINATOR",
+    "Heartbeat#1:before:ILLEGAL_GENERATION",
+    "Fetch#1:after:delay=3s",
+]
 REQUESTS = [
     ("config set cluster transactional.id.expiration.ms=2000", "", True),
     *((f"on {point} --client brokerdemo", "", True) for point in POINTS),

@@ -19,8 +19,12 @@ def test_kill_sends_its_options_and_waits(fake: Fake, cli: Cli) -> None:
     assert cli("kill 1,3 controller -s TERM --within 2s").code == 0
     asked = next(request for request in fake.requests if request["verb"] == "kill")
     assert asked == {
-        "verb": "kill", "targets": ["1,3", "controller"], "signal": "TERM", "wait": True, "within_ms": 2000,
-    }  # fmt: skip
+        "verb": "kill",
+        "targets": ["1,3", "controller"],
+        "signal": "TERM",
+        "wait": True,
+        "within_ms": 2000,
+    }
 
 
 @pytest.mark.parametrize(("line", "peers"), [("slow 1 2 50ms", {"peers": ["2"]}), ("slow 1 50ms", {})])

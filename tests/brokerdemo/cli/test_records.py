@@ -31,9 +31,15 @@ def test_formats_of_kcat(form: str, printed: bytes) -> None:
 def test_json_of_kcat() -> None:
     record = Record(None, b"4711", 1_700_000_000_000, (("from", b"shell"),), 42)
     assert json.loads(kcat_json(Printed("orders", 3, 1, record))) == {
-        "topic": "orders", "partition": 3, "offset": 42, "ts": 1_700_000_000_000, "broker": 1,
-        "headers": ["from", "shell"], "key": "4711", "payload": None,
-    }  # fmt: skip
+        "topic": "orders",
+        "partition": 3,
+        "offset": 42,
+        "ts": 1_700_000_000_000,
+        "broker": 1,
+        "headers": ["from", "shell"],
+        "key": "4711",
+        "payload": None,
+    }
 
 
 @pytest.mark.parametrize(
@@ -59,14 +65,27 @@ def test_records_with_wrong_options(line: str, says: str, cli: Cli) -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        "consume demo", "produce demo", "elect",
-        "groups list", "groups describe billing", "groups reset-offsets billing --to end",
-        "reassign plan", "reassign apply {plan}", "reassign status", "reassign cancel",
-        "topics list", "topics describe demo", "topics create orders", "topics delete orders -y",
-        "topics alter orders -p 9", "topics alter orders -c retention.ms=1",
-        "config get", "config set cluster log.level=debug", "config unset cluster log.level",
+        "consume demo",
+        "produce demo",
+        "elect",
+        "groups list",
+        "groups describe billing",
+        "groups reset-offsets billing --to end",
+        "reassign plan",
+        "reassign apply {plan}",
+        "reassign status",
+        "reassign cancel",
+        "topics list",
+        "topics describe demo",
+        "topics create orders",
+        "topics delete orders -y",
+        "topics alter orders -p 9",
+        "topics alter orders -c retention.ms=1",
+        "config get",
+        "config set cluster log.level=debug",
+        "config unset cluster log.level",
     ],
-)  # fmt: skip
+)
 def test_an_unreachable_address_fails_immediately(line: str, cli: Cli, tmp_path: Path) -> None:
     (plan := tmp_path / "plan.json").write_text(plan_of({"topic": "demo", "partition": 0, "replicas": [1]}))
     with socket.socket() as silent:

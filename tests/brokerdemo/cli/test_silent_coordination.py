@@ -16,20 +16,52 @@ PLAN = json.dumps({"version": 1, "partitions": [{"topic": "demo", "partition": 0
 ENDS_WITHIN_S = 45
 
 READING = {
-    "status": 0, "status --check": 6, "ps": 0, "events": 0, "timeline": 0, "logs": 0, "version": 0, "doctor": 0,
-    "zk ls /": 5, "config get": 6, "topics list": 6, "topics describe demo": 6, "groups list": 3,
-    "groups describe g": 3, "reassign plan": 3, "reassign status": 3, "consume demo --exit": 3,
-}  # fmt: skip
+    "status": 0,
+    "status --check": 6,
+    "ps": 0,
+    "events": 0,
+    "timeline": 0,
+    "logs": 0,
+    "version": 0,
+    "doctor": 0,
+    "zk ls /": 5,
+    "config get": 6,
+    "topics list": 6,
+    "topics describe demo": 6,
+    "groups list": 3,
+    "groups describe g": 3,
+    "reassign plan": 3,
+    "reassign status": 3,
+    "consume demo --exit": 3,
+}
 REFUSED = {
-    "config set cluster log.level=debug --within 2s": 6, "config unset cluster log.level": 6, "topics create x": 6,
-    "topics alter demo -p 9 --within 2s": 5, "topics delete demo -y": 6, "topics rebalance": 6, "add": 6,
-    "remove 3 --drain": 6, "reassign apply - --within 1s": 5, "reassign cancel --within 1s": 5, "elect --within 2s": 5,
-    "groups reset-offsets g --to end": 3, "produce demo": 3,
-}  # fmt: skip
+    "config set cluster log.level=debug --within 2s": 6,
+    "config unset cluster log.level": 6,
+    "topics create x": 6,
+    "topics alter demo -p 9 --within 2s": 5,
+    "topics delete demo -y": 6,
+    "topics rebalance": 6,
+    "add": 6,
+    "remove 3 --drain": 6,
+    "reassign apply - --within 1s": 5,
+    "reassign cancel --within 1s": 5,
+    "elect --within 2s": 5,
+    "groups reset-offsets g --to end": 3,
+    "produce demo": 3,
+}
 IN_ORDER = {
-    "cut 1 2": 0, "slow 1 10ms": 0, "disk 2 slow 10ms": 0, "on Produce#3:after:drop": 0, "heal": 0, "pause 3": 5,
-    "resume 3": 5, "kill 3": 5, "restart 3": 5, "reset -y": 0, "down": 0,
-}  # fmt: skip
+    "cut 1 2": 0,
+    "slow 1 10ms": 0,
+    "disk 2 slow 10ms": 0,
+    "on Produce#3:after:drop": 0,
+    "heal": 0,
+    "pause 3": 5,
+    "resume 3": 5,
+    "kill 3": 5,
+    "restart 3": 5,
+    "reset -y": 0,
+    "down": 0,
+}
 """These change the processes, so they run one at a time. Like the tables above, it maps a command to its exit code."""
 OTHERS = {"up", "run", "scenario", "explore", "certify", "exercise", "dashboard", "watch"}
 """The commands that start a cluster of their own, or run until they are stopped."""

@@ -68,17 +68,33 @@ def test_ps_shows_partitions(fake: Fake, cli: Cli) -> None:
             "coordination:2 is dead",
         ),
         (
-            {"topics": [{"name": "t", "partitions": [
-                {**SETTLED, "partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [1], "isr": [1]}]}]},
+            {
+                "topics": [
+                    {
+                        "name": "t",
+                        "partitions": [
+                            {**SETTLED, "partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [1], "isr": [1]}
+                        ],
+                    }
+                ]
+            },
             "t/0 is offline",
         ),
         (
-            {"topics": [{"name": "t", "partitions": [
-                {**SETTLED, "partition": 0, "leader": 1, "leader_epoch": 3, "replicas": [1, 2], "isr": [1]}]}]},
+            {
+                "topics": [
+                    {
+                        "name": "t",
+                        "partitions": [
+                            {**SETTLED, "partition": 0, "leader": 1, "leader_epoch": 3, "replicas": [1, 2], "isr": [1]}
+                        ],
+                    }
+                ]
+            },
             "t/0 is under-replicated: broker 2 is not in sync",
         ),
     ],
-)  # fmt: skip
+)
 def test_check_is_exit_6_and_says_what_is_wrong(change: dict[str, Any], says: str, fake: Fake, cli: Cli) -> None:
     fake.answers["status"] = lambda request: STATUS | change
     ran = cli("status --check")

@@ -50,10 +50,15 @@ def test_commands_with_bootstrap(brokers, cli):
     brokers.create_topic("orders", partitions=3, rf=1)
     remote = f"--bootstrap {brokers.bootstrap}"
     for line in (
-        "topics describe ordres", "topics delete ordres -y", "topics alter ordres -p 9", "config get topic:ordres",
-        "reassign plan --topic ordres", "reassign cancel ordres", "elect ordres/0",
+        "topics describe ordres",
+        "topics delete ordres -y",
+        "topics alter ordres -p 9",
+        "config get topic:ordres",
+        "reassign plan --topic ordres",
+        "reassign cancel ordres",
+        "elect ordres/0",
         "groups reset-offsets billing --to end --topic ordres",
-    ):  # fmt: skip
+    ):
         error = json.loads(cli(f"{line} {remote} --json").out)["error"]
         assert (error["code"], error["why"]) == (3, "there is no topic ordres; did you mean orders?"), line
         assert error["do"] == f"brokerdemo topics list {remote}"

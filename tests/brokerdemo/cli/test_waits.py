@@ -17,10 +17,14 @@ pytestmark = pytest.mark.processes
 LATE_S = 0.5
 """How much later than the broker a producer may see an acknowledgement, on a busy machine."""
 LONG = [
-    "cut client:steady --for 3s", "cut leader:demo/0 clients --one-way --for 3s", "pause leader:demo/0 --for 3s",
-    "cut leader:demo/0 all,coordination --for 4s", "restart all --down-for 2s", "restart 1,2 --rolling --new-port",
+    "cut client:steady --for 3s",
+    "cut leader:demo/0 clients --one-way --for 3s",
+    "pause leader:demo/0 --for 3s",
+    "cut leader:demo/0 all,coordination --for 4s",
+    "restart all --down-for 2s",
+    "restart 1,2 --rolling --new-port",
     "kill leader:demo/0",
-]  # fmt: skip
+]
 
 
 def seconds_of(pattern, text):

@@ -18,8 +18,11 @@ from tests.brokerdemo.observe.example_events import TRANSCRIPTS
 
 FIVE, THREE = "-n 5", "-n 3"
 SEQUENCES = {
-    "tutorial": (FIVE, """config set cluster reassign.delay.ms=600000; kill leader:demo/0; restart dead;
-        pause controller --for 3s; 3; config set cluster reassign.delay.ms=5000; kill 3; 7"""),
+    "tutorial": (
+        FIVE,
+        """config set cluster reassign.delay.ms=600000; kill leader:demo/0; restart dead;
+        pause controller --for 3s; 3; config set cluster reassign.delay.ms=5000; kill 3; 7""",
+    ),
     # The examples of docs/faults.md
     "shutdown": (FIVE, "kill controller -s TERM; 12"),
     "znodes": (FIVE, "zk delete /master; 2; zk delete /workers/2; 2"),
@@ -52,7 +55,7 @@ SEQUENCES = {
     "without_load": ("-n 5 --load 0", "cut 1 clients --for 8s; pause 2 --for 5s; 8; slow 3 50ms --for 2s; 3"),
     "group_coordinator": (FIVE, "kill 5; restart 1-4 --rolling; pause coordinator:witness --for 5s; 8"),
     "ensemble": ("-n 3 --coordination 3", "kill coordination-leader; 3; pause coordination-leader --for 4s; 5"),
-}  # fmt: skip
+}
 UNUSED_FIELDS = {"acks", "end_offsets", "incarnation", "log_end_offset", "version", "wall_time"}
 
 

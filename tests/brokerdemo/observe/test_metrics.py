@@ -13,10 +13,22 @@ from tests.brokerdemo.observe.recorded import Followed
 
 MS = 1_000_000
 KILLED: dict[str, Any] = {
-    "event": "fault_injected", "fault": "f1", "t_ns": 0, "source": "supervisor", "kind": "kill", "signal": "KILL",
-    "target": 1, "broker": 1, "together": [1], "roles": ["leader"], "controller": {"id": 2, "epoch": 1},
-    "session_timeout_ms": 1500, "led": {"t/0": 4}, "follows": [], "probed": {"__prober/0": 7},
-}  # fmt: skip
+    "event": "fault_injected",
+    "fault": "f1",
+    "t_ns": 0,
+    "source": "supervisor",
+    "kind": "kill",
+    "signal": "KILL",
+    "target": 1,
+    "broker": 1,
+    "together": [1],
+    "roles": ["leader"],
+    "controller": {"id": 2, "epoch": 1},
+    "session_timeout_ms": 1500,
+    "led": {"t/0": 4},
+    "follows": [],
+    "probed": {"__prober/0": 7},
+}
 PAUSED = {**KILLED, "kind": "pause", "signal": "STOP"}
 
 
@@ -49,50 +61,81 @@ NOBODY = "it caused no failover of its own"
 # Each case has a fault, the events after it, and some of the expected metrics.
 STORIES: list[tuple[str, dict[str, Any], list[dict[str, Any]], dict[str, Any]]] = [
     (
-        "a death", KILLED, [*KILL, checked(70)],
-        {"detect_ms": 10, "elect_ms": 0, "leader_election_ms": 10, "serve_ms": 10, "recovery_ms": 30,
-         "first_ack_ms": 55, "unavailable_ms": 60},
+        "a death",
+        KILLED,
+        [*KILL, checked(70)],
+        {
+            "detect_ms": 10,
+            "elect_ms": 0,
+            "leader_election_ms": 10,
+            "serve_ms": 10,
+            "recovery_ms": 30,
+            "first_ack_ms": 55,
+            "unavailable_ms": 60,
+        },
     ),
-    ("a death without a load", {**KILLED, "probed": {}}, KILL, {"recovery_ms": 30, "first_ack_ms": "there was no load",
-                                                                "unavailable_ms": "there was no load"}),
     (
-        "a write still waits", KILLED, [*KILL, checked(1000, unavailable_ms=990, waiting_ms=990)],
+        "a death without a load",
+        {**KILLED, "probed": {}},
+        KILL,
+        {"recovery_ms": 30, "first_ack_ms": "there was no load", "unavailable_ms": "there was no load"},
+    ),
+    (
+        "a write still waits",
+        KILLED,
+        [*KILL, checked(1000, unavailable_ms=990, waiting_ms=990)],
         {"recovery_ms": 30, "unavailable_ms": "still waiting, more than 990 ms"},
     ),
     (
-        "it is acknowledged at last", KILLED,
+        "it is acknowledged at last",
+        KILLED,
         [*KILL, checked(1000, unavailable_ms=990, waiting_ms=990), checked(7000, unavailable_ms=6990)],
         {"unavailable_ms": 6990},
     ),
     (
-        "a hang that nobody acts on", PAUSED,
+        "a hang that nobody acts on",
+        PAUSED,
         [HEALED, at(2200, "fault_unnoticed", fault="f1"), checked(2210)],
         {"detect_ms": NOBODY, "recovery_ms": NOBODY, "first_ack_ms": NOBODY, "unavailable_ms": 1450},
     ),
     (
-        "a broker that is replaced just after it woke", PAUSED,
+        "a broker that is replaced just after it woke",
+        PAUSED,
         [HEALED, lost(1455, "session_timeout"), led(1480), acked(1500), checked(1510, unavailable_ms=1500)],
         {"detect_ms": 1455, "recovery_ms": 1480, "unavailable_ms": 1500},
     ),
     (
         "a broker that loses its session and leads again itself",
         {**KILLED, "kind": "disk", "signal": None, "disk": {"kind": "slow", "delay_ms": 900}},
-        [lost(900, "session_timeout"), at(950, "broker_registered", broker=1, zxid=9), led(1000, broker=1),
-         acked(1010) | {"broker": 1}, checked(1020, unavailable_ms=1005)],
+        [
+            lost(900, "session_timeout"),
+            at(950, "broker_registered", broker=1, zxid=9),
+            led(1000, broker=1),
+            acked(1010) | {"broker": 1},
+            checked(1020, unavailable_ms=1005),
+        ],
         {"detect_ms": 900, "recovery_ms": 1000, "first_ack_ms": 1010, "unavailable_ms": 1005},
     ),
     (
-        "a user's partition that is served later than the prober's", KILLED,
+        "a user's partition that is served later than the prober's",
+        KILLED,
         [lost(10), acked(20), led(900), checked(910, unavailable_ms=20)],
         {"first_ack_ms": 900, "unavailable_ms": 900},
     ),
     (
-        "a partition that another fault had just moved to the target", KILLED,
-        [lost(10), led(30), led(-1, broker=1, epoch=9, partition=1), acked(40), led(500, epoch=10, partition=1),
-         checked(510)],
+        "a partition that another fault had just moved to the target",
+        KILLED,
+        [
+            lost(10),
+            led(30),
+            led(-1, broker=1, epoch=9, partition=1),
+            acked(40),
+            led(500, epoch=10, partition=1),
+            checked(510),
+        ],
         {"recovery_ms": 500, "unavailable_ms": 500},
     ),
-]  # fmt: skip
+]
 
 
 @pytest.mark.parametrize(("fault", "events", "values"), [story[1:] for story in STORIES], ids=[s[0] for s in STORIES])

@@ -13,12 +13,21 @@ from tests.brokerdemo.observe.example_events import CHECK
 from tests.brokerdemo.observe.recorded import load, text_of
 
 KILL: dict[str, Any] = {
-    "fault": "f1", "kind": "kill", "signal": "KILL", "target": 2, "pid": 7, "roles": ["controller", "leader"],
-    "led": ["demo/10", "demo/2"], "detected_by": "certificate", "session_timeout_ms": 1500, "recovered": True,
+    "fault": "f1",
+    "kind": "kill",
+    "signal": "KILL",
+    "target": 2,
+    "pid": 7,
+    "roles": ["controller", "leader"],
+    "led": ["demo/10", "demo/2"],
+    "detected_by": "certificate",
+    "session_timeout_ms": 1500,
+    "recovered": True,
     "stages_ms": {"detected": 10.0, "controller": 20.0, "reassigned": 30.0, "serving": 40.0},
-    "controller_before": {"id": 2, "epoch": 1}, "new_controller": {"id": 3, "epoch": 2},
+    "controller_before": {"id": 2, "epoch": 1},
+    "new_controller": {"id": 3, "epoch": 2},
     "moved": [{"topic": "demo", "partition": 10, "to": 3}, {"topic": "demo", "partition": 2, "to": 1}],
-}  # fmt: skip
+}
 
 
 def render(fault, *, brief=False, **options):
@@ -90,16 +99,22 @@ def test_the_chart_names_the_znode_within_80_columns(fields, detail) -> None:
 
 
 def test_the_session_timeout_is_shown_next_to_figures_that_depend_on_it() -> None:
-    fault = {**KILL, "detected_by": "session_timeout", "stages_ms": {
-        "detected": 1450.0, "controller": 1460.0, "reassigned": 1470.0, "serving": 1480.0}}  # fmt: skip
+    fault = {
+        **KILL,
+        "detected_by": "session_timeout",
+        "stages_ms": {"detected": 1450.0, "controller": 1460.0, "reassigned": 1470.0, "serving": 1480.0},
+    }
     text = "\n".join(render(fault))
     assert "/workers/2 is gone: session timeout (1.5 s)" in text
     assert "one session timeout after its last heartbeat" in text
 
 
 def test_unobserved_stages_are_marked() -> None:
-    fault = {**KILL, "recovered": False, "stages_ms": {
-        "detected": 10.0, "controller": None, "reassigned": None, "serving": None}}  # fmt: skip
+    fault = {
+        **KILL,
+        "recovered": False,
+        "stages_ms": {"detected": 10.0, "controller": None, "reassigned": None, "serving": None},
+    }
     lines = render(fault)
     assert [line.split()[1] for line in lines if line.lstrip().startswith("?")] == [
         "CONTROLLER",
@@ -116,16 +131,28 @@ def test_a_broker_that_led_nothing() -> None:
 
 
 def test_a_pause_without_a_failover_has_no_chart() -> None:
-    fault = {**KILL, "kind": "pause", "signal": "STOP", "detected_by": None,
-             "healed_ms": 300.0,
-             "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving"))}  # fmt: skip
+    fault = {
+        **KILL,
+        "kind": "pause",
+        "signal": "STOP",
+        "detected_by": None,
+        "healed_ms": 300.0,
+        "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving")),
+    }
     assert render(fault)[1:] == ["", "no failover was seen"]
 
 
 def test_a_cut_that_isolates_nobody_is_not_called_a_failed_recovery() -> None:
-    cut = {**KILL, "kind": "cut", "signal": None, "peers": [1], "direction": "both", "detected_by": None,
-           "recovered": False,
-           "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving"))}  # fmt: skip
+    cut = {
+        **KILL,
+        "kind": "cut",
+        "signal": None,
+        "peers": [1],
+        "direction": "both",
+        "detected_by": None,
+        "recovered": False,
+        "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving")),
+    }
     assert render(cut)[-1] == "no failover was seen"
     assert "no failover was seen" in draw(cut)
     noticed = {**cut, "stages_ms": {**cut["stages_ms"], "detected": 1500.0}}

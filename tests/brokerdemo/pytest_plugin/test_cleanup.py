@@ -86,9 +86,15 @@ def state_of(brokers):
 
 
 CLEAN = {
-    "problems": [], "brokers": (1, 2), "partitions": ["orders/0", "orders/1"], "offsets": (0, 0), "groups": [],
-    "settings": [{}, {}], "broker_settings": [], "load": None,
-}  # fmt: skip
+    "problems": [],
+    "brokers": (1, 2),
+    "partitions": ["orders/0", "orders/1"],
+    "offsets": (0, 0),
+    "groups": [],
+    "settings": [{}, {}],
+    "broker_settings": [],
+    "load": None,
+}
 
 
 def write_and_commit(brokers):

@@ -342,8 +342,11 @@ def test_no_cluster_outlives_its_pytest(project: Path) -> None:
     (project / "test_hangs.py").write_text(HANGS)
     child = subprocess.Popen(
         [sys.executable, "-m", "pytest", "-s", "-q", "-p", "no:cacheprovider", *PLAIN, "test_hangs.py"],
-        cwd=project, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True,
-    )  # fmt: skip
+        cwd=project,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
     try:
         assert child.stdout is not None
         while b"running" not in (line := child.stdout.readline()):

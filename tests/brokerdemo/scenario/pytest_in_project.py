@@ -12,7 +12,13 @@ PLAIN = [word for name in ("trio", "hypothesispytest", "xdist", "timeout", "anyi
 def run(project: Path, *words: str, timeout: float = 110, **variables: str) -> tuple[int, str]:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-q", *words],
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
-        timeout=timeout, cwd=project, env={**os.environ, "COLUMNS": "120", **variables},
-    )  # fmt: skip
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+        timeout=timeout,
+        cwd=project,
+        env={**os.environ, "COLUMNS": "120", **variables},
+    )
     return done.returncode, done.stdout

@@ -22,9 +22,14 @@ from tests.brokerdemo.testing.harness.control.fake_supervisor import Supervisor
 
 FAULT = SHORT_REPORT | {"healed_ms": None, "settled": True, "detected_by": None}
 CHECK = {
-    "event": "records_checked", "prober_ns": 1, "lost": 0, "duplicates": 0, "unreadable": 0, "unavailable_ms": 9.0,
+    "event": "records_checked",
+    "prober_ns": 1,
+    "lost": 0,
+    "duplicates": 0,
+    "unreadable": 0,
+    "unavailable_ms": 9.0,
     "waiting_ms": None,
-}  # fmt: skip
+}
 INJECTED = {"event": "fault_injected", "fault": "f7", "kind": "kill", "target": 1}
 DELETED = {"event": "topic_deleted", "topic": "t"}
 NO_LOAD = ClusterError(Code.CONFLICT, "the prober is not running")

@@ -96,10 +96,12 @@ async with cluster.watch():  # fails unless the runner has enabled the request l
     await cluster.mark('half')
     await cluster.restart(fault.target)"""
     file = write(
-        home, "good", body,
+        home,
+        "good",
+        body,
         "brokers=3, topics={'t': (2, 2)}, metrics={'mine': 'ms', 'roll': 'count'},"
         " thresholds={'recovery_ms': ['max<5000', 'p(95)<5000'], 'mine': 'count==2'}",
-    )  # fmt: skip
+    )
     code, out, err = call(str(file), "--repeat", "2", "--seed", "7", "--out", "out", "--junit", "j.xml", "--json")
     assert code == 0, err
     result = json.loads(out)
@@ -131,9 +133,11 @@ async with cluster.watch():  # fails unless the runner has enabled the request l
 @pytest.mark.processes
 def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> None:
     file = write(
-        home, "slow", "fault = await cluster.kill(1)\nawait cluster.recovered(fault)\nawait cluster.restart(1)",
+        home,
+        "slow",
+        "fault = await cluster.kill(1)\nawait cluster.recovered(fault)\nawait cluster.restart(1)",
         SMALL + ", thresholds={'recovery_ms': 'max<0.001'}",
-    )  # fmt: skip
+    )
     code, out, err = call(*shared, str(file), "--junit", "j.xml", "--out", "out", "--json")
     assert code == 10, err
     result = json.loads(out)
@@ -495,8 +499,12 @@ def test_ctrl_c_leaves_a_result_and_no_cluster(home: Path) -> None:
     )
     process = subprocess.Popen(
         [sys.executable, "-m", "brokerdemo", "scenario", "run", str(file), "--out", "out"],
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, cwd=home,
-    )  # fmt: skip
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        cwd=home,
+    )
     assert process.stdout is not None
     with process:
         for line in process.stdout:
@@ -537,14 +545,38 @@ def test_built_in_scenarios_load_and_are_documented() -> None:
     folder = Path(__file__).resolve().parents[3] / "scenarios"
     stories = [story for path in sorted(folder.glob("*.py")) for story in load_file(path)]
     assert {story.name for story in stories} == {
-        "kill_worker", "kill_master", "kill_master_and_worker", "pause_master", "rolling_restart",
-        "coordination_restart", "config_change", "kill_leader_under_load", "kill_two_brokers",
-        "pause_leader_under_load", "fast_double_failover", "bounce_before_expiry", "empty_disk_restart",
-        "reassign_while_killing", "random_faults", "kill_coordination_leader", "stale_read",
-        "isolate_controller", "isolate_leader_from_coordination", "leader_without_followers", "one_way_link",
-        "slow_follower", "flapping_link", "partition_coordination", "full_disk", "lost_disk", "last_replica_standing",
-        "power_cut", "lose_broker", "replace_broker", "soak",
-    }  # fmt: skip
+        "kill_worker",
+        "kill_master",
+        "kill_master_and_worker",
+        "pause_master",
+        "rolling_restart",
+        "coordination_restart",
+        "config_change",
+        "kill_leader_under_load",
+        "kill_two_brokers",
+        "pause_leader_under_load",
+        "fast_double_failover",
+        "bounce_before_expiry",
+        "empty_disk_restart",
+        "reassign_while_killing",
+        "random_faults",
+        "kill_coordination_leader",
+        "stale_read",
+        "isolate_controller",
+        "isolate_leader_from_coordination",
+        "leader_without_followers",
+        "one_way_link",
+        "slow_follower",
+        "flapping_link",
+        "partition_coordination",
+        "full_disk",
+        "lost_disk",
+        "last_replica_standing",
+        "power_cut",
+        "lose_broker",
+        "replace_broker",
+        "soak",
+    }
     for story in stories:
         assert story.thresholds, story.name
         assert len(story.doc) > 400, f"{story.name} teaches nothing"

@@ -22,7 +22,9 @@ CALLS = {
     "a TRUNC is below a snapshot": (SnapshotNeededError, "__init__", lambda *_: True),
     "a SNAP": (TxnSnapLog, "install_snapshot", lambda *_: True),
     "a SNAP overlaps with commits": (
-        Learner, "_apply_history", lambda self, sync: sync.type == packets.SNAP and self._committed
+        Learner,
+        "_apply_history",
+        lambda self, sync: sync.type == packets.SNAP and self._committed,
     ),
     "a server writes a snapshot": (SnapshotWriter, "finish", lambda writer: writer.zxid),
     "a purge deletes files": (_TracedLog, "write", lambda _, event, **fields: fields.get("removed")),
@@ -34,11 +36,13 @@ CALLS = {
     "a learner is dropped for its lag": (Leader, "_disconnect", lambda _, _learner, reason: "not confirmed" in reason),
     "a learner is dropped for its backlog": (Leader, "_disconnect", lambda _, _learner, reason: "backlog" in reason),
     "a role ends before it is delivered": (
-        MemberPipeline, "deliver", lambda self, change: type(change) in (Leading, Following) and not self._peer.serves
+        MemberPipeline,
+        "deliver",
+        lambda self, change: type(change) in (Leading, Following) and not self._peer.serves,
     ),
     "an elected member loses its quorum of votes": (LeaderElection, "resume", lambda *_: True),
     "an elected member withdraws": (LeaderElection, "is_withdrawal", LeaderElection.is_withdrawal),
     "a reconfig commits": (Leader, "_commit_reconfig", lambda *_: True),
     "a reconfig removes the leader": (Leader, "_commit_reconfig", lambda self, new: self._my_id not in new.voters),
     "a session expires": (SessionManager, "propose_close", lambda _, _connection, _session_id, xid: not xid),
-}  # fmt: skip
+}

@@ -12,10 +12,21 @@ LATE_REPORT_NS: Final = NS_PER_S
 """For how long after a broker has registered a report of its loss may still be about its previous registration."""
 
 MembershipEvent: TypeAlias = (
-    ev.ProcessStarted | ev.ProcessExited | ev.BrokerRegistered | ev.BrokerFenced | ev.BrokerUnfenced | ev.BrokerStopping
-    | ev.SessionTimeoutChanged | ev.SessionClosed | ev.BrokerLost | ev.RegistrationEnded | ev.SessionExpired
-    | ev.BrokerRemoved | ev.ControllerElected | ev.ControllerResigned
-)  # fmt: skip
+    ev.ProcessStarted
+    | ev.ProcessExited
+    | ev.BrokerRegistered
+    | ev.BrokerFenced
+    | ev.BrokerUnfenced
+    | ev.BrokerStopping
+    | ev.SessionTimeoutChanged
+    | ev.SessionClosed
+    | ev.BrokerLost
+    | ev.RegistrationEnded
+    | ev.SessionExpired
+    | ev.BrokerRemoved
+    | ev.ControllerElected
+    | ev.ControllerResigned
+)
 _OfOwnProcess: TypeAlias = ev.ProcessExited | ev.BrokerFenced | ev.BrokerStopping | ev.SessionClosed | ev.SessionExpired
 
 

@@ -17,9 +17,16 @@ from brokerdemo.observe.model.updates.partition_values import (
 from brokerdemo.observe.model.updates.transition import Transition
 
 PartitionEvent: TypeAlias = (
-    ev.LeaderStarted | ev.FollowerStarted | ev.IsrChanged | ev.PartitionOffline | ev.AssignmentWritten
-    | ev.ReplicaMovesScheduled | ev.AssignmentPlanned | ev.ReplicaMovesFinished | ev.TopicDeleted
-)  # fmt: skip
+    ev.LeaderStarted
+    | ev.FollowerStarted
+    | ev.IsrChanged
+    | ev.PartitionOffline
+    | ev.AssignmentWritten
+    | ev.ReplicaMovesScheduled
+    | ev.AssignmentPlanned
+    | ev.ReplicaMovesFinished
+    | ev.TopicDeleted
+)
 _E = TypeVar("_E", ev.LeaderStarted | ev.FollowerStarted, ev.IsrChanged | ev.PartitionOffline)
 
 

@@ -437,9 +437,11 @@ class Cluster(ClusterObserver):
         try:
             over = await self._waiter.event(
                 lambda event: event.get("event") == "fault_recovered" and event.get("fault") == fault.id,
-                since=fault.seq, within_ms=within_ms, waited_for=f"{fault.kind} of {fault.target} to be over",
+                since=fault.seq,
+                within_ms=within_ms,
+                waited_for=f"{fault.kind} of {fault.target} to be over",
                 obstacles=self._obstacles("leaders"),
-            )  # fmt: skip
+            )
             if over.get("checking"):
                 await self._waiter.event(
                     lambda event: (

@@ -248,10 +248,15 @@ class Restarted:
         process = raw.get("process", "coordination") if raw.get("broker") is None else raw["broker"]
         reply = reply or {}
         return cls(
-            process, int(raw.get("pid") or 0), raw.get("registered_ms"), raw.get("in_sync_ms"), raw,
+            process,
+            int(raw.get("pid") or 0),
+            raw.get("registered_ms"),
+            raw.get("in_sync_ms"),
+            raw,
             stop=next((row for row in reply.get("stops", ()) if row["broker"] == process), None),
-            users=reply.get("report", {}).get("users"), warnings=tuple(reply.get("warnings", ())),
-        )  # fmt: skip
+            users=reply.get("report", {}).get("users"),
+            warnings=tuple(reply.get("warnings", ())),
+        )
 
 
 @dataclass(frozen=True, slots=True)

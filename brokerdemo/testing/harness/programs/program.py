@@ -93,9 +93,14 @@ class Program:
             self._output_start = output.tell()
             try:
                 self._process = await self._guard.open_process(
-                    parse_command(self._rewrite(self._line)), env=self._environment, cwd=self._directory,
-                    stdin=source, stdout=output, stderr=STDOUT, start_new_session=True,
-                )  # fmt: skip
+                    parse_command(self._rewrite(self._line)),
+                    env=self._environment,
+                    cwd=self._directory,
+                    stdin=source,
+                    stdout=output,
+                    stderr=STDOUT,
+                    start_new_session=True,
+                )
             except OSError as error:
                 do = "check that the command runs in a shell in this directory"
                 what = f"{shown_command(self._line)!r} cannot be started"

@@ -47,8 +47,10 @@ async def test_a_setting_is_applied_by_every_broker(cluster: Any) -> None:
     for broker_id in (1, 2, 3):
         applied = await cluster.events.first(event="config_applied", broker=broker_id)
         assert (applied["znode"], applied["version"], applied["changed"]) == (
-            znodes.CONFIG_CLUSTER, 1, {"log.level": "debug"},
-        )  # fmt: skip
+            znodes.CONFIG_CLUSTER,
+            1,
+            {"log.level": "debug"},
+        )
     assert logging.getLogger().level == logging.DEBUG
     since = len(cluster.events.heard)
     await cluster.zk.delete(znodes.CONFIG_CLUSTER)

@@ -378,9 +378,10 @@ async def test_a_response_truncates_only_a_few_logs_at_once(follow, monkeypatch:
 
 
 @pytest.mark.parametrize(
-    ("was_compacted", "loss_epoch", "kept"), [(False, 3, 1), (True, 0, 1), (True, 3, 0)],
+    ("was_compacted", "loss_epoch", "kept"),
+    [(False, 3, 1), (True, 0, 1), (True, 3, 0)],
     ids=["never compacted", "no loss", "compacted before a loss"],
-)  # fmt: skip
+)
 async def test_a_follower_copies_the_log_again_if_it_was_compacted_by_records_that_are_lost(
     follow, was_compacted: bool, loss_epoch: int, kept: int
 ) -> None:

@@ -247,7 +247,7 @@ ANSWERS: list[tuple[Ask, object]] = [
     (operations(12, False), (NOBODY, NOBODY)),
     (endpoints(1), (0, 8096)),
     (endpoints(2), (ErrorCode.MISMATCHED_ENDPOINT_TYPE, NOBODY)),
-]  # fmt: skip
+]
 
 
 async def test_responses_match_apache_kafka(cluster: Cluster, nursery: trio.Nursery) -> None:

@@ -73,7 +73,7 @@ REJECTED = {
     "an old version": made(magic=1),
     "two batches": memoryview(bytes(made()) * 2),
     "nothing": memoryview(b""),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("name", TAKEN)

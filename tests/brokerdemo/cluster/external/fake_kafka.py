@@ -27,8 +27,10 @@ DEFAULTS = {
 PROPAGATION_S = 0.3
 """How long a deleted topic or a replaced setting remains visible."""
 _OF_CONTROLLER = {
-    topics.CREATE_TOPICS.key: "topics", topics.DELETE_TOPICS.key: "responses", topics.CREATE_PARTITIONS.key: "results",
-}  # fmt: skip
+    topics.CREATE_TOPICS.key: "topics",
+    topics.DELETE_TOPICS.key: "responses",
+    topics.CREATE_PARTITIONS.key: "results",
+}
 
 
 @dataclass
@@ -343,10 +345,13 @@ class FakeKafka:
             return _result(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         member = Message(member_id=uuid.uuid4().hex, client_id=self.client_id)
         self.groups[request.group_id] = Group(
-            protocol_type=request.protocol_type, protocol=protocol.name, member=member,
-            session_s=request.session_timeout_ms / 1000, heard_s=trio.current_time(),
+            protocol_type=request.protocol_type,
+            protocol=protocol.name,
+            member=member,
+            session_s=request.session_timeout_ms / 1000,
+            heard_s=trio.current_time(),
             coordinator_epoch=self.topics[OFFSETS_TOPIC][0].epoch,
-        )  # fmt: skip
+        )
         return _result(member_id=member.member_id, generation_id=1)
 
     def _sync(self, broker, request):
@@ -378,20 +383,26 @@ class FakeKafka:
         def described(name):
             partitions = [
                 metadata.MetadataResponsePartition(
-                    partition_index=number, leader_id=partition.leader, leader_epoch=partition.epoch,
-                    replica_nodes=list(partition.replicas), isr_nodes=list(partition.isr),
+                    partition_index=number,
+                    leader_id=partition.leader,
+                    leader_epoch=partition.epoch,
+                    replica_nodes=list(partition.replicas),
+                    isr_nodes=list(partition.isr),
                 )
                 for number, partition in enumerate(self.topics.get(name, ()))
-            ]  # fmt: skip
+            ]
             error = 0 if partitions else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if "topics" in self.denied and name.endswith(".brokerdemo"):
                 error = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             if name in self.unlisted_topics:
                 error, partitions = ErrorCode.TOPIC_AUTHORIZATION_FAILED, []
             return Message(
-                name=name, topic_id=self.topic_ids.get(name), partitions=partitions, error_code=error,
+                name=name,
+                topic_id=self.topic_ids.get(name),
+                partitions=partitions,
+                error_code=error,
                 topic_authorized_operations=self.topic_operations,
-            )  # fmt: skip
+            )
 
         listed = [name for name in self.topics if name not in self.unlisted_topics]
         names = listed if request.topics is None else [topic.name for topic in request.topics]
@@ -467,10 +478,16 @@ class FakeKafka:
         for key in {key for _, settings in layers for key in settings}:
             synonyms = [Message(source=source, value=settings[key]) for source, settings in layers if key in settings]
             is_known = key in DEFAULTS
-            entries.append(Message(
-                name=key, value=synonyms[0].value if is_known else None, config_source=synonyms[0].source,
-                is_sensitive=not is_known, synonyms=synonyms, documentation="Text." if is_known else None,
-            ))  # fmt: skip
+            entries.append(
+                Message(
+                    name=key,
+                    value=synonyms[0].value if is_known else None,
+                    config_source=synonyms[0].source,
+                    is_sensitive=not is_known,
+                    synonyms=synonyms,
+                    documentation="Text." if is_known else None,
+                )
+            )
         return _result(resource_name=name, configs=entries)
 
     def _alter(self, request):

@@ -44,9 +44,7 @@ def test_the_death_of_a_leader() -> None:
 
     seen.away.add(1)
     changed = take([1, 2, 3], 2, 5, [2, 3])
-    assert changed == [
-        ("broker_lost", 1), ("assignment_written", None), ("leader_started", 2), ("isr_changed", None)
-    ]  # fmt: skip
+    assert changed == [("broker_lost", 1), ("assignment_written", None), ("leader_started", 2), ("isr_changed", None)]
     assert take([1, 2, 3], 1, 4, [1, 2, 3]) == [], "a broker that has not heard of it yet"
     assert (seen.state.partitions["t", 0].leader, seen.state.partitions["t", 0].leader_epoch) == (2, 5)
     assert seen.live == {2, 3}

@@ -81,9 +81,16 @@ def test_the_shipped_scenarios_declare_what_they_need():
         errors[name] = why_impossible(None, KILL_AND_RESTART, declared.needs)
         assert bool(errors[name]) == bool(why_impossible(declared.story, KILL_AND_RESTART, declared.needs)), name
     assert sorted(name for name, error in errors.items() if error is None) == [
-        "bounce_before_expiry", "fast_double_failover", "kill_leader_under_load", "kill_master",
-        "kill_master_and_worker", "kill_two_brokers", "kill_worker", "rolling_restart", "soak",
-    ]  # fmt: skip
+        "bounce_before_expiry",
+        "fast_double_failover",
+        "kill_leader_under_load",
+        "kill_master",
+        "kill_master_and_worker",
+        "kill_two_brokers",
+        "kill_worker",
+        "rolling_restart",
+        "soak",
+    ]
     assert "a command to pause" in str(errors["pause_master"])
 
 

@@ -11,8 +11,14 @@ CONTROLLER = 4
 
 
 def create(log, replicas, numbers):
-    log.add(-100, "assignment_written", CONTROLLER, controller_epoch=1, partitions=[],
-            replicas=[["big", number, replicas] for number in numbers])  # fmt: skip
+    log.add(
+        -100,
+        "assignment_written",
+        CONTROLLER,
+        controller_epoch=1,
+        partitions=[],
+        replicas=[["big", number, replicas] for number in numbers],
+    )
     elect(log, -100, numbers, replicas, epoch=0)
 
 

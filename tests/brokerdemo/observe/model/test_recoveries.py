@@ -368,9 +368,16 @@ def second_act(*later: dict[str, Any]) -> dict[str, Any]:
 
 def test_replica_moves_are_reported() -> None:
     planned = {
-        "event": "assignment_planned", "controller_epoch": 1, "moves": 3, "lower_bound": 3, "partitions": ["demo/0"],
-        "reason": "broker_lost", "brokers": [1], "moving": ["demo/0", "demo/1"], "at_s": 10.5,
-    }  # fmt: skip
+        "event": "assignment_planned",
+        "controller_epoch": 1,
+        "moves": 3,
+        "lower_bound": 3,
+        "partitions": ["demo/0"],
+        "reason": "broker_lost",
+        "brokers": [1],
+        "moving": ["demo/0", "demo/1"],
+        "at_s": 10.5,
+    }
     finished = {"event": "replica_moves_finished", "at_s": 11}
     assert second_act()["replica_moves"]["due_ms"] == 10_014
     moved = second_act(planned, {**finished, "partitions": ["demo/0"]})["replica_moves"]
@@ -404,25 +411,49 @@ def test_the_report_says_when_an_offline_partition_was_served_again() -> None:
 
 def test_a_broker_without_partitions() -> None:
     injected = {
-        "event": "fault_injected", "fault": "f1", "t_ns": 0, "source": "supervisor", "kind": "kill", "target": 3,
-        "broker": 3, "controller": {"id": 1, "epoch": 1}, "led": {}, "follows": [], "together": [3], "roles": [],
-    }  # fmt: skip
+        "event": "fault_injected",
+        "fault": "f1",
+        "t_ns": 0,
+        "source": "supervisor",
+        "kind": "kill",
+        "target": 3,
+        "broker": 3,
+        "controller": {"id": 1, "epoch": 1},
+        "led": {},
+        "follows": [],
+        "together": [3],
+        "roles": [],
+    }
     timeline = Followed(injected)
     lost = {"event": "broker_lost", "broker": 3, "t_ns": 5_000_000, "source": "broker 1", "by": "certificate"}
     assert timeline.feed(lost)
     report = timeline.report()
     assert report["stages_ms"] == {
-        "detected": 5.0, "controller": 5.0, "reassigned": 5.0, "serving": 5.0, "first_ack": None
-    }  # fmt: skip
+        "detected": 5.0,
+        "controller": 5.0,
+        "reassigned": 5.0,
+        "serving": 5.0,
+        "first_ack": None,
+    }
     assert "it led no partition" in "\n".join(drawn(report))
 
 
 def test_a_follower_that_its_leader_has_removed_from_the_isr_needs_no_write_of_the_controller() -> None:
     injected = {
-        "event": "fault_injected", "fault": "f1", "t_ns": 0, "source": "supervisor", "kind": "pause", "target": 3,
-        "signal": "STOP", "broker": 3, "controller": {"id": 1, "epoch": 1}, "led": {}, "follows": ["demo/0"],
-        "together": [3], "roles": ["follower"],
-    }  # fmt: skip
+        "event": "fault_injected",
+        "fault": "f1",
+        "t_ns": 0,
+        "source": "supervisor",
+        "kind": "pause",
+        "target": 3,
+        "signal": "STOP",
+        "broker": 3,
+        "controller": {"id": 1, "epoch": 1},
+        "led": {},
+        "follows": ["demo/0"],
+        "together": [3],
+        "roles": ["follower"],
+    }
     timeline = Followed(injected)
     shrunk = {"event": "isr_changed", "topic": "demo", "partition": 0, "isr": [1, 2], "leader": 1, "leader_epoch": 0}
     timeline.feed({**shrunk, "t_ns": SECOND, "source": "broker 1", "broker": 1})
@@ -456,8 +487,15 @@ def test_the_first_ack_ends_the_outage() -> None:
     assert not timeline.feed(old_leader)
     assert timeline.feed(probed(event="first_ack", t_ns=t0_ns + 41_000_000))
     assert timeline.settled
-    timeline.feed({"event": "records_checked", "fault": timeline.id, "t_ns": t0_ns + 50_000_000, "source": "prober",
-                   **checked(39.5, acked=70, lost=1, duplicates=2, problems=["gone"])})  # fmt: skip
+    timeline.feed(
+        {
+            "event": "records_checked",
+            "fault": timeline.id,
+            "t_ns": t0_ns + 50_000_000,
+            "source": "prober",
+            **checked(39.5, acked=70, lost=1, duplicates=2, problems=["gone"]),
+        }
+    )
     report = timeline.report()
     assert report["stages_ms"]["first_ack"] == 41.0
     measured = ("unavailable_ms", "acked", "acked_lost", "duplicates")

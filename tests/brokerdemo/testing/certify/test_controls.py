@@ -208,8 +208,10 @@ def test_many_losses_in_one_fault_and_none_elsewhere_need_no_control(cluster):
 def test_a_wrong_total_is_blamed_on_the_fault_since_which_it_has_lasted(cluster):
     assert certify(cluster, lossy(Counts, in_fault=2), "--fault output_outage " * 2, CUSTOMERS) == FAILED
     assert [(fault["survived"], fault["judged"], fault["lost"]) for fault in faults(cluster)] == [
-        (True, True, 0), (False, True, None), (False, False, None),
-    ]  # fmt: skip
+        (True, True, 0),
+        (False, True, None),
+        (False, False, None),
+    ]
     assert "3 results differ from the control: invoices/0 offset" in cluster.err
     assert "FAILED: it wrote wrong results in output_outage" in cluster.err
 

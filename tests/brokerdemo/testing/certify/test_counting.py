@@ -160,9 +160,14 @@ def test_a_sink_is_judged_by_its_check(certify):
 def test_a_sink_has_the_inputs_of_each_fault_and_its_check_gets_their_headers(certify):
     checked = []
     result = certify(
-        SHOP, reads=["orders", "payments"], records={"orders": "{n}", "payments": "paid {n}"}, headers={"seq": "{n}"},
-        check=lambda inputs, outputs: checked.extend(inputs), faults="kill_leader", like_kafka=False,
-    )  # fmt: skip
+        SHOP,
+        reads=["orders", "payments"],
+        records={"orders": "{n}", "payments": "paid {n}"},
+        headers={"seq": "{n}"},
+        check=lambda inputs, outputs: checked.extend(inputs),
+        faults="kill_leader",
+        like_kafka=False,
+    )
     assert (result.inputs, result.faults["kill_leader"].outputs) == (None, None)
     assert 0 < result.faults["kill_leader"].inputs < len(checked) / 2
     assert ("payments", None, b"paid 100001", {"seq": b"100001"}) in checked

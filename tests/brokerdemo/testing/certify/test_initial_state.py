@@ -31,8 +31,11 @@ def test_the_data_is_copied_as_it_was_and_the_rest_is_linked(scratch):
     copy = state.workspace("control").directory
     assert (copy / "data/ids").read_text() == "initial"
     assert {entry.name: entry.is_symlink() for entry in copy.iterdir()} == {
-        "data": False, ".venv": True, "state": True, "orders": True,
-    }  # fmt: skip
+        "data": False,
+        ".venv": True,
+        "state": True,
+        "orders": True,
+    }
     assert (copy / "../lib").is_dir()
 
 

@@ -389,14 +389,24 @@ def test_the_short_form_keeps_the_input_flowing_through_four_faults(cluster):
     assert cluster.certify(f"{COUNTED} --json") == PASSED
     assert cluster.log.split("; ") == [
         "start shop",
-        "move invoices/0 to [2, 1, 3]", "move orders/0 to [1, 3]",
-        "kill leader:invoices/0 for 10000ms", "restart leader:invoices/0", "move orders/0 to [1, 3, 2]",
-        "move orders/0 to [3, 2]", "move invoices/0 to [2, 3]",
-        "kill 1 for 10000ms", "restart 1", "move orders/0 to [3, 2, 1]", "move invoices/0 to [2, 3, 1]",
-        "move orders/0 to [3, 1]", "pause leader:invoices/0", "heal", "move orders/0 to [3, 1, 2]",
+        "move invoices/0 to [2, 1, 3]",
+        "move orders/0 to [1, 3]",
+        "kill leader:invoices/0 for 10000ms",
+        "restart leader:invoices/0",
+        "move orders/0 to [1, 3, 2]",
+        "move orders/0 to [3, 2]",
+        "move invoices/0 to [2, 3]",
+        "kill 1 for 10000ms",
+        "restart 1",
+        "move orders/0 to [3, 2, 1]",
+        "move invoices/0 to [2, 3, 1]",
+        "move orders/0 to [3, 1]",
+        "pause leader:invoices/0",
+        "heal",
+        "move orders/0 to [3, 1, 2]",
         "roll all for 5s",
         "stop shop",
-    ]  # fmt: skip
+    ]
     assert cluster.orders[:2] == ["100001", "100002"]
     assert cluster.settings == {"default.replication.factor": "3"}
     report, outage = json.loads(cluster.out), first_fault(cluster)

@@ -15,10 +15,24 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 from tests.brokerdemo.testing.explore.billing import BILLING, FIXED
 
 COMMAND = [
-    sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} billing.py {{bootstrap}}",
-    "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "10s",
-    "--junit", "new/junit.xml",
-]  # fmt: skip
+    sys.executable,
+    "-m",
+    "brokerdemo",
+    "explore",
+    f"{sys.executable} billing.py {{bootstrap}}",
+    "--topic",
+    "orders:2",
+    "--topic",
+    "invoices:2",
+    "--feed",
+    "12",
+    "--jobs",
+    "1",
+    "--within",
+    "10s",
+    "--junit",
+    "new/junit.xml",
+]
 # The long delay lets the commit overtake the held request on a busy machine, too.
 POINT = "Produce#1:before:kill_client=2s"
 
@@ -144,9 +158,11 @@ def test_a_skipped_test_has_no_setup_and_a_crashed_service_is_a_warning_even_if_
 
 
 PROCESS_POINTS = [
-    "Produce:before:stop_client@invoices", "Produce:before:stop_client@orders", "OffsetCommit:after:kill_client",
+    "Produce:before:stop_client@invoices",
+    "Produce:before:stop_client@orders",
+    "OffsetCommit:after:kill_client",
     "Fetch#2:before:kill_client",
-]  # fmt: skip
+]
 SERVICE_TEST = """
 import sys
 import pytest

@@ -129,9 +129,13 @@ async def explore_brokers(hosts, operation):
     async with trio.open_nursery() as nursery:
         brokers = Brokers(hosts, nursery)
         options = UpOptions(
-            name=f"ourselves-{os.getpid()}", brokers=3, base_port=0, connect=brokers.proxy.address_for("cluster"),
-            session_timeout_ms=30_000, topics=(TopicSpec(name="demo", partitions=1, rf=2),),
-        )  # fmt: skip
+            name=f"ourselves-{os.getpid()}",
+            brokers=3,
+            base_port=0,
+            connect=brokers.proxy.address_for("cluster"),
+            session_timeout_ms=30_000,
+            topics=(TopicSpec(name="demo", partitions=1, rf=2),),
+        )
         running = fresh_cluster(options)
         await trio.to_thread.run_sync(running.__enter__)
         try:

@@ -191,10 +191,27 @@ LIKE_KAFKA = ["--like-kafka", "--session-timeout", "4s", "--set", "group.initial
 def test_a_short_delivery_timeout_is_named(style, options, code, status, project):
     Path("relay.py").write_text(RELAY)
     completed = subprocess.run(
-        [sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} relay.py {{bootstrap}} {style}", "--json",
-         "--topic", "orders:1", "--topic", "invoices:1", "--feed", "12", "--jobs", "1", *options],
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        [
+            sys.executable,
+            "-m",
+            "brokerdemo",
+            "explore",
+            f"{sys.executable} relay.py {{bootstrap}} {style}",
+            "--json",
+            "--topic",
+            "orders:1",
+            "--topic",
+            "invoices:1",
+            "--feed",
+            "12",
+            "--jobs",
+            "1",
+            *options,
+        ],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert completed.returncode == code, completed.stderr
     (point,) = json.loads(completed.stdout)["points"]
     assert point["status"] == status

@@ -100,9 +100,13 @@ def explored(monkeypatch, tmp_path):
     def explore(*, has_setup, options=(), **database):
         plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, has_check=has_setup, has_setup=has_setup)
         result = Exploration(
-            subject=Subject(command="app", plan=plan, setup="setup" if has_setup else ""), clean=CleanRuns(plan),
-            cluster=ClusterSpec(), directory=tmp_path, cores=2, **{"jobs": USUAL_JOBS, **dict(options)},
-        )  # fmt: skip
+            subject=Subject(command="app", plan=plan, setup="setup" if has_setup else ""),
+            clean=CleanRuns(plan),
+            cluster=ClusterSpec(),
+            directory=tmp_path,
+            cores=2,
+            **{"jobs": USUAL_JOBS, **dict(options)},
+        )
         explorer = exploration._Explorer(result, lambda _: None)
         vars(explorer.pool).update(database, clean=result.clean)
         trio.run(explorer.run, clock=(clock := MockClock(autojump_threshold=0)))

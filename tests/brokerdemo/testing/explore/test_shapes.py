@@ -263,9 +263,14 @@ def test_input_that_the_feed_command_writes_to_a_topic_must_be_read_and_committe
 def test_each_request_of_the_write_of_one_record_gets_points():
     points = destination_points(sink_runs().probed_destination.probe_requests, pause_ns=5 * NS_PER_S)
     assert [str(point).removeprefix("Destination") for point in points] == [
-        "#1:before:kill_client=7s", "#2:before:kill_client=7s", "#3:before:kill_client=7s",
-        "#1:after:drop", "#2:after:drop", "#3:after:drop", "#1:before:CONNECTION_REFUSED=4s",
-    ]  # fmt: skip
+        "#1:before:kill_client=7s",
+        "#2:before:kill_client=7s",
+        "#3:before:kill_client=7s",
+        "#1:after:drop",
+        "#2:after:drop",
+        "#3:after:drop",
+        "#1:before:CONNECTION_REFUSED=4s",
+    ]
     assert [parse_point(str(point)) for point in points] == points
 
 

@@ -69,7 +69,7 @@ def test_only_a_few_of_many_siblings_get_points():
         (["~/w/ann"], ["~/w/bob"], ["~/w/cem", "~/w/ann"], [], []),
         (["~/w/ann"], ["~/w/bob"], [], [], ["the number of ephemeral znodes in /w/ is 0, not 1"]),
     ],
-)  # fmt: skip
+)
 def test_trees_are_compared_where_the_clean_runs_agree(clean, other, final, unjudged, differences):
     reference = TreeReference([tree(*clean), tree(*other)], instances=2)
     assert reference.unjudged == unjudged

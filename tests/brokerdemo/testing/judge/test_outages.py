@@ -9,9 +9,13 @@ from tests.brokerdemo.testing.judge.clients import Clients
 
 def advice_on(clients, began_ns, exits_after_s, output="", broker=1):
     outage = ProgramInOutage(
-        history=clients.history, broker=broker, began_ns=began_ns, ended_ns=began_ns + 10 * NS_PER_S,
-        exited_ns=exits_after_s and began_ns + round(exits_after_s * NS_PER_S), output=output,
-    )  # fmt: skip
+        history=clients.history,
+        broker=broker,
+        began_ns=began_ns,
+        ended_ns=began_ns + 10 * NS_PER_S,
+        exited_ns=exits_after_s and began_ns + round(exits_after_s * NS_PER_S),
+        output=output,
+    )
     return advise_on_outage(outage)
 
 

@@ -32,19 +32,27 @@ class Shape(NamedTuple):
 
 
 shapes = st.builds(
-    Shape, st.sampled_from(["fee", "filter", "two events", "total", "total of each batch"]), st.sampled_from([3, 12]),
-    st.booleans(), st.booleans(), st.sampled_from(list(STAMPS)), st.booleans(),
-).filter(lambda shape: shape.has_id or shape.has_key)  # fmt: skip
+    Shape,
+    st.sampled_from(["fee", "filter", "two events", "total", "total of each batch"]),
+    st.sampled_from([3, 12]),
+    st.booleans(),
+    st.booleans(),
+    st.sampled_from(list(STAMPS)),
+    st.booleans(),
+).filter(lambda shape: shape.has_id or shape.has_key)
 
 
 def orders(shape):
     return [
         TopicRecord(
-            "orders", n % shape.customers % 2, n, b"customer-%c" % (ord("a") + n % shape.customers),
+            "orders",
+            n % shape.customers % 2,
+            n,
+            b"customer-%c" % (ord("a") + n % shape.customers),
             json.dumps({"id": 100_001 + n, "amount": AMOUNTS[n % len(AMOUNTS)]}).encode(),
         )
         for n in range(12)
-    ]  # fmt: skip
+    ]
 
 
 def batches(rng, inputs, first_instalment):

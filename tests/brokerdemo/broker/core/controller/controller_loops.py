@@ -48,9 +48,13 @@ class Cluster:
         channel.listeners.append(lambda event: self.events.append({**event, "at_s": trio.current_time()}))
         controller_loop = self.loops[broker_id] = ControllerLoop(
             client,  # type: ignore[arg-type]
-            broker_id=broker_id, worker=worker, channel=channel,
-            fence=Fence(lambda _: None, now_s=trio.current_time), live=live, known=MetadataCache().partitions_of,
-        )  # fmt: skip
+            broker_id=broker_id,
+            worker=worker,
+            channel=channel,
+            fence=Fence(lambda _: None, now_s=trio.current_time),
+            live=live,
+            known=MetadataCache().partitions_of,
+        )
 
         async def run() -> None:
             with scope:

@@ -286,8 +286,11 @@ def test_brokers_that_join_together_get_their_shares_in_one_plan() -> None:
     plans = run_until_idle(tree, controller, version, 1_900)
     (planned, *rest) = [f for f in facts(plans, "assignment_planned") if f["moves"]]
     assert (planned["moves"], planned["lower_bound"], planned["reason"], planned["brokers"]) == (
-        12, 12, "broker_joined", [4, 5],
-    )  # fmt: skip
+        12,
+        12,
+        "broker_joined",
+        [4, 5],
+    )
     assert rest == []
 
 

@@ -43,7 +43,7 @@ TABLE = [
     ("a move, the newcomer dies: the old ones stay", MOVING, state(1, (1, 2, 3, 4)), live(1, 2, 3), (1, (1, 2, 3))),
     ("a move ends although a replica that stays is dead", MOVING, state(1, (1, 2, 4)), live(1, 2, 4), (1, (1, 4))),
     ("only the leaving one is left: it leads", MOVING, state(1, (1, 2, 3)), live(2), (2, (2,))),
-]  # fmt: skip
+]
 
 
 @pytest.mark.parametrize(

@@ -52,13 +52,19 @@ TABLE = {
     "a later epoch beats a longer log": (ALL_IN_SYNC, {1: (LOSSY, (4, 99)), 2: (LOSSY, EMPTY), 3: (LOSSY, (5, 8))}, 3),
     "a log emptied by retention counts": (ALL_IN_SYNC, {1: (LOSSY, (5, 7)), 2: (LOSSY, (-1, 9)), 3: (LOSSY, EMPTY)}, 2),
     "also against a former member that ends at the same offset": (
-        TWO_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (-1, 9)), 3: (INTACT, (3, 9, ((3, 8),)))}, 2
+        TWO_STANDING,
+        {1: (LOSSY, EMPTY), 2: (LOSSY, (-1, 9)), 3: (INTACT, (3, 9, ((3, 8),)))},
+        2,
     ),
     "not if an election has since given up its offsets": (
-        replace(TWO_STANDING, loss_epoch=4), {1: (LOSSY, (5, 7)), 2: (LOSSY, (5, 6)), 3: (INTACT, (-1, 9))}, 1
+        replace(TWO_STANDING, loss_epoch=4),
+        {1: (LOSSY, (5, 7)), 2: (LOSSY, (5, 6)), 3: (INTACT, (-1, 9))},
+        1,
     ),
     "unless it was in sync after that election": (
-        replace(TWO_STANDING, loss_epoch=3), {1: (LOSSY, (3, 7)), 2: (LOSSY, EMPTY), 3: (INTACT, (-1, 9))}, 3
+        replace(TWO_STANDING, loss_epoch=3),
+        {1: (LOSSY, (3, 7)), 2: (LOSSY, EMPTY), 3: (INTACT, (-1, 9))},
+        3,
     ),
     "an empty last replica waits for former members": (LAST_STANDING, {1: (LOSSY, EMPTY)}, (2, 3)),
     "a record of a later epoch rules one out": (LAST_STANDING, {1: (LOSSY, (4, 5))}, (2,)),
@@ -66,27 +72,39 @@ TABLE = {
     "the intact one that left last is enough": (LAST_STANDING, {1: (LOSSY, EMPTY), 2: (INTACT, (2, 9))}, 2),
     "not if it may have lost records": (LAST_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (2, 9))}, (3,)),
     "nor if it may have started over after a loss": (
-        replace(LAST_STANDING, loss_epoch=5), {1: (LOSSY, EMPTY), 2: (INTACT, EMPTY)}, (3,)
+        replace(LAST_STANDING, loss_epoch=5),
+        {1: (LOSSY, EMPTY), 2: (INTACT, EMPTY)},
+        (3,),
     ),
     "the one that left first is not enough": (LAST_STANDING, {1: (LOSSY, EMPTY), 3: (INTACT, (2, 9))}, (2,)),
     "former members do not lead without the last": (LAST_STANDING, {2: (INTACT, (4, 9)), 3: (INTACT, (3, 5))}, (1,)),
     "an epoch that committed nothing loses": (
-        TWO_STANDING, {1: (LOSSY, (2, 7)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((3, 5),)))}, 1
+        TWO_STANDING,
+        {1: (LOSSY, (2, 7)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((3, 5),)))},
+        1,
     ),
     "also if the logs diverge before that epoch": (
-        TWO_STANDING, {1: (LOSSY, (2, 7)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((1, 5), (3, 8))))}, 1
+        TWO_STANDING,
+        {1: (LOSSY, (2, 7)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((1, 5), (3, 8))))},
+        1,
     ),
     "also against a member that left later": (
-        LAST_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (2, 7)), 3: (LOSSY, (3, 6, ((3, 5),)))}, 2
+        LAST_STANDING,
+        {1: (LOSSY, EMPTY), 2: (LOSSY, (2, 7)), 3: (LOSSY, (3, 6, ((3, 5),)))},
+        2,
     ),
     "but not against one that left earlier": (
-        LAST_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (4, 6, ((4, 5),))), 3: (LOSSY, (2, 7))}, 2
+        LAST_STANDING,
+        {1: (LOSSY, EMPTY), 2: (LOSSY, (4, 6, ((4, 5),))), 3: (LOSSY, (2, 7))},
+        2,
     ),
     "nor against a prefix of its log": (
-        TWO_STANDING, {1: (LOSSY, (2, 5)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((2, 4), (3, 5))))}, 3
+        TWO_STANDING,
+        {1: (LOSSY, (2, 5)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((2, 4), (3, 5))))},
+        3,
     ),
     "a state of an earlier release names nobody": (replace(LAST_STANDING, former_isr={}), {1: (LOSSY, (5, 9))}, (2, 3)),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize(("state", "brokers", "expected"), TABLE.values(), ids=TABLE)

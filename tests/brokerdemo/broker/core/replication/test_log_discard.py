@@ -15,17 +15,37 @@ from brokerdemo.kafka.record_batch import Record, build
 LEADER, FOLLOWER = 1, 2
 HEALTHY = {
     # The caller's own log, which has the offsets 10 to 49 of leader epoch 3. The current leader epoch is 5.
-    "first_offset": 10, "log_start_offset": 10, "log_end_offset": 50, "flushed_offset": 50, "size_bytes": 999,
-    "is_compacted": False, "was_compacted": False, "clean_offset": 0, "has_gaps": False, "last_epoch": 3,
+    "first_offset": 10,
+    "log_start_offset": 10,
+    "log_end_offset": 50,
+    "flushed_offset": 50,
+    "size_bytes": 999,
+    "is_compacted": False,
+    "was_compacted": False,
+    "clean_offset": 0,
+    "has_gaps": False,
+    "last_epoch": 3,
     # The partition. The follower has left the ISR in leader epoch 3 and broker epoch 20, and has restarted since.
-    "high_watermark": 50, "is_in_sync": False, "replicas": (1, 2), "adding": (), "loss_epoch": 0, "has_fetched": False,
+    "high_watermark": 50,
+    "is_in_sync": False,
+    "replicas": (1, 2),
+    "adding": (),
+    "loss_epoch": 0,
+    "has_fetched": False,
     "elr": None,
     # The follower's request.
-    "fetch_offset": 30, "last_fetched_epoch": 3, "follower_start": 10,
-    "is_diverging": False, "is_internal": False, "intact_since": 20,
+    "fetch_offset": 30,
+    "last_fetched_epoch": 3,
+    "follower_start": 10,
+    "is_diverging": False,
+    "is_internal": False,
+    "intact_since": 20,
     # The leader's response.
-    "error": ErrorCode.NONE, "leader_start": 10, "batch_offset": None, "named": None,
-}  # fmt: skip
+    "error": ErrorCode.NONE,
+    "leader_start": 10,
+    "batch_offset": None,
+    "named": None,
+}
 COMPACTED = {"is_compacted": True, "was_compacted": True}
 AFTER_LOSS = {"loss_epoch": 4}
 UNSYNCED = {"flushed_offset": 49}

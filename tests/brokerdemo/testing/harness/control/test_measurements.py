@@ -19,10 +19,16 @@ if TYPE_CHECKING:
 
 PAUSE_S = 0.02
 QUICK = {
-    "acks": "all", "linger.ms": 0, "retry.backoff.ms": 10, "retry.backoff.max.ms": 50, "reconnect.backoff.ms": 10,
-    "reconnect.backoff.max.ms": 50, "socket.timeout.ms": 300, "topic.metadata.refresh.fast.interval.ms": 20,
+    "acks": "all",
+    "linger.ms": 0,
+    "retry.backoff.ms": 10,
+    "retry.backoff.max.ms": 50,
+    "reconnect.backoff.ms": 10,
+    "reconnect.backoff.max.ms": 50,
+    "socket.timeout.ms": 300,
+    "topic.metadata.refresh.fast.interval.ms": 20,
     "log_level": 0,
-}  # fmt: skip
+}
 """Producer settings for finding a new leader quickly."""
 
 

@@ -51,9 +51,14 @@ REQUESTS: dict[str, dict[str, Any]] = {
     "last_check(5, within_ms=7000)": {"verb": "check", "since_ns": 5} | WITHIN,
     "mark('half')": {"verb": "emit", "event": {"event": "mark", "label": "half"}},
     "on('OffsetCommit', topic='t', group='g', client='c', nth=2, times=3).kill_client(4711)": {
-        "verb": "on", "at": "OffsetCommit#2:after:kill_client@t", "group": "g", "client": "c", "times": 3, "pid": 4711,
+        "verb": "on",
+        "at": "OffsetCommit#2:after:kill_client@t",
+        "group": "g",
+        "client": "c",
+        "times": 3,
+        "pid": 4711,
     },
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("call", REQUESTS)
