@@ -4,6 +4,11 @@
 
 Each experiment gets a new cluster of three brokers with default settings. `like-kafka` is our cluster with
 `--like-kafka`. docs/differences.md has the results.
+
+The client refreshes its metadata every 0.5 s and gives up on a request after 2 s, so that the gaps show the cluster and
+not the client's default timeouts. Kafka 4's brokers are also its controllers, except in the experiments that take down
+two brokers. The topic of the experiment with a stale replica has two replicas and `min.insync.replicas=1` on all
+systems.
 """
 
 import argparse

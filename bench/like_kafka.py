@@ -6,6 +6,9 @@ Each fault gets a new cluster of three brokers, on which all services run side b
 fail, and each of its orders reaches its output topic. A system that is named twice after --on runs twice. The first
 system is the reference: the others should have the failures that occur in all its runs, and none that occurs in none.
 docs/differences.md has the results.
+
+Only the rolling restart hits Kafka's active controller. In it, a broker of Kafka starts again as soon as it has exited,
+and one of ours after 5 s. With two kills, Kafka's controller is a separate node.
 """
 
 import argparse

@@ -2,6 +2,8 @@
 
 A supervisor that has proven a process dead calls this, so that the ephemeral znodes of the process are deleted at once
 and not after the session timeout. Any ZooKeeper server supports it: a client attaches to the session and closes it.
+
+ZooKeeper gives the same reply to a wrong password and to an expired session, so the caller cannot tell them apart.
 """
 
 import ssl

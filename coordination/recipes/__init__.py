@@ -2,6 +2,15 @@
 
 Each recipe's module keeps its decision logic in plain functions next to the class. The shared building blocks are in
 `base`. docs/client.md has an example of every recipe.
+
+docs/reference/recipes.md lists the guarantees that all recipes share, and tests/simulation/recipes has a checker for
+each recipe. Two of those guarantees depend on the client's timing:
+
+* In an ensemble, a session counts as lost after three quarters of its timeout, because a follower answers before the
+  leader has renewed the session. Only a reply proves that the server still hears the client: after a one-way cut, watch
+  events keep arriving although the session is about to expire.
+* The client leaves a hung follower when a reply is late by a fifth of the session timeout, and at least 0.5 s. It moves
+  this early only once per session timeout, because writes in flight then get a ConnectionLossError.
 """
 
 from coordination.client.exactly_once import RetryPolicy

@@ -1,7 +1,8 @@
 """The client port: moves bytes between the client sockets and the request pipeline.
 
 The server loop (`server_loop`) calls `receive` with the sockets that are ready, and `send` with the connections that
-have output. One task serves all sockets; ARCHITECTURE.md explains why there is no task per connection.
+have output. One task serves all sockets, and each wake-up processes every ready connection with one log write, one sync
+and one send per connection. Many writes thus share one sync (group commit), and an idle session needs no task.
 
 * Each connection's output is sent in order. Bytes that do not fit into the socket wait in `SendBuffers`.
 * The server stops reading from a client that does not read its replies, and disconnects it if too much output

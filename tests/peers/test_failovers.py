@@ -1,4 +1,11 @@
-"""The same failovers on Apache Kafka 4 and with `--like-kafka` have the same outcomes, those in failovers.txt."""
+"""The same failovers on Apache Kafka 4 and with `--like-kafka` have the same outcomes, those in failovers.txt.
+
+Three brokers go through random kills, clean stops, lost disks and restarts. There is a partition for each order of the
+replicas, with `min.insync.replicas` of 1, 2 and 3, and with unclean elections. After each step that leaves a broker
+running, the test compares the leader, the ISR, the eligible leader replicas, the results of writes with `acks=1` and
+`acks=all`, and the acknowledged records that are lost. It lets each step settle, and has no reassignments and no
+network faults.
+"""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager

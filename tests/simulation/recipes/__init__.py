@@ -12,4 +12,9 @@ barriers.py    the two barriers
 tasks.py       master and workers
 views.py       the counter, caches, persistent nodes, parties and service discovery
 breakages.py   bugs of the recipes and the client that the simulation must find
+
+Three programs with the real client share one or two recipes, with latency, cancellations, idle periods and faults. Each
+recipe has one checker for its promises in docs/reference/recipes.md. Holders are judged by when their blocks run, and
+only a paused process may stay in a block after its session has ended. Once the faults stop, the programs must become
+silent, every waiter must continue, and no znode may be left over.
 """
