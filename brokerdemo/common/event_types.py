@@ -788,7 +788,7 @@ class LogDiscarded(OfBroker, OfPartition):
 
     event: Literal["log_discarded"]
     reason: str
-    """One of the reasons in docs/durability.md, such as `behind_log_start`."""
+    """One of the reasons that `log_discard.py` explains, such as `behind_log_start`."""
 
 
 class IsrChanged(OfPartition):

@@ -30,7 +30,7 @@ from .system.trio_process import until
 FINISH_WITHIN_S = 120
 """The limit for each piece of work. With the lowest `LIMITS`, a controller reads one znode per round trip."""
 LATENCIES = (0.03, 0.06, 0.1)
-"""The one-way delays of a slow link, in session timeouts. docs/faults.md promises progress up to the last one."""
+"""The one-way delays of a slow link, in session timeouts. The reference of `slow` promises progress up to the last."""
 LATENCY_PER_LAG_MAX = 0.1
 """The highest delay between brokers, in `replica.lag.time.max.ms`. A much slower follower cannot stay in sync."""
 REFENCE_AFTER = 10
