@@ -1,4 +1,25 @@
-"""Settings for all tests: a clean environment, the Hypothesis profile, and measures that keep the suite fast."""
+"""Settings for all tests: a clean environment, the Hypothesis profile, and measures that keep the suite fast.
+
+In `make test` and `test-all`, Hypothesis draws the same examples in every run. It draws new ones in `make unit`, under
+plain `pytest`, and each night. These variables make other tests run longer or differently:
+
+* `HISTORIES=0:1000`: Seeds 0 to 999 of the deterministic simulations: convergence
+  (`tests/brokerdemo/broker/core/controller/test_convergence.py`) and replication with disk loss
+  (`tests/brokerdemo/broker/core/replication/test_simulation.py`). It also sets the seeds of the log's model test
+  (`tests/brokerdemo/broker/storage/test_log_model.py`), and the seeds and the number of Hypothesis examples for the
+  tests of the broker's cores (`tests/brokerdemo/histories.py`).
+* `RECOVERY_KILLS=200`: Kills a coordination server 200 times at random moments (`tests/recovery/test_kill.py`).
+  `RECOVERY_SEED` reproduces a run.
+* `RANDOM_COMMANDS=5000`: Sends 5,000 commands to a cluster from concurrent clients
+  (`tests/brokerdemo/cluster/test_random_commands.py`).
+* `SEQUENCES=40:60`: The seeds of the random faults and restarts whose reports and displays are compared with an
+  independent witness (`tests/brokerdemo/cli/test_witness.py`, with `-m long`).
+* `DASHBOARD_SEED=7`: Another series of faults for the comparison of the dashboard with `status` and `timeline`
+  (`tests/brokerdemo/dashboard/test_agreement.py`, with `-m long`).
+* `KAFKA_VERSION=4.4.0`: `make peers` and the benchmarks with this version of Kafka instead of 4.3.
+* `ABUSE_SIZE=1`: Clients that read slowly, flood the server or leave connections half open
+  (`tests/coordination/server/test_abuse.py`).
+"""
 
 import gc
 import importlib

@@ -3,6 +3,9 @@
 It needs `pip install mutmut==3.10.0`, and uses only mutmut's operators, because `mutmut run` skips properties, field
 defaults and tables. Each mutant runs in a forked process. Killed mutants are remembered in `CACHE` until their
 function changes, so delete that file after you have removed or weakened a test.
+
+Answer a survivor with a test, or delete the code that it shows to be redundant. Some survivors change nothing for
+users, such as `<=` for `<` on a nanosecond clock.
 """
 
 import ast

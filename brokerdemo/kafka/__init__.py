@@ -10,4 +10,8 @@
     min_isr.py                                    how many in-sync replicas a write with acks=all needs
 
 Importing this package imports none of them, and a schema is compiled when one of its versions is first used.
+
+The Kafka protocol codec is our own. The typed codec on PyPI, `kio`, raises an error for an unknown tagged field, which
+Kafka skips, and encodes 10 times more slowly (`python -m bench.kafka_codec`). The tests compare our schemas with
+Kafka's own definitions, and our bytes with those of kio and kafka-python.
 """

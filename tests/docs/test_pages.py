@@ -111,6 +111,12 @@ def test_a_stale_name_is_noticed(citation: str) -> None:
     assert list(undefined_names(citation))
 
 
+def test_the_manual_has_at_most_25_pages() -> None:
+    """Give a new subject a section of an existing page, or move its details to the reference."""
+    guides = [page for page in PAGES if not page.startswith("docs/reference/")]
+    assert len(guides) <= 25
+
+
 def test_every_command_is_listed() -> None:
     page = PAGES["docs/reference/commands.md"]
     tables = [

@@ -1,9 +1,10 @@
-"""Coverage-guided fuzzing with Atheris. See CONTRIBUTING.md.
+"""Coverage-guided fuzzing with Atheris. A target takes bytes, and raises an exception only if it hits a bug.
 
     pip install atheris
     python -m tests.fuzz.drive TARGET [CORPUS_DIRECTORY] [-max_total_time=600] [libFuzzer's options]
 
-An input that causes an error is written to a file crash-*. Add it to `test_targets.py`.
+An input that causes an error is written to a file crash-*. Add it to `test_targets.py`, as an `@example(...)` or
+in `SEEDS`, and see the test fail before you fix the parser.
 """
 
 import sys

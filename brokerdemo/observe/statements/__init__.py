@@ -9,4 +9,6 @@
     conditions.py     derives the conditions from the model's state
 
 No statement assigns a cause, and only `MovesDue`, `SessionLasts` and `WouldBlock` are about the future.
+
+A new type of statement needs a check in `tests/brokerdemo/cli/witness_statements.py`.
 """

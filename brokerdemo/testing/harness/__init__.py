@@ -10,4 +10,9 @@ Each folder imports only from those that are listed before it:
     zookeeper/    ZooKeeper's proxy, and the faults that it injects
 
 Users import the public names from `brokerdemo.scenario`.
+
+Scenarios, pytest, `certify`, `explore`, `run` and the exercises describe their cluster with a `ClusterSpec`, and open
+it with `open_cluster`, whether it is new, running or external. `by_precedence` in `cluster/up_options.py` decides which
+source of an option wins, and `tests/brokerdemo/cli/test_front_ends.py` has a table of the sources that each front end
+reads.
 """

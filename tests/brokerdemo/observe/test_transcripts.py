@@ -98,7 +98,7 @@ def delayed(events, source):
 
 
 def final_state(events):
-    """Apply the events, assert the invariants of ARCHITECTURE.md after each, and return what the znodes hold."""
+    """Apply the events, assert the invariants of `observe.model` after each, and return what the znodes hold."""
     model, earlier = ClusterModel(), {}
     for event in events:
         update = model.apply(event)

@@ -5,6 +5,9 @@ broker. RE2's own Python package needs a C++ compiler on several platforms, so o
 
 A pattern is parsed into a tree, compiled to a nondeterministic automaton (Thompson's construction), and run on sets of
 states, whose transitions are cached. Topic names are ASCII, so a character class is a plain set of characters.
+
+The matcher for subscription patterns is our own. `google-re2` has no wheel for musl (Alpine), and an environment marker
+cannot exclude musl, so `pip install` would need a compiler there. The tests compare our matcher with RE2.
 """
 
 import re
