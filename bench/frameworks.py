@@ -1,4 +1,4 @@
-"""Reproduces the findings of `explore` in third-party frameworks that docs/services.md lists.
+"""Reproduces the findings of `explore` in third-party frameworks that docs/performance.md lists.
 
     python -m bench.frameworks [--only WORD] [--build DIRECTORY] [--kafka-version 4]
 

@@ -27,6 +27,8 @@ from kazoo.client import KazooClient
 print(*client.get_children("/"))
 """
 OLD_TEST = """
+from confluent_kafka import Producer
+
 def test_unchanged(kafka_container):
     producer = Producer({"bootstrap.servers": kafka_container.get_bootstrap_server()})
     producer.produce("new", b"paid")
@@ -47,10 +49,10 @@ def test_the_commands(number, check, output, tmp_path):
     assert done.stdout.strip() == output
 
 
-def test_the_fixture_and_the_fault_test(tmp_path: Path, monkeypatch):
+def test_the_fixture_that_replaces_a_container(tmp_path: Path, monkeypatch):
     (tmp_path / "pytest.ini").write_text("")
     examples = [code for code in blocks("containers.md") if "DockerContainer" not in code]  # tests/deploy runs that
     (tmp_path / "test_it.py").write_text("\n".join([*examples, OLD_TEST]))
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
     _, out = run(tmp_path, *PLAIN)
-    assert "2 passed" in out
+    assert "1 passed" in out

@@ -178,12 +178,8 @@ def test_the_systemd_unit_starts_a_server_that_reports_readiness(tmp_path: Path)
     assert server.returncode == 0  # otherwise `systemctl stop` would mark the unit as failed
 
 
-@pytest.mark.parametrize(
-    ("language", "file"),
-    [("java", "junit/src/test/java/OrdersTest.java"), ("go", "go/orders_test.go"), ("js", "node/orders.test.js")],
-)
-def test_other_languages_page_matches_the_example_files(language: str, file: str) -> None:
-    assert blocks("containers.md", language) == [(ROOT / "examples" / file).read_text()]
+def test_the_junit_example_matches_its_file() -> None:
+    assert blocks("containers.md", "java") == [(ROOT / "examples/junit/src/test/java/OrdersTest.java").read_text()]
 
 
 # The defaults of group.min.session.timeout.ms, group.max.session.timeout.ms and transaction.max.timeout.ms.

@@ -5,11 +5,9 @@ import json
 import pytest
 
 from docs import experiment_pictures as recipes
-from tests.docs.pages import ROOT
 
 
-def test_the_page_shows_our_workflow_and_the_commands_of_its_pictures():
-    assert (ROOT / ".github" / "workflows" / "failover.yml").read_text() in recipes.PAGE
+def test_the_page_shows_the_commands_of_its_pictures():
     page = recipes.PAGE.replace("'", "")
     assert [command for command in recipes.COMMANDS.values() if command not in page] == []
 

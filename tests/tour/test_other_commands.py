@@ -106,10 +106,10 @@ def test_an_exercise_fails_until_it_is_solved(brokerdemo):
 
 
 def test_certify_passes_the_consumer_of_the_manual(brokerdemo):
-    (source,) = (block for block in blocks("services.md") if block.startswith("# billing.py"))
-    Path("billing.py").write_text(source)
+    (source,) = (block for block in blocks("services.md") if block.startswith("# consumer.py"))
+    Path("consumer.py").write_text(source)
     result = brokerdemo(
-        "certify 'python billing.py {bootstrap}' --topic orders --feed 100/s --fault kill_leader --json"
+        "certify 'python consumer.py {bootstrap}' --topic orders --feed 100/s --fault kill_leader --json"
     )
     assert result.json["verdict"] == "passed"
 

@@ -21,7 +21,8 @@ PAGES = [*DOCS.glob("certify.md"), *DOCS.glob("services.md")]
 @pytest.fixture
 def careful(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
-    found = re.search(r"```python\n(# billing\.py\n.*?)```", "".join(page.read_text() for page in PAGES), re.DOTALL)
+    manual = "".join(page.read_text() for page in PAGES)
+    found = re.search(r"```python\n(# (?:billing|consumer)\.py\n.*?)```", manual, re.DOTALL)
     assert found is not None
     program = tmp_path / "billing.py"
     program.write_text(found[1])
