@@ -12,4 +12,10 @@
 The protocol and its wire format match Apache ZooKeeper 3.9 (package org.apache.zookeeper.server.quorum), so both
 servers can be mixed in one ensemble. The phases are named as in the paper: Junqueira, Reed, Serafini, "Zab:
 High-performance broadcast for primary-backup systems", DSN 2011.
+
+If members change their votes so that the winner loses its majority, the election resumes at once. Two faults delay it:
+
+* If a member hangs right after casting the deciding vote, the others wait `initLimit` for it, and then vote again.
+  Other hung members cause no delay.
+* An election connection that silently drops data is replaced only after `cnxTimeout`.
 """
