@@ -159,9 +159,11 @@ async def _make_missing(zk: "coordination.Client") -> None:
         coordination.Create(znodes.MASTER_EPOCH, MasterEpoch(0).encode()),
         coordination.Create(newest),
     ]
-    try:
-        await zk.multi(missing)
-    except coordination.MultiError:
-        for create in missing:
-            with suppress(coordination.NodeExistsError):
-                await zk.create(create.path, create.value)
+    while missing:
+        try:
+            await zk.multi(missing)
+            return
+        except coordination.MultiError as failed:
+            if not isinstance(failed.error, coordination.NodeExistsError):
+                raise failed.error from None
+            del missing[failed.index]
