@@ -2,6 +2,7 @@
 
 `brokerdemo broker` runs a single broker, and does not import the CLI's libraries. All other commands are handled by
 `brokerdemo.cli`. For `up` and `run`, the zygote process is spawned first, so that its imports overlap with the CLI's.
+So is the fork server for `scenario run`.
 """
 
 import gc
@@ -42,6 +43,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 
     if command in ("up", "run") and not {"-h", "--help", "--print-config"} & set(args):
         launcher.spawn_early()
+    if argv is None and _starts_scenario_clusters(args):
+        from brokerdemo.cluster.processes import fork_server
+
+        fork_server.start_early()
     try:
         from brokerdemo.cli import app
 
@@ -49,6 +54,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     finally:
         # If the command failed before using the early zygote, discard it so that a later `main` call cannot reuse it.
         launcher.abandon_early()
+
+
+def _starts_scenario_clusters(args: Sequence[str]) -> bool:
+    options = {word.partition("=")[0] for word in args}
+    return list(args[:2]) == ["scenario", "run"] and options.isdisjoint({"-h", "--help", "--on", "--bootstrap"})
 
 
 if __name__ == "__main__":

@@ -71,15 +71,26 @@ _lock = threading.Lock()
 
 def new_zygote() -> Zygote:
     """Return a zygote from this process's fork server, which is started if necessary. Any thread may call this."""
-    global _shared
     with _lock:
-        if _shared is None or not _shared.is_usable():
-            _close_shared()
-            _shared = ForkServer()
+        server = _usable_server()
         try:
-            return _shared.fork()
+            return server.fork()
         except OSError:
             return spawn()
+
+
+def start_early() -> None:
+    """Start this process's fork server ahead of time, so that its imports overlap with the caller's."""
+    with _lock:
+        _usable_server()
+
+
+def _usable_server() -> ForkServer:
+    global _shared
+    if _shared is None or not _shared.is_usable():
+        _close_shared()
+        _shared = ForkServer()
+    return _shared
 
 
 def _close_shared() -> None:

@@ -13,7 +13,6 @@ closes. On Linux the kernel also kills every child at once (PR_SET_PDEATHSIG).
 """
 
 import gc
-import importlib
 import io
 import json
 import os
@@ -37,12 +36,6 @@ from coordination.faults.sockets import network
 _PR_SET_PDEATHSIG = 1
 CONTINUED_POLL_MS = 50
 """How often a stopped child is checked. Not every system sends SIGCHLD when it continues."""
-_CHILD_MODULES = (
-    "brokerdemo.broker.main",
-    "brokerdemo.broker.serving.request_interceptor",
-    "brokerdemo.cluster.supervisor",
-    "brokerdemo.cluster.prober.main",
-)
 
 
 def _load() -> dict[str, int]:
@@ -59,8 +52,9 @@ def _load() -> dict[str, int]:
     _ = coordination.connect
     _ = coordination.close_session
     at["client_imported"] = time.monotonic_ns()
-    for module in _CHILD_MODULES:
-        importlib.import_module(module)
+    from brokerdemo.cluster.processes import warm_up
+
+    warm_up.run()
     at["all_imported"] = time.monotonic_ns()
     return at
 

@@ -232,3 +232,19 @@ def test_the_fork_server_needs_no_right_to_change_a_priority(monkeypatch):
     monkeypatch.setattr(os, "nice", deny)
     monkeypatch.setattr(os, "setpriority", deny)
     assert fork_server._inherited_state() == fork_server._inherited_state()
+
+
+@pytest.mark.processes
+def test_a_forked_child_finds_its_modules_imported_and_its_codecs_compiled() -> None:
+    code = """
+import socket, sys
+from brokerdemo.cluster.processes import zygote
+zygote.initialize()
+sys.addaudithook(lambda event, arguments: event in ("import", "compile", "subprocess.Popen") and print(event))
+import brokerdemo.broker.main, brokerdemo.cluster.prober.main, brokerdemo.cluster.supervisor
+from brokerdemo.kafka.api.fetch import FETCH, FetchRequest
+FETCH.write_request(FETCH.sent_version, FetchRequest(max_wait_ms=0, min_bytes=0, topics=[]), [])
+socket.getaddrinfo("127.0.0.1", 0)
+print(bool(brokerdemo.__version__))
+"""
+    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "True\n"
