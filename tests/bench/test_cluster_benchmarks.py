@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import differences, idle, latency, like_kafka, many_partitions, request_costs
+from bench import differences, growth, idle, latency, like_kafka, many_partitions, request_costs
 from brokerdemo.broker.serving.connection import HANDLERS
 from brokerdemo.scenario import experiment
 from brokerdemo.scenario.declare import load_file
@@ -26,6 +26,13 @@ def test_many_partitions(capsys: pytest.CaptureFixture[str]) -> None:
     assert [line["partitions"] for line in lines] == [6] * 9 + [20] * 9
     assert all(line["ratio"] > 0 for line in lines if "CPU time" not in line["name"])
     assert any(line["ms"] > 0 for line in lines if "CPU time" in line["name"])
+
+
+def test_growth(capsys: pytest.CaptureFixture[str]) -> None:
+    assert growth.main(["groups", "--usual", "1", "--rounds", "1"]) == 0
+    ratios = {line[:40].strip(): float(line.split()[-4]) for line in capsys.readouterr().out.splitlines()[3:]}
+    assert {"status", "kill controller", "Cluster.steady", "dashboard: refresh"} < ratios.keys()
+    assert list(ratios.values()) == sorted(ratios.values(), reverse=True)
 
 
 def test_differences(capsys: pytest.CaptureFixture[str]) -> None:
