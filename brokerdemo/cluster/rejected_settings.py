@@ -30,16 +30,13 @@ class RejectedSettings:
         match event["event"]:
             case "config_rejected" if not event["znode"].startswith(_REQUESTS):
                 where = (event["broker"], event["znode"])
-                known = self._by.get(where, {})
-                if any(rejected.get("mzxid") != event.get("mzxid") for rejected in known.values()):
-                    known = {}
-                self._by[where] = {**known, str(event["key"]): event}
+                if where not in self._by or self._version_of(where) != event.get("mzxid"):
+                    self._by[where] = {}
+                self._by[where][str(event["key"])] = event
             case "config_applied":
                 # A broker rejects single settings of a version first and then reports that version as applied.
                 where, version = (event["broker"], event["znode"]), event.get("mzxid")
-                if any(
-                    version is None or rejected.get("mzxid") != version for rejected in self._by.get(where, {}).values()
-                ):
+                if where in self._by and (version is None or self._version_of(where) != version):
                     del self._by[where]
                 self._note_applied(event)
             case "process_started" if "broker" in event:
@@ -52,6 +49,10 @@ class RejectedSettings:
                 self._by = {
                     (broker, znode): keys for (broker, znode), keys in self._by.items() if znode != znodes.MASTER_EPOCH
                 }
+
+    def _version_of(self, where: tuple[int, str]) -> int | None:
+        """Return the mzxid of the znode to which a broker's rejections refer. It is the same for all of them."""
+        return next(iter(self._by[where].values())).get("mzxid")
 
     def _note_applied(self, event: ConfigApplied) -> None:
         of_broker = self._applied.setdefault(event["broker"], {})

@@ -5,6 +5,7 @@ from typing import Any
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.rejected_settings import RejectedSettings
 from brokerdemo.observe.model.entities import Partition
+from tests.work import calls_in
 
 
 def test_topics_of_users_may_begin_with_underscores() -> None:
@@ -25,6 +26,16 @@ def rejected(broker: int, znode: str, key: str = "", **more: Any) -> dict[str, A
 
 def where(settings: RejectedSettings, unreadable: set[str] | None = None) -> list[tuple[int, str, str]]:
     return [(rejected["broker"], rejected["znode"], rejected["key"]) for rejected in settings.now(unreadable)]
+
+
+def test_the_work_for_rejected_settings_is_proportional_to_their_number() -> None:
+    def reject(count: int) -> None:
+        settings = RejectedSettings()
+        for number in range(count):
+            settings.listen(rejected(1, "/config/cluster", f"unknown.{number}", mzxid=8))
+        assert len(settings.now(None)) == count
+
+    assert calls_in(reject, 800) <= 8 * calls_in(reject, 100)
 
 
 def test_every_rejected_key_of_the_latest_version_is_listed() -> None:
