@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import takewhile
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, Self, cast
 
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
 CAPACITY = 10_000
+BATCH_MAX = 500
+"""The number of events that a client gets with one write."""
 RETRY_WRITE_S = 1.0
 _to_json = json.JSONEncoder(separators=(",", ":"), default=str).encode
 _Listener = Callable[[BaseEvent, Update], None]
@@ -91,6 +94,14 @@ class Follower:
         record = await self._log.next_record(self._wanted)
         self._wanted += 1
         return record
+
+    async def next_batch(self, last_seq: float = inf) -> list[Record]:
+        """Wait for the next record. Return it and some that are there already, up to the one with `last_seq`."""
+        records = [await anext(self)]
+        while self._wanted <= min(last_seq, self._log.last_seq) and len(records) < BATCH_MAX:
+            records.append(self._log.record(self._wanted))
+            self._wanted += 1
+        return records
 
 
 class EventLog:
@@ -182,10 +193,14 @@ class EventLog:
         """Wait for the record whose `seq` is `wanted`. Raise FellBehindError if it was dropped from memory."""
         while wanted > self.last_seq:
             await self._lot.park()
+        return self.record(wanted)
+
+    def record(self, seq: int) -> Record:
+        """Return a record that has been appended. Raise FellBehindError if it was dropped from memory."""
         first = self.first_seq
-        if wanted < first:
-            raise FellBehindError(wanted, first)
-        return self._ring[wanted - first]
+        if seq < first:
+            raise FellBehindError(seq, first)
+        return self._ring[seq - first]
 
     async def wait_change(self, after: int | None = None) -> None:
         """Wait for an event whose `seq` is greater than `after`; by default, for the next event.
@@ -255,11 +270,11 @@ async def events(cluster: Recorded, request: Request) -> EventsReply:
     # Without `since`, `follow` starts at the next event, and a plain request returns only the current `seq`.
     since = _since(cluster, request, log.last_seq)
     last_seq = log.last_seq
-    if follow or since < last_seq:
-        async for record in log.follow(since):
-            await request.send(b'{"event":' + record.line + b"}\n")
-            if not follow and record.event["seq"] >= last_seq:
-                break
+    follower, until_seq = log.follow(since), inf if follow else last_seq
+    while since < until_seq:
+        records = await follower.next_batch(until_seq)
+        await request.send(b"".join(b'{"event":%b}\n' % record.line for record in records))
+        since = records[-1].event["seq"]
     return {"last_seq": last_seq, "first_seq": log.first_seq}
 
 

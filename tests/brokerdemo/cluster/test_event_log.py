@@ -4,12 +4,14 @@ import errno
 import json
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 import trio.testing
 
-from brokerdemo.cluster.event_log import EventLog, FellBehindError
+from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.event_log import EventLog, FellBehindError, events
 from brokerdemo.common.event_types import Mark, ScenarioEnded
 
 
@@ -126,3 +128,18 @@ def test_a_listener_for_some_types_gets_only_their_events():
     for name in ("mark", "scenario_started", "scenario_ended"):
         log.emit({"event": name}, "runner")
     assert heard == [1, 3]
+
+
+@pytest.mark.parametrize(("since", "sizes"), [(0, [500, 500, 200]), (1_199, [1]), (1_200, []), (9_999, [])])
+async def test_a_client_gets_many_events_with_one_write(since: int, sizes: list[int]) -> None:
+    log, writes = EventLog(), []
+    for _ in range(1_200):
+        log.emit({"event": "x"})
+
+    async def send_all(data: bytes) -> None:
+        writes.append([json.loads(line)["event"]["seq"] for line in data.splitlines()])
+        log.emit({"event": "after the request"})
+
+    await events(SimpleNamespace(log=log), Request("events", {"since": since}, SimpleNamespace(send_all=send_all)))
+    assert list(map(len, writes)) == sizes
+    assert [seq for write in writes for seq in write] == list(range(since + 1, 1_201))
