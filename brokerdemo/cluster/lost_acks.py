@@ -24,12 +24,15 @@ from brokerdemo.common.event_types import (
     RecordsGivenUp,
     is_a,
     is_evidence,
+    names_of,
 )
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import PartitionChange, Process
+
+_OF_LOGS = names_of(LeaderStarted | LogTruncated | RecordsGivenUp)
 
 
 class Cut(NamedTuple):
@@ -72,7 +75,7 @@ class LostAcks:
         for change in update.changes:
             if isinstance(change, PartitionChange) and change.after is None:
                 self._histories.pop(change.key, None)
-        if not is_evidence(event):
+        if event["event"] not in _OF_LOGS or not is_evidence(event):
             return
         if is_a(event, LeaderStarted) and "log_end_offset" in event:
             self._on_leader_started(event)

@@ -15,8 +15,8 @@ from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.stops import began_event
 from brokerdemo.common.event_types import Action, AssignmentPlanned, BaseEvent, is_a
 from brokerdemo.common.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.model.cluster_model import Update
-from brokerdemo.observe.model.entities import BrokerChange, Partition, PartitionChange, Process
+from brokerdemo.observe.model.cluster_model import PARTITION_EVENTS, Update
+from brokerdemo.observe.model.entities import BrokerChange, Change, Partition, PartitionChange, Process
 from brokerdemo.observe.model.outages import LATE_NS
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
@@ -55,17 +55,22 @@ class Moves:
             self._is_requested = event["reason"] == "requested" or is_share_of_new
             self._new_brokers.difference_update(event["brokers"])
             self._planned = set(event.get("moving", event["partitions"]))
-        begun = [change for change in update.changes if isinstance(change, PartitionChange) and _adds_replicas(change)]
-        if unplanned := [change for change in begun if self._is_unplanned(change)]:
-            self._note("reassign", self._began_ns(unplanned, event["t_ns"]), is_of_client=True)
-        self._planned.difference_update(str(change.key) for change in begun)
+        if event["event"] not in PARTITION_EVENTS:  # those change no assignment
+            self._note_new_replicas(update.changes, event["t_ns"])
         for change in update.changes:
-            if isinstance(change, BrokerChange) and change.before is None:
+            if isinstance(change, PartitionChange):
+                if action := _action_of(change, state):
+                    self._note(action, event["t_ns"])
+                elif event["t_ns"] > self._changed_ns and change.is_takeover:
+                    self._changed_ns = event["t_ns"]
+            elif isinstance(change, BrokerChange) and change.before is None:
                 self._new_brokers.add(change.broker)
-            elif isinstance(change, PartitionChange) and (action := _action_of(change, state)):
-                self._note(action, event["t_ns"])
-            elif isinstance(change, PartitionChange) and change.is_takeover:
-                self._changed_ns = max(self._changed_ns, event["t_ns"])
+
+    def _note_new_replicas(self, changes: Sequence[Change], t_ns: int) -> None:
+        begun = [change for change in changes if isinstance(change, PartitionChange) and _adds_replicas(change)]
+        if unplanned := [change for change in begun if self._is_unplanned(change)]:
+            self._note("reassign", self._began_ns(unplanned, t_ns), is_of_client=True)
+        self._planned.difference_update(str(change.key) for change in begun)
 
     def _is_unplanned(self, change: PartitionChange) -> bool:
         """Return True if a client has begun this move. Its broker writes the topic's znode without the controller."""
@@ -134,6 +139,8 @@ def _action_of(change: PartitionChange, state: State) -> Action | None:
         return None
     if before.replicas != after.replicas:
         return "reassign"
+    if before.leader == after.leader:
+        return None
     is_handover = change.elected is not None and state.broker(before.leader).state == "live"
     return "elect" if is_handover and after.leader == after.target[0] else None
 

@@ -30,7 +30,7 @@ from brokerdemo.common.samples import (
     is_final,
 )
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.model.cluster_model import Update
+from brokerdemo.observe.model.cluster_model import PARTITION_EVENTS, Update
 from brokerdemo.observe.model.disruptions import Disruptions
 from brokerdemo.observe.model.entities import BrokerChange
 from brokerdemo.observe.model.producers import Producers
@@ -165,6 +165,14 @@ class Sampler:
     def listen(self, event: BaseEvent, update: Update) -> None:
         """Forget the logs that a fault has made unknown, and schedule the samples for its replay."""
         self._lost_acks.listen(event, update)
+        if event["event"] not in PARTITION_EVENTS:
+            self._note_brokers_and_faults(event, update)
+        if not self._fault_ns or self._changed.is_set() or not (update.changes or event["event"] in _WITHOUT_CHANGES):
+            return
+        if event["t_ns"] - self._fault_ns < AFTER_CHANGE_S * NS_PER_S or self._is_recovering():
+            self._changed.set()
+
+    def _note_brokers_and_faults(self, event: BaseEvent, update: Update) -> None:
         for change in update.changes:
             if isinstance(change, BrokerChange) and (logs := self._logs.get(change.broker)) is not None:
                 was_running = change.before is None or change.before.is_running
@@ -181,10 +189,6 @@ class Sampler:
         elif is_a(event, ProcessExited) and "broker" in event:
             self._departed.difference_update(self._connected.pop(event["broker"], ()))
             self._unanswered.pop(event["broker"], None)
-        if not self._fault_ns or self._changed.is_set() or not (update.changes or event["event"] in _WITHOUT_CHANGES):
-            return
-        if event["t_ns"] - self._fault_ns < AFTER_CHANGE_S * NS_PER_S or self._is_recovering():
-            self._changed.set()
 
     def _is_recovering(self) -> bool:
         return self._model.needs_checks or any(stop.over_ns == inf for stop in self._model.open_stops)

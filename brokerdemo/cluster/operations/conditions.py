@@ -150,8 +150,8 @@ async def wait_recovered(
 
     async def check() -> str:
         on_progress()
-        if late := [fault for fault in faults if not fault.settled]:
-            return some(dict.fromkeys(step for fault in late for step in _missing(fault)), 8)
+        if not all(fault.settled for fault in faults):
+            return "the failover"  # its details take long to list in a large one, and only the last are needed
         return "the prober's check" if context.faults.unchecked & {fault.id for fault in faults} else ""
 
     def find_obstacle() -> Obstacle | None:
@@ -161,6 +161,8 @@ async def wait_recovered(
         return obstacles.of_coordination(context) if late else None
 
     unmet = await wait_until(context.log, check, timeout, find_obstacle)
+    if unmet and (steps := dict.fromkeys(step for fault in faults if not fault.settled for step in _missing(fault))):
+        unmet = unmet._replace(missing=some(steps, 8))
     if unmet and not timeout.is_given and obstacles.of_coordination(context):
         await _wait_fenced(context)
     return None if all(fault.settled for fault in faults) else unmet

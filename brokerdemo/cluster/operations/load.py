@@ -8,11 +8,12 @@ import math
 import time
 from contextlib import suppress
 
+import trio
+
 import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.event_log import FellBehindError
 from brokerdemo.cluster.operations import topics
 from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS
 from brokerdemo.cluster.processes.prober import TOPIC, TOPIC_CONFIG
@@ -60,9 +61,15 @@ async def _ensure_topic(context: ClusterContext) -> int:
 
 async def _spread_leaders(context: ClusterContext) -> None:
     """Keep every broker the leader of one partition of the prober's topic, as brokers join or get back in sync."""
-    log = context.log
+    log, changed = context.log, trio.Event()
+
+    def note(event: BrokerRegistered | IsrChanged) -> None:
+        if event["event"] == "broker_registered" or event["topic"] == TOPIC:
+            changed.set()
+
+    log.on(BrokerRegistered | IsrChanged, note)
     while True:
-        seen = log.last_seq
+        changed = trio.Event()
         context.prober.serve_brokers(len(context.brokers.by_id))
         # Ask the model: a read of all znodes would come in the middle of each failover.
         partitions = context.model.state.partitions.items()
@@ -77,13 +84,7 @@ async def _spread_leaders(context: ClusterContext) -> None:
                     except coordination.NodeExistsError:
                         await log.wait_change()  # wait for the controller to finish the previous request
                         continue
-        with suppress(FellBehindError):  # the partitions are checked again in any case
-            async for record in log.follow(seen):
-                event = record.event
-                if is_a(event, BrokerRegistered):
-                    break
-                if is_a(event, IsrChanged) and event["topic"] == TOPIC:
-                    break
+        await changed.wait()
 
 
 def _may_return(partition: Partition) -> bool:

@@ -124,10 +124,11 @@ def is_replicated(state: State, partition: Partition) -> bool:
 
 
 class _Availability(NamedTuple):
-    """The results of `cause_of` and `is_replicated` for a partition."""
+    """The results of `cause_of` and `is_replicated` for a partition, and whether its leader is shutting down."""
 
     cause: Cause | None
     is_replicated: bool
+    is_handing_over: bool
 
 
 def _case_of(key: TopicPartition, partition: Partition) -> Hashable:
@@ -156,7 +157,7 @@ class Interval:
 
     def extend(self, t_ns: int) -> None:
         """Continue the outage up to `t_ns`. Events come from several processes, so that may be in the past."""
-        added_ns = max(0, t_ns - self.ended_ns)
+        added_ns = t_ns - self.ended_ns if t_ns > self.ended_ns else 0
         self.ns_by_cause[self.cause] = self.ns_by_cause.get(self.cause, 0) + added_ns
         self.ended_ns += added_ns
 
@@ -341,8 +342,8 @@ class Outages:
         """Begin, continue or end a partition's outage. Return the change, or None if its cause is the same."""
         t_ns, ongoing = event["t_ns"], self._shown.get(key)
         before = None if ongoing is None else ongoing.cause
-        cause, has_all_replicas = self._availability(key, partition)
-        if self._state.broker(partition.leader).process is Process.STOPPING:
+        cause, has_all_replicas, is_handing_over = self._availability(key, partition)
+        if is_handing_over:
             self._handing_over.add(key)
         elif key in self._handing_over:
             self._handing_over.remove(key)  # its outage lasts from the election until the takeover
@@ -362,9 +363,9 @@ class Outages:
         case = _case_of(key, partition)
         if (known := self._by_case.get(case)) is None:
             state = self._state
-            known = self._by_case[case] = _Availability(
-                cause_of(state, key, partition), is_replicated(state, partition)
-            )
+            is_handing_over = state.broker(partition.leader).process is Process.STOPPING
+            known = _Availability(cause_of(state, key, partition), is_replicated(state, partition), is_handing_over)
+            self._by_case[case] = known
         return known
 
     def _forget(self, key: TopicPartition, t_ns: int) -> None:
