@@ -6,7 +6,8 @@ output and for resolving targets, never for decisions about partitions. Znodes t
 """
 
 import time
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
@@ -63,6 +64,8 @@ class ClusterState:
     """Under Kafka 4's election: each partition's current or last leader, and the broker epoch that it led in."""
     loss_epochs: dict[TopicPartition, int] = field(default_factory=dict)
     """Under Kafka 4's election: the leader epoch of each replicated partition's latest unclean election."""
+    view: ControllerView = field(default_factory=lambda: ControllerView(-1))
+    """The same znodes as a controller sees them. The requests under /admin are missing, except for drains."""
 
     @property
     def racks(self) -> dict[int, str]:
@@ -80,23 +83,29 @@ class ClusterState:
         topics = [topic for topic in self.topics if topic not in OWN_TOPICS]
         return replace(self, partitions=partitions, topics=topics)
 
-    def out_of_sync(self, broker: int) -> list[str]:
-        """Return the partitions in which `broker` is a replica outside the ISR."""
-        return [str(k) for k, p in self.partitions.items() if broker in p.replicas and broker not in p.isr]
+    def out_of_sync(self) -> defaultdict[int, list[str]]:
+        """Return for each broker the partitions in which it is a replica outside the ISR."""
+        names = defaultdict[int, list[str]](list)
+        for key, partition in self.partitions.items():
+            for broker in partition.replicas:
+                if broker not in partition.isr:
+                    names[broker].append(str(key))
+        return names
 
     def topics_json(self, *, internal: bool = False) -> list[TopicStatus]:
         """Return the user topics, or the internal topics, in the format of `status`."""
-        topics: dict[str, list[PartitionStatus]] = {
-            name: [] for name in self.topics if (name in OWN_TOPICS) == internal
-        }
-        for (name, number), partition in sorted(self.partitions.items()):
-            if name in topics:
-                topics[name].append(partition.to_json(number))
+        topics = self._as_json([name for name in self.topics if (name in OWN_TOPICS) == internal])
         return [{"name": name, "partitions": partitions} for name, partitions in topics.items()]
 
     def partitions_json(self, topic: str) -> list[PartitionStatus]:
         """Return the partitions of one topic in the format of `status`, sorted by number."""
-        return [p.to_json(number) for (name, number), p in sorted(self.partitions.items()) if name == topic]
+        return self._as_json([topic])[topic]
+
+    def _as_json(self, names: Iterable[str]) -> dict[str, list[PartitionStatus]]:
+        topics: dict[str, list[PartitionStatus]] = {name: [] for name in names}
+        for (name, number), partition in sorted(item for item in self.partitions.items() if item[0][0] in topics):
+            topics[name].append(partition.to_json(number))
+        return topics
 
 
 async def read(
@@ -130,7 +139,7 @@ async def read(
     reader.after_read, reader.has_multi_read = after_read, has_multi_read
     await reader.read_draining()  # first, so that the topics include every assignment that preceded a drain
     await side_by_side([master, reader.read_workers, reader.read_all_topics, reader.read_balanced])
-    state.draining = reader.view.draining
+    state.view, state.draining = reader.view, reader.view.draining
     state.balanced = reader.view.balanced or state.balanced
     state.workers = {
         broker_id: Registration(broker.worker, broker.epoch) for broker_id, broker in reader.view.brokers.items()

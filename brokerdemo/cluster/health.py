@@ -6,7 +6,16 @@ from typing import TYPE_CHECKING, cast
 from brokerdemo.common.events import JSON, in_display_order, partition_name
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import LOSE_DISK, are_cut, without_further_parts
-from brokerdemo.observe.model.entities import Broker, LastLeader, Leadership, Partition, Process, Server, ServerRole
+from brokerdemo.observe.model.entities import (
+    Broker,
+    LastLeader,
+    Leadership,
+    Partition,
+    Process,
+    Server,
+    ServerRole,
+    lagging_among,
+)
 from brokerdemo.observe.model.outages import Cause, cause_of
 from brokerdemo.observe.model.settings import MIN_ISR, TOPIC_CONFIGS
 from brokerdemo.observe.model.state import State
@@ -36,7 +45,7 @@ def partitions_of(topics: Iterable["TopicStatus"]) -> dict[str, "PartitionStatus
 
 def degraded(partitions: Collection["PartitionStatus"]) -> tuple[int, int]:
     """Return the number of under-replicated partitions and the number of offline partitions."""
-    under = sum(1 for partition in partitions if Partition().with_json(partition).lagging)
+    under = sum(1 for row in partitions if lagging_among(row["replicas"], row["isr"], row["adding"]))
     return under, sum(1 for partition in partitions if partition["leader"] < 0)
 
 
@@ -70,10 +79,15 @@ def as_model(status: "Status") -> State:
         epoch = None if broker["state"] == "dead" else broker["epoch"]
         state.brokers[broker["id"]] = Broker(process, epoch=epoch, is_fenced=broker.get("fenced", False))
     state.faults |= {fault["fault"]: cast("FaultInjected", fault) for fault in status.get("faults", ())}
-    state.removed = frozenset(
-        b for partition in state.partitions.values() for b in partition.replicas if b not in state.brokers
-    )
+    state.removed = _removed_brokers(status)
     return state
+
+
+def _removed_brokers(status: "Status") -> frozenset[int]:
+    """Return the brokers that have replicas, and that the status does not list."""
+    rows = (row for topic in [*status["topics"], *status.get("internal_topics", ())] for row in topic["partitions"])
+    holders = frozenset(broker for row in rows for broker in row["replicas"])
+    return holders.difference(broker["id"] for broker in status["brokers"])
 
 
 def _suspect_process(broker: "BrokerStatus") -> Process:
@@ -187,6 +201,8 @@ def harmful_leaders(status: "Status") -> dict[int, bool]:
 
 def orphan_lines(status: "Status") -> list[str]:
     """Say which partitions have replicas on removed brokers, and how to move them."""
+    if not _removed_brokers(status):
+        return []
     state = as_model(status)
     if not (orphans := on_removed_brokers(state, state.removed)):
         return []

@@ -9,10 +9,8 @@ from pathlib import Path
 
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.common.durations import NS_PER_MS
-from brokerdemo.common.event_types import BrokerFenced, FaultHealed, FaultInjected, is_a
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.cluster_model import ClusterModel
-from brokerdemo.observe.model.entities import BrokerChange, ConditionChange
 from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.statements.types import (
     NO_PROGRESS_S,
@@ -79,11 +77,10 @@ def repeated_fencing(model: ClusterModel, session_timeout_ms: int) -> Iterator[K
     """Yield the brokers that keep fencing themselves since the last fault began or ended. They often look live."""
     window_ms = max(FENCING_WINDOW_TIMEOUTS * session_timeout_ms, NO_PROGRESS_S * 1000)
     reasons = defaultdict[int, list[str]](list)
-    for change in model.changes_since(time.monotonic_ns() - window_ms * NS_PER_MS):
-        if isinstance(change, BrokerChange) and is_a(change.evidence, BrokerFenced):
-            reasons[change.broker].append(change.evidence["reason"])
-        elif isinstance(change, ConditionChange) and is_a(change.evidence, FaultInjected | FaultHealed):
-            reasons.clear()
+    since_ns = time.monotonic_ns() - window_ms * NS_PER_MS
+    for fenced in model.fencings:
+        if fenced["t_ns"] >= since_ns:
+            reasons[fenced["broker"]].append(fenced["reason"])
     for broker in sorted(reasons):
         if len(reasons[broker]) >= REPEATED_FENCINGS:
             yield KeepsFencing(broker, reasons[broker][-1])

@@ -342,7 +342,7 @@ class _Started(NamedTuple):
 
 def _behind(state: ClusterState, broker: int, removed: frozenset[int] = frozenset()) -> str:
     """Describe the ISRs that a broker has yet to join. Return an empty string if there are none."""
-    names = state.out_of_sync(broker)
+    names = state.out_of_sync()[broker]
     for key, stale in state.stale_isr.items():
         needed = set(state.partitions[key].waiting_for)
         # If the election has this broker's report and needs that of an absent one, the restart can achieve no more.

@@ -5,12 +5,12 @@ from dataclasses import replace
 from math import inf
 
 from brokerdemo.broker.core.controller.agenda import agenda as agenda_of
-from brokerdemo.broker.metadata.controller_context import ControllerContext
+from brokerdemo.broker.metadata.controller_context import ControllerContext, side_by_side
 from brokerdemo.broker.settings.definitions import controller_settings
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.operations.conditions import NO_COORDINATION
+from brokerdemo.cluster.operations.conditions import NO_COORDINATION, SLOW_READ_S
 from brokerdemo.cluster.operations.settings import of_cluster_and_topics
 from brokerdemo.cluster.replies import AgendaReply, ObstacleReply
 from brokerdemo.common.durations import NS_PER_MS
@@ -23,13 +23,18 @@ async def agenda(context: ClusterContext, request: Request) -> AgendaReply:
         async with context.coordination.client("agenda") as zk:
             await zk.sync()
             reader = ControllerContext(zk, rejected=lambda _error: None, known=lambda _topic: ())
-            await reader.read_everything()
+            await side_by_side([reader.read_requests, reader.read_joined])
             settings = controller_settings(await of_cluster_and_topics(context, zk))
     except ClusterError:
         return {"work": [NO_COORDINATION]}
+    # The topics come last, so that they show the effect of any request that the controller has already deleted.
+    state, is_fresh = await context.coordination.read_or_last_known(SLOW_READ_S)
+    if not is_fresh:
+        return {"work": [NO_COORDINATION]}
     if settings.leader_return_delay_ms >= request.ms("leaders_within_ms", 0):
         settings = replace(settings, auto_leader_rebalance=False)
-    return {"work": agenda_of(replace(reader.view, settings=settings))}
+    view = replace(reader.view, brokers=state.view.brokers, topics=state.view.topics, settings=settings)
+    return {"work": agenda_of(replace(view, draining=state.view.draining, balanced=state.view.balanced))}
 
 
 async def obstacle(context: ClusterContext, request: Request) -> ObstacleReply:

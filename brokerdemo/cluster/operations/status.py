@@ -28,6 +28,7 @@ from brokerdemo.cluster.replies import (
 )
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import FaultInjected
+from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.listeners import PLAINTEXT, added_listeners
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import details_of
@@ -122,20 +123,23 @@ async def status(context: ClusterContext, request: Request) -> Status:
 def as_served(context: ClusterContext, read: ClusterState) -> ClusterState:
     """Return a read with the model's partitions as clients experience them: a dead or fenced leader is no leader."""
     known = context.model.state
-    served = {
-        key: partition if has_leader(known, partition) else partition._replace(leader=NO_LEADER)
-        for key, partition in known.partitions.items()
-    }
-    return replace(read, partitions=served)
+    leaderless = {key: known.partitions[key]._replace(leader=NO_LEADER) for key in _without_leader(known)}
+    return replace(read, partitions=known.partitions | leaderless)
+
+
+def _without_leader(known: State) -> list[TopicPartition]:
+    live = {broker_id for broker_id, broker in known.brokers.items() if broker.state == "live"}
+    doubtful = ((key, partition) for key, partition in known.partitions.items() if partition.leader not in live)
+    return [key for key, partition in doubtful if not has_leader(known, partition)]
 
 
 def degraded(known: State) -> Degraded:
     """Count the user partitions, and those among them that are under-replicated or offline."""
-    partitions = known.user_partitions().values()
+    partitions = [partition for key, partition in known.partitions.items() if key.topic not in OWN_TOPICS]
     return {
         "partitions": len(partitions),
         "under_replicated": sum(1 for partition in partitions if partition.lagging),
-        "offline": sum(1 for partition in partitions if not has_leader(known, partition)),
+        "offline": sum(1 for key in _without_leader(known) if key.topic not in OWN_TOPICS),
     }
 
 
@@ -214,6 +218,7 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
     users = state.users().partitions.values()
     leaders = Counter(partition.leader for partition in users)
     in_sync = Counter(broker for partition in users for broker in partition.isr)
+    out_of_sync = state.out_of_sync()
     default_host = context.options.advertised_at(0).get(PLAINTEXT, (context.options.host, 0))[0]
     harmful = {} if context.options.hides_faults else harmful_leaders(known, state.last_leaders)
     entries = []
@@ -233,7 +238,7 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
             "leads": leaders[broker_id],
             "follows": 0 if seen.state == "dead" else in_sync[broker_id] - leaders[broker_id],
             "draining": broker_id in state.draining.brokers,
-            "out_of_sync": state.out_of_sync(broker_id),
+            "out_of_sync": out_of_sync[broker_id],
             "local": broker is not None,
             "data_dir": None if broker is None else str(broker.data_dir),
         }

@@ -37,6 +37,7 @@ from brokerdemo.observe.model.updates.transition import undo
 FAULTS_MAX: Final = 1_000
 STOPS_MAX: Final = 100
 HISTORY_MAX: Final = 40_000
+FENCINGS_MAX: Final = 1_000
 TOUCHED_MAX: Final = 10
 """Lost records or a sample mark the reports of only this many of an incident's latest faults as changed."""
 PARTITION_EVENTS: Final = frozenset({"leader_started", "follower_started", "isr_changed", "partition_offline"})
@@ -77,6 +78,8 @@ class ClusterModel:
         self.state = state or State()
         self.history: deque[Entry] = deque(maxlen=HISTORY_MAX)
         """The latest changes, in the order in which their evidence arrived."""
+        self.fencings: deque[ev.BrokerFenced] = deque(maxlen=FENCINGS_MAX)
+        """When brokers have fenced themselves since the last fault began or ended."""
         self.outages = Outages(self.state)
         self.faults: dict[str, Fault] = {}
         """The latest faults by id, oldest first."""
@@ -122,6 +125,7 @@ class ClusterModel:
         if is_a(event, ev.FaultInjected):
             self._end_command(event, update)  # before its own outages begin
         self.history.extend(entries_of(event, update.changes, self.outages.apply(event, update.changes)))
+        self._note_fencing(event, update)
         self._feed_faults(event, update)
         update.stops = [stop for stop in self.open_stops if stop.feed(event, self.state)]
         self._settle_stops(update)
@@ -149,13 +153,24 @@ class ClusterModel:
             self.history.append(change)
             if (outage := self.outages.apply_to_partition(change)) is not None:
                 self.history.append(outage)
-            failovers = (fault.failover for fault in self._recovering.values())
-            unfinished = (failover for failover in failovers if failover.phase is not Phase.DONE)
-            if any(failover.partitions.is_affected_by(change) for failover in unfinished):
+            if self._is_awaited(change):
                 for fault in self._open_faults():
                     self._feed(fault, event, update)
         self._settle_stops(update)
         return update
+
+    def _is_awaited(self, change: PartitionChange) -> bool:
+        """Return True if a change can advance a failover."""
+        for fault in self._recovering.values():  # a generator would cost as much as the test
+            if fault.failover.phase is not Phase.DONE and fault.failover.partitions.is_affected_by(change):
+                return True
+        return False
+
+    def _note_fencing(self, event: BaseEvent, update: Update) -> None:
+        if is_a(event, ev.BrokerFenced) and update.changes:
+            self.fencings.append(event)
+        elif is_a(event, ev.FaultInjected | ev.FaultHealed):
+            self.fencings.clear()
 
     def _settle_stops(self, update: Update) -> None:
         if self._unsettled:

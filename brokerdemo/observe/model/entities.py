@@ -3,7 +3,7 @@
 All values are immutable, so a change can keep the old one and a copy of the whole state is cheap.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
@@ -146,6 +146,12 @@ class IsrStamp(NamedTuple):
     t_ns: int = 0
 
 
+def lagging_among(replicas: Sequence[int], isr: Sequence[int], adding: Sequence[int]) -> tuple[int, ...]:
+    """Return the replicas that make a partition under-replicated. As in Kafka, one that is being added never does."""
+    is_under_replicated = len(isr) < len(replicas) - len(adding)
+    return tuple(sorted(set(replicas) - {*isr, *adding})) if is_under_replicated else ()
+
+
 class Partition(NamedTuple):
     """A partition. The fields up to `original` are stored in its znodes, and the others follow from events."""
 
@@ -185,9 +191,8 @@ class Partition(NamedTuple):
 
     @property
     def lagging(self) -> tuple[int, ...]:
-        """The replicas that make the partition under-replicated. As in Kafka, one that is being added never does."""
-        is_under_replicated = len(self.isr) < len(self.replicas) - len(self.adding)
-        return tuple(sorted(set(self.replicas) - {*self.isr, *self.adding})) if is_under_replicated else ()
+        """The replicas that make the partition under-replicated."""
+        return lagging_among(self.replicas, self.isr, self.adding)
 
     @property
     def is_served(self) -> bool:
@@ -225,7 +230,7 @@ class Partition(NamedTuple):
         """
         replicas, adding = tuple(stored["replicas"]), tuple(stored["adding"])
         removing = tuple(stored["removing"])
-        return self._replace(
+        return Partition(
             replicas=replicas,
             leader=stored.get("elected_leader", stored["leader"]),
             leader_epoch=stored["leader_epoch"] if stored["isr"] else UNKNOWN_EPOCH,
@@ -233,7 +238,10 @@ class Partition(NamedTuple):
             adding=adding,
             removing=removing,
             waiting_for=tuple(stored["waiting_for"]),
+            started=self.started,
             is_assigned=True,
+            isr_stamp=self.isr_stamp,
+            written_ns=self.written_ns,
             original=tuple(broker for broker in replicas if broker not in adding) if adding or removing else (),
             last_leader=LastLeader(stored["last_leader"], stored.get("last_leader_damage"))
             if "last_leader" in stored

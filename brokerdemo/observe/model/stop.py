@@ -13,6 +13,7 @@ from math import inf
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import ms_since
 from brokerdemo.common.event_types import BaseEvent, is_a
+from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.broker_stops import BrokerStop, StopAction, TopicOutage
 from brokerdemo.observe.fault_report import RETURNING
@@ -101,7 +102,8 @@ class Stop(Member):
         action, t_ns = began["action"], began["t_ns"]
         if action in ("restart", "remove", "pause"):
             for broker in began["brokers"]:
-                held = frozenset(key for key, row in state.user_partitions().items() if broker in row.replicas)
+                replicas = (key for key, row in state.partitions.items() if broker in row.replicas)
+                held = frozenset(key for key in replicas if key.topic not in OWN_TOPICS)
                 down_ns = t_ns if action == "pause" else None
                 self.absences.append(Absence(broker, action, t_ns, state.broker(broker).pid, held, down_ns))
         self.next_ns, self.hides_waits = inf, action == "pause"

@@ -17,6 +17,7 @@ from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.observe.recorded import Log
+from tests.work import calls_in
 
 LONG_AGO_S = 60
 
@@ -82,3 +83,12 @@ def test_a_broker_that_keeps_fencing_itself_is_reported(history: list[int | str]
             model.apply({"event": "broker_unfenced", "broker": 2, "t_ns": t_ns})
     reported = [*map(say, stalls.repeated_fencing(model, 1500))]
     assert reported == ["broker 2 keeps fencing itself: not heard"] * is_reported
+
+
+def test_the_search_for_repeated_fencing_does_not_grow_with_the_changes_of_partitions() -> None:
+    def search_after(changes: int) -> int:
+        started = {"event": "leader_started", "broker": 1, "topic": "t", "leader_epoch": 0, "t_ns": time.monotonic_ns()}
+        model = ClusterModel(started | {"partition": number} for number in range(changes))
+        return calls_in(list, stalls.repeated_fencing(model, 600_000))
+
+    assert search_after(100) == search_after(1)
