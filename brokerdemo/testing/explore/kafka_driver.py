@@ -104,9 +104,18 @@ class KafkaDriver:
         self.begin_history()
 
     def begin_history(self) -> None:
-        """Start recording the Kafka requests of the run, and discard earlier ones, such as those of the setup."""
-        copy = self._run.directory / "requests.ndjson"
-        self._logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=copy, convert=self._comparable)
+        """Start recording the Kafka requests of the run, and discard earlier ones, such as those of the setup.
+
+        An earlier request may be logged later, because a run does not wait for a response that its fault delays.
+        """
+        start_ns = time.monotonic_ns()
+        self._logs = RequestLogs(
+            self._cluster,
+            start_ns=start_ns,
+            copy=self._run.directory / "requests.ndjson",
+            convert=self._comparable,
+            is_excluded=lambda entry: entry.arrived_ns < start_ns,
+        )
         self._run.kafka.history = self._logs.history
 
     def access(self, *, is_under_test: bool = False) -> tuple[str, dict[str, str]]:

@@ -29,6 +29,7 @@ class ProgramHistory:
 
     def __init__(self, wall_clock_ns: int, start_ns: int = 0) -> None:
         self.wall_clock_ns = wall_clock_ns
+        self._start_ns = start_ns
         self.writes = Writes()
         self.reads = Reads()
         self.fed = FedInput()
@@ -92,7 +93,10 @@ class ProgramHistory:
     def _took_effect(self, entry: LogEntry) -> None:
         """Record what a request changed on the brokers, whether or not its client learned of it."""
         if entry.committed:
-            self.reads.commit_request(entry)
+            # A delayed response may be all that the history has of an older commit. Its topic may have been created
+            # anew since, and the new records would then seem to have been committed before they were written.
+            if entry.asked_ns >= self._start_ns:
+                self.reads.commit_request(entry)
         elif entry.step:
             self.reads.membership(entry)
             if entry.step == "join":

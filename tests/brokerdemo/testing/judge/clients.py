@@ -21,14 +21,14 @@ TRANSACTION = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0, "is_tr
 class Clients:
     """Simulates the request log of clients and the logs of single-partition topics. Each request takes 1 ms."""
 
-    def __init__(self):
-        self.history = ProgramHistory(wall_clock_ns=0)
+    def __init__(self, start_ms=0):
+        self.history = ProgramHistory(wall_clock_ns=0, start_ns=start_ms * NS_PER_MS)
         self.judge = Judge(self.history)
         self.segments = defaultdict(list, orders=[], invoices=[])
         self.logs = {}
         self.log_starts = defaultdict(int)
         self.events = []
-        self.now_ms = 1
+        self.now_ms = start_ms + 1
         self.software = ""
         self._requests = 0
 

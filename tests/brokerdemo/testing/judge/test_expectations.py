@@ -2,6 +2,7 @@
 
 import pytest
 
+from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.testing.judge.expectations import WrongExpectationError
 from tests.brokerdemo.testing.judge.clients import TRANSACTION, Clients
 from tests.brokerdemo.testing.judge.examples import invoices
@@ -62,6 +63,19 @@ def test_a_group_must_have_been_present_for_half_as_many_outputs_as_any_other(cl
         if number < shared:
             clients.step("heartbeat", "audit")
     assert comparison(clients).rivals == rivals
+
+
+def test_a_commit_from_before_the_history_puts_no_record_at_risk_when_its_response_is_late():
+    clients = Clients(start_ms=1000)
+    clients.expect()
+    clients.feed(*range(100, 110))
+    clients.commit(2, asked_ns=900 * NS_PER_MS, connection="of the previous run")
+    read_by(clients, "billing")
+    for number in range(10):
+        clients.write("invoices", *invoices([number]))
+        clients.commit(number + 1)
+    result = comparison(clients)
+    assert (result.at_risk, result.safe) == ([], 10)
 
 
 def test_no_record_lies_before_a_start_at_the_first_offset(clients):
