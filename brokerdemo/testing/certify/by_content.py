@@ -5,10 +5,10 @@ from collections.abc import Hashable, Sequence
 from dataclasses import replace
 from itertools import accumulate, pairwise
 
-from brokerdemo.testing.certify.comparison import Comparison
+from brokerdemo.testing.certify.comparison import Comparison, Differences
 from brokerdemo.testing.certify.outcome import Missing
-from brokerdemo.testing.certify.pending import SPEEDS, Pending, set_lost
-from brokerdemo.testing.certify.stages import Control, Plan
+from brokerdemo.testing.certify.pending import SPEEDS, Pending, PendingFault, set_lost
+from brokerdemo.testing.certify.stages import Control, Observed, Plan
 from brokerdemo.testing.judge.content import masked
 from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.reference import BY_LAST_VALUE, Records
@@ -16,7 +16,9 @@ from brokerdemo.testing.judge.reference import BY_LAST_VALUE, Records
 
 def compare_by_content(pending: Pending) -> str:
     """Decide by the contents that several controls agree on. Return why that is impossible, or ""."""
-    run, controls, comparison = pending.run, [], None
+    run = pending.run
+    controls: list[Control] = []
+    comparison = None
     for speed in SPEEDS:
         control = pending.run_control(_plan_by_content(pending, speed))
         if control.failure or not control.outputs[-1]:
@@ -54,7 +56,14 @@ def _plan_by_content(pending: Pending, speed: float) -> Plan:
     def is_futile(_stage: int, outputs: Records) -> bool:
         return not outputs
 
-    return Plan(run.inputs_by_stage, speed, False, is_complete, is_enough, is_futile)
+    return Plan(
+        run.inputs_by_stage,
+        speed,
+        ends_with_sigterm=False,
+        is_complete=is_complete,
+        is_enough=is_enough,
+        is_futile=is_futile,
+    )
 
 
 def _masked(pending: Pending, outputs: Records) -> list[Hashable]:
@@ -73,7 +82,8 @@ def _agreement_with(pending: Pending, control: Control) -> Comparison | None:
     run, outputs, clean = pending.run, list(pending.ledger.outputs_ns), control.outputs[-1]
     is_same = Counter(_masked(pending, outputs)) == Counter(_masked(pending, clean))
     has_merged = len(clean) < len(set(_masked(pending, outputs))) and all(record.key for record in outputs)
-    if not is_same and not (has_merged and _last_values(pending, outputs) == _last_values(pending, clean)):
+    has_only_merged = has_merged and _last_values(pending, outputs) == _last_values(pending, clean)
+    if not is_same and not has_only_merged:
         return None
     itself = Control([*(outputs[: stage.written] for stage in run.stages[:-1]), outputs])
     comparison = Comparison(run, [control, itself])
@@ -82,55 +92,71 @@ def _agreement_with(pending: Pending, control: Control) -> Comparison | None:
 
 def _conclude_by_content(pending: Pending, comparison: Comparison) -> None:
     """Blame each difference that remains at the end on the fault since which it has lasted."""
-    run, final = pending.run, comparison.final
     # What is missing after the last fault shows only in the final stage.
-    differences = [*(comparison.at(fault.number) for fault in pending.faults[:-1]), final]
+    differences = [*(comparison.at(fault.number) for fault in pending.faults[:-1]), comparison.final]
     lost = _by_stage([difference.missing for difference in differences])
     twice = _by_stage([difference.twice for difference in differences])
+    for outcome in pending.outcomes:  # the comparison covers them all
+        assert outcome.count is not None
+        outcome.count = replace(outcome.count, matched=[])
+        outcome.coverage.is_only_counted = comparison.is_counted
+    for fault, its_lost, its_twice in zip(pending.faults, lost, twice, strict=True):
+        _recount(pending.run, comparison, fault, its_lost, its_twice)
+    _blame_wrong_results(pending, differences, lost)
+    if BY_LAST_VALUE not in comparison.method:
+        _describe_omissions(pending)
+
+
+def _recount(
+    run: Observed, comparison: Comparison, fault: PendingFault, lost: list[TopicRecord], twice: list[TopicRecord]
+) -> None:
+    """Replace the ledger's count of a fault with the records that the comparison has found lost or repeated."""
+    number, stage, outcome = fault
+    assert outcome.count is not None
+    unmatched, counted_twice = outcome.count.missing, outcome.count.duplicates
+    # The ledger has picked its missing inputs by their number, and the advice rests on that number too.
+    set_lost(outcome, unmatched if len(lost) == len(unmatched) else lost, stage.advise)
+    for by_commits in outcome.findings.comparisons:
+        by_commits.gone = []
+    if comparison.is_counted:
+        outcome.decision.missing_are = Missing.UNKNOWN
+    elif not all(record in run.ledger.inputs_ns for record in lost):
+        outcome.decision.missing_are = Missing.OUTPUTS_OF_CONTROL
+    outcome.decision.control = f"the outputs were compared with those on a healthy cluster {comparison.method}"
+    outcome.coverage.shows_duplicates = comparison.shows_duplicates
+    outcome.count = replace(
+        outcome.count,
+        outputs=stage.written - run.stages[number - 1].written,
+        # The comparison names a duplicate by the control's record, and the ledger by the run's own.
+        duplicates=counted_twice if len(counted_twice) == len(twice) else twice,
+        longest_wait_ms=None,
+        is_exact=False,
+        may_hide_loss=False,
+        missing=lost,
+        without_output=max(0, len(unmatched) - len(lost)),
+    )
+
+
+def _blame_wrong_results(pending: Pending, differences: Sequence[Differences], lost: Sequence[Records]) -> None:
+    """Fail the fault since which the results have been wrong. The later ones may only have inherited them."""
+    final = differences[-1]
     first_wrong = len(differences)
     while first_wrong > 0 and differences[first_wrong - 1].changed:
         first_wrong -= 1
-    for outcome in pending.outcomes:  # the comparison covers them all
-        assert outcome.count is not None
-        outcome.count, outcome.coverage.is_only_counted = replace(outcome.count, matched=[]), comparison.is_counted
-    for position, (index, stage, outcome) in enumerate(pending.faults):
-        assert outcome.count is not None
-        unmatched, its_lost = len(outcome.count.missing), lost[position]
-        # The ledger has picked its missing inputs by their number, and the advice rests on that number too.
-        set_lost(outcome, outcome.count.missing if len(its_lost) == unmatched else its_lost, stage.advise)
-        for by_commits in outcome.findings.comparisons:
-            by_commits.gone = []
-        if comparison.is_counted:
-            outcome.decision.missing_are = Missing.UNKNOWN
-        elif not all(record in run.ledger.inputs_ns for record in its_lost):
-            outcome.decision.missing_are = Missing.OUTPUTS_OF_CONTROL
-        outcome.decision.control = f"the outputs were compared with those on a healthy cluster {comparison.method}"
-        counted_twice = outcome.count.duplicates  # the comparison names a duplicate by the control's record
-        its_twice = counted_twice if len(counted_twice) == len(twice[position]) else twice[position]
-        outcome.coverage.shows_duplicates = comparison.shows_duplicates
-        outcome.count = replace(
-            outcome.count,
-            outputs=stage.written - run.stages[index - 1].written,
-            duplicates=its_twice,
-            longest_wait_ms=None,
-            is_exact=False,
-            may_hide_loss=False,
-            missing=its_lost,
-            without_output=max(0, unmatched - len(its_lost)),
-        )
-        is_inconclusive = final.is_too_high and outcome.allows_duplicates and not final.missing
-        if position >= first_wrong and is_inconclusive:
+    may_be_repeated_inputs = final.is_too_high and not final.missing
+    has_open_doubt = bool(final.doubt) and not pending.is_checked
+    for position, (_, _, outcome) in enumerate(pending.faults):
+        if position < first_wrong:
+            if has_open_doubt and not lost[position]:
+                outcome.not_judged = outcome.not_judged or final.doubt
+        elif may_be_repeated_inputs and outcome.allows_duplicates:
             pending.doubt_totals(outcome, differences[position].changed[0])
-        elif position > first_wrong:
-            outcome.coverage.shows_losses = False
-            outcome.not_judged = f"the results were wrong already after {pending.faults[first_wrong].outcome.fault}"
         elif position == first_wrong:
             outcome.decision.wrong_results = differences[position].changed
-            outcome.coverage.shows_losses = bool(its_lost)
-        elif final.doubt and not its_lost and not pending.is_checked:
-            outcome.not_judged = outcome.not_judged or final.doubt
-    if BY_LAST_VALUE not in comparison.method:
-        _describe_omissions(pending)
+            outcome.coverage.shows_losses = bool(lost[position])
+        else:
+            outcome.coverage.shows_losses = False
+            outcome.not_judged = f"the results were wrong already after {pending.faults[first_wrong].outcome.fault}"
 
 
 def _describe_omissions(pending: Pending) -> None:

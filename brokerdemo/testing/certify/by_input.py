@@ -24,8 +24,10 @@ def compare_by_input(pending: Pending) -> str:
     if unanswered := in_control - pending.lacking:
         keys = [record.key for record in control.outputs[-1] if record.key]
         may_merge_updates = len({*keys}) < len(keys) or len(unanswered) > len(keys) > 0
-        if may_merge_updates and not compare_by_content(pending):
-            return ""
+        if may_merge_updates:
+            failure = compare_by_content(pending)
+            if not failure:
+                return ""
         return "the new instance left inputs without the output that the run had"
     if (lacking - in_control) & pending.baseline:
         return "the run had omitted some of its outputs even before the first fault"

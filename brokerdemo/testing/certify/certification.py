@@ -104,10 +104,8 @@ class _Certification:
     async def run_faults(self, cluster: Cluster, variables: RunVariables) -> tuple[Deployment, Judge]:
         """Feed the program, take it through the faults and the check, and stop it."""
         ON_THROTTLE.set(self._note_throttle)
-        async with deployed(cluster, self._options, self._directory, variables, self._progress) as (
-            deployment,
-            nursery,
-        ):
+        deploying = deployed(cluster, self._options, self._directory, variables, self._progress)
+        async with deploying as (deployment, nursery):
             judge = CountingJudge(deployment) if self._options.is_counted else RequestJudge(deployment)
             if self._options.feed_per_s:
                 nursery.start_soon(deployment.feed)

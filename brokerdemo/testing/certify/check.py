@@ -50,5 +50,5 @@ async def failure_of_check(deployment: Deployment) -> str:
         "BROKERDEMO_INPUTS": str(save_records(map(decoded, inputs), directory / "inputs.ndjson")),
         "BROKERDEMO_OUTPUTS": str(save_records(map(decoded, outputs), directory / _OUTPUTS_FILE)),
     }
-    os.utime(directory / _OUTPUTS_FILE, (0, time.time()))
+    os.utime(directory / _OUTPUTS_FILE, (0, time.time()))  # a read then shows in the access time
     return await run_check(deployment.command(check, "check.txt", environment=files))

@@ -100,8 +100,7 @@ def _is_too_high(wrong: WrongContent, difference: Difference) -> bool:
     """Return whether a record differs only in numbers that are higher, as a total does after a repeated input."""
     changes = changed_fields(*wrong, difference.compared)
     try:
-        return bool(changes) and all(
-            float(change.content or "") > float(change.clean_content or "") for change in changes
-        )
-    except ValueError:
+        are_higher = [float(change.content or "") > float(change.clean_content or "") for change in changes]
+    except ValueError:  # a content is absent, or is no number
         return False
+    return bool(changes) and all(are_higher)

@@ -44,7 +44,8 @@ def is_steady(run: Observed) -> bool:
         return set(shapes) == set(shapes[: run.stages[0].written])
     known_lines = set(map(ledger.line_of, baseline))
     expected: dict[Hashable, set[Hashable]] = {}
-    for record, outputs in sorted(ledger.outputs_by_input().items(), key=lambda item: item[0] not in baseline):
+    baseline_first = sorted(ledger.outputs_by_input().items(), key=lambda item: item[0] not in baseline)
+    for record, outputs in baseline_first:
         line = ledger.line_of(record)
         if line not in known_lines:
             return False
@@ -68,8 +69,9 @@ def _shape(run: Observed, output: TopicRecord, index: int | None) -> Hashable:
 def _without_variables(data: bytes, index: int | None) -> bytes | None:
     number = None if index is None else FIRST_NUMBER + index
     if is_binary(data):
-        for encoding in () if number is None else (_varint(number), _varint(2 * number), number.to_bytes(4)):
-            data = data.replace(encoding, b"{n}")
+        if number is not None:
+            for encoding in (_varint(number), _varint(2 * number), number.to_bytes(4)):  # Protobuf, Avro, an int32
+                data = data.replace(encoding, b"{n}")
         data = _LONG_VARINT.sub(b"{time}", data)
     masked = mask(data) or b""
     return masked if number is None else masked.replace(b"%d" % number, b"{n}")
@@ -246,7 +248,8 @@ class _TopicComparison:
         for key, expected in clean[-1].items():
             peak = written[-1].get(key, 0)
             # A running number skips some after a repeated input, and may begin anew with the process.
-            if peak == expected or (field in self._running and (peak > expected or self._was_restarted)):
+            is_renumbered = field in self._running and (peak > expected or self._was_restarted)
+            if peak == expected or is_renumbered:
                 continue
             stage = 1 + max(stage for stage in stages if written[stage].get(key, 0) == clean[stage][key])
             source = self._run.all_inputs[self._run.stages[stage].fed - 1]
@@ -268,9 +271,10 @@ def _numbers(column: Mapping[TopicRecord, set[bytes]]) -> dict[TopicRecord, floa
 
 
 def _is_higher(content: bytes | None, clean: bytes | None) -> bool:
-    if not content or not clean or not _NUMBER.fullmatch(content) or not _NUMBER.fullmatch(clean):
+    if content is None or clean is None:
         return False
-    return float(content) > float(clean)
+    are_numbers = all(map(_NUMBER.fullmatch, (content, clean)))
+    return are_numbers and float(content) > float(clean)
 
 
 def _name(part: str, name: str) -> str:

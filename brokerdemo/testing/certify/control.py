@@ -58,8 +58,10 @@ class Controls:
         progress = original.progress
         progress.say(f"{name}: a new instance gets the same inputs on a healthy cluster")
         progress.stage = name
-        (directory := original.directory.absolute() / name).mkdir()
-        options, workspace = _local_options(original), self._initial_state.workspace(name)
+        directory = original.directory.absolute() / name
+        directory.mkdir()
+        options = _local_options(original)
+        workspace = self._initial_state.workspace(name)
 
         async def replay(cluster: Cluster) -> Control:
             await cluster.configure("cluster", {"group.initial.rebalance.delay.ms": "0"})
@@ -188,7 +190,11 @@ class _Replay:
         for record in inputs:
             await trio.sleep_until(due_s(record))
             with trio.move_on_after(deployment.within_s if accepted else deployment.start_within_s):
-                while await deliver(record.offset) and not accepted and deployment.program.runs():  # noqa: ASYNC110
+                while True:
+                    refusal = await deliver(record.offset)
+                    is_starting = not accepted and deployment.program.runs()
+                    if not refusal or not is_starting:
+                        break
                     await trio.sleep(RETRY_S)
                 accepted.append(record.offset)
             if not accepted or not deployment.program.runs():

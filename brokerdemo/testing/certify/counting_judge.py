@@ -92,17 +92,20 @@ class CountingJudge:
 
     async def _while_advancing(self, holds: Callable[[], bool], until_ns: int, within_s: float) -> bool:
         """Wait until a condition holds. The time begins anew whenever an input from before `until_ns` is answered."""
+        if holds():
+            return True
         if self._omits_outputs:  # its backlog is unknown
-            return holds() or await self._deployment.until(holds, within_s)
+            return await self._deployment.until(holds, within_s)
 
         def has_advanced() -> bool:
             return holds() or len(self.ledger.missing(until_ns)) < backlog
 
-        while not holds():
+        while True:
             backlog = len(self.ledger.missing(until_ns))
             if not await self._deployment.until(has_advanced, within_s):
                 return False
-        return True
+            if holds():
+                return True
 
     def _has_written_since(self, since_ns: int) -> bool:
         return next(reversed(self.ledger.outputs_ns.values()), 0) > since_ns
@@ -151,7 +154,8 @@ class CountingJudge:
         await self._await_flow(self._deployment.within_s)
 
     async def await_resumption(self, within_s: float) -> list[str]:
-        if await self._await_flow(within_s) or not self._program.runs():
+        is_flowing = await self._await_flow(within_s)
+        if is_flowing or not self._program.runs():
             return []
         refusal = "; ".join(self._feeder.refusal.splitlines())
         return [f"to accept input: {refusal}" if refusal else "to write the outputs of new input"]
@@ -190,14 +194,16 @@ class CountingJudge:
 
         The wait also ends if the service has moved past the missing ones, or none has come for `within_s`.
         """
-        ledger, cut_ns = self.ledger, await self._cut()
+        ledger = self.ledger
+        cut_ns = await self._cut()
         if await self._while_advancing(lambda: not ledger.missing(cut_ns), cut_ns, QUIET_S):
             return cut_ns
         if self.stages:
             ledger.reconsider()
 
         def is_over() -> bool:
-            return self._has_moved_past(missing) if (missing := ledger.missing(cut_ns)) else True
+            missing = ledger.missing(cut_ns)
+            return not missing or self._has_moved_past(missing)
 
         if is_over():
             return cut_ns
@@ -222,7 +228,8 @@ class CountingJudge:
         else:
             is_patient = deployment.may_write_after_commit and not ledger.is_exact
             await self._settle(deployment.late_output_s if is_patient else QUIET_S)
-        self._end_stage(None, await self._cut())
+        cut_ns = await self._cut()
+        self._end_stage(None, cut_ns)
 
     def _has_finished(self, cut_ns: int) -> bool:
         missing = self.ledger.missing(cut_ns)
@@ -271,12 +278,17 @@ class CountingJudge:
 
         is_started = await self._while_advancing(has_started, now_ns, self._deployment.start_within_s)
         self._feeder.per_s = self._per_s
-        is_at_work = is_started and (self._is_flowing(now_ns) or await self._await_flow(self._deployment.within_s))
+        if not is_started:
+            return False
+        is_at_work = self._is_flowing(now_ns)
+        if not is_at_work:  # it has only committed so far, as a filter may
+            is_at_work = await self._await_flow(self._deployment.within_s)
         return is_at_work and self.ledger.has_matches
 
     async def warm_up(self) -> None:
         """Write off the inputs from before the start, which `auto.offset.reset=latest` skips, and await a commit."""
-        traffic, cut_ns = self._traffic, await self._cut()
+        traffic = self._traffic
+        cut_ns = await self._cut()
         await self._while_advancing(lambda: not self.ledger.missing(), cut_ns, QUIET_S)
         unanswered = self.ledger.missing()
         self.ledger.forgive(cut_ns, is_for_good=not self.stages)
@@ -306,7 +318,8 @@ class CountingJudge:
         await is_handled(lambda: self._traffic.has_committed(ledger.missing(cut_ns)))
         done_ns = max(ledger.outputs_ns.values()) if ledger.omitted else time.monotonic_ns()
         if ledger.missing(cut_ns):
-            self._omits_outputs, cut_ns = True, await self._settle()
+            cut_ns = await self._settle()
+            self._omits_outputs = True
             # An aggregate may write only when it commits, so the time of its last output shows no lag.
             done_ns = max(ledger.outputs_ns.values()) if ledger.is_exact else cut_ns
             ledger.omit_unanswered_lines(ledger.missing(cut_ns))
@@ -324,9 +337,25 @@ class CountingJudge:
         self._rejected = self._feeder.rejected
 
     def did_nothing(self) -> ClusterError:
-        deployment, ledger, options, code = self._deployment, self.ledger, self._options, self._program.exit_code
+        deployment, code = self._deployment, self._program.exit_code
         ran_s = (time.monotonic_ns() - deployment.started_ns) / NS_PER_S
         how = f"ran for {ran_s:.0f} s" if code is None else f"ended with exit code {code}"
+        what, why, do = self._lack_of_outputs(runs=code is None)
+        if code is None and not self._has_taken_input:
+            do = f"{hints.on_slow_start(self._options, deployment.start_within_s)}; otherwise {do}"
+        return ClusterError(Code.SCENARIO_BROKEN, f"the program {how} without any fault, and {what}", why, do)
+
+    @property
+    def _has_taken_input(self) -> bool:
+        if not self._options.counted_topic:
+            return bool(self.ledger.inputs_ns)
+        if self._deployment.has_request_logs:
+            return bool(self._deployment.history.progress.positions)
+        return bool(self._traffic.group)
+
+    def _lack_of_outputs(self, *, runs: bool) -> tuple[str, str, str]:
+        """Return what a service that has not got to work has done instead, the evidence, and what to do about it."""
+        deployment, ledger, options = self._deployment, self.ledger, self._options
         why = self._program.excerpt() or "it printed nothing"
         if not ledger.inputs_ns and options.service.deliver:
             what, do = "no input was accepted", hints.on_rejected_input(options)
@@ -336,7 +365,7 @@ class CountingJudge:
             examples = next(iter(ledger.inputs_ns)), next(iter(ledger.outputs_ns))
             why = "\n".join(map(deployment.identifiers.describe_id, examples))
             do = hints.on_unmatched_ids(options)
-        elif ledger.outputs_ns and code is None:
+        elif ledger.outputs_ns and runs:
             missing = ledger.missing()
             what = f"{plural(len(missing), 'input')} got no output: {deployment.identifiers.name(missing)}"
             do = hints.on_partial_output(options, ledger.unused_topics)
@@ -346,11 +375,7 @@ class CountingJudge:
             if others := sorted(written - {*options.service.reads, *options.service.output_topics}):
                 what += f", but some to {' and '.join(others)}"
             do = hints.on_no_output(options, has_read=bool(self._traffic.group or deployment.history.reads.topics))
-        has_fetched = deployment.history.progress.positions if deployment.has_request_logs else self._traffic.group
-        is_starting = not has_fetched if options.counted_topic else not ledger.inputs_ns
-        if code is None and is_starting:
-            do = f"{hints.on_slow_start(options, deployment.start_within_s)}; otherwise {do}"
-        return ClusterError(Code.SCENARIO_BROKEN, f"the program {how} without any fault, and {what}", why, do)
+        return what, why, do
 
     # --- one fault
 
@@ -362,6 +387,7 @@ class CountingJudge:
         partition, *other_outputs = (latest.get(topic, TopicPartition(topic, 0)) for topic in topics)
         last_input = next(reversed(ledger.inputs_ns))
         used = used_in(self._deployment.history) if self._deployment.has_request_logs else Used(partition, -1, None)
+        coordinator = await self._deployment.admin.find_coordinator(group, GROUP) if group else used.coordinator
         return replace(
             used,
             partition=partition,
@@ -369,7 +395,7 @@ class CountingJudge:
             inputs=(),
             between_inputs=self._between_inputs,
             other_outputs=tuple(other_outputs),
-            coordinator=await self._deployment.admin.find_coordinator(group, GROUP) if group else used.coordinator,
+            coordinator=coordinator,
             last_read=last_input.topic_partition if self._options.counted_topic else None,
         )
 
@@ -406,7 +432,8 @@ class CountingJudge:
         cut_ns = await self._drain_after_fault(outcome)
         stage = self._end_stage(outcome, cut_ns)
         stage.after_recovery = ledger.inputs_between(recovered_ns, cut_ns)
-        outcome.count = count = replace(ledger.close(cut_ns), rejected=self._feeder.rejected - self._rejected)
+        count = ledger.close(cut_ns)
+        outcome.count = replace(count, rejected=self._feeder.rejected - self._rejected)
         self._rejected = self._feeder.rejected
         self._unanswered_since_ns |= dict.fromkeys(count.missing, cut_ns)
         is_uneven = self._omits_outputs or bool(count.missing) or count.may_hide_loss
@@ -456,9 +483,8 @@ class CountingJudge:
         deployment = self._deployment
         if all(topic in counted_topics for topic, _ in deployment.history.writes.partitions):
             return
-        deadline_s = trio.current_time() + (
-            deployment.late_output_s if self._unanswered_since_ns else self._retry_within_s
-        )
+        within_s = deployment.late_output_s if self._unanswered_since_ns else self._retry_within_s
+        deadline_s = trio.current_time() + within_s
         while self._program.runs():
             findings = await deployment.logs.preview(cut_ns, lambda _: False)
             if all(batch.partition.topic in counted_topics for batch in findings.given_up):
@@ -482,16 +508,19 @@ class CountingJudge:
                 deployment.note_exit(outcome)
             if program.runs():
                 return cut_ns
-        backlog = self.ledger.missing(await self._cut())
+        cut_ns = await self._cut()
+        backlog = self.ledger.missing(cut_ns)
         outcome.conduct.backlog = [] if self._omits_outputs else backlog  # a filter's inputs need not have any output
         deployment.note_last_output(outcome)
         await program.stop(deployment.stop_within_s)
-        if not await self._restart() and not outcome.conduct.ended:
+        is_at_work = await self._restart()
+        if not is_at_work and not outcome.conduct.ended:
             deployment.note_exit(outcome, " when it was started again")
         return await self._drain()
 
     def _end_stage(self, outcome: Outcome | None, cut_ns: int) -> Stage:
         """Record what has been fed and written up to a cut, so that a control can be compared with it."""
         inputs = self.ledger.open_inputs(cut_ns)
-        self.stages.append(stage := Stage(outcome, inputs, self._fed_at_cut, len(self.ledger.outputs_ns)))
+        stage = Stage(outcome, inputs, fed=self._fed_at_cut, written=len(self.ledger.outputs_ns))
+        self.stages.append(stage)
         return stage

@@ -17,14 +17,17 @@ def decide(run: Observed, run_control: Callable[[Plan], Control], *, is_checked:
     """Complete each outcome that awaits a control. `is_checked` means that the user's check has got the outputs."""
     pending = Pending(run, run_control, is_checked=is_checked)
     ledger = pending.ledger
-    is_uneven = bool(pending.lacking & pending.in_faults if ledger.is_exact else pending.lacking)
-    is_uneven |= ledger.count([]).may_hide_loss
-    if not is_uneven:  # the outputs were only late, or not needed
+    # If outputs are only counted, the ledger cannot tell which stage an input without an output belongs to.
+    lacking = pending.lacking & pending.in_faults if ledger.is_exact else pending.lacking
+    may_hide_loss = ledger.count([]).may_hide_loss
+    if not lacking and not may_hide_loss:  # the outputs were only late, or not needed
         _decide_even_count(pending)
     elif proof := proof_of_loss(pending):
         conclude_without_control(pending, proof)
-    elif failure := _compare(pending):
-        decide_without_control(pending, failure)
+    else:
+        failure = _compare(pending)
+        if failure:
+            decide_without_control(pending, failure)
     if not pending.run.options.counted_topic:  # no request shows the loss of an input that did not come from a topic
         for fault in pending.faults:
             if fault.outcome.count and fault.outcome.count.missing:
@@ -36,7 +39,9 @@ def _decide_even_count(pending: Pending) -> None:
     """Compare the contents of a run in which no output is missing, unless they are as before the first fault."""
     if pending.is_steady:
         pending.conclude((), "")
-    elif failure := _compare(pending):
+        return
+    failure = _compare(pending)
+    if failure:
         pending.conclude((), "")
         pending.leave_uncompared(failure)
 

@@ -215,9 +215,8 @@ class Deployment:
 
     def _note_accepted(self, index: int, began_ns: int) -> None:
         if not self.options.counted_topic:  # a topic's records count when they can be read
-            self.traffic.inputs_ns[TopicRecord(DELIVERED, -1, index, *self.options.service.feed.record(index))] = (
-                began_ns
-            )
+            record = TopicRecord(DELIVERED, -1, index, *self.options.service.feed.record(index))
+            self.traffic.inputs_ns[record] = began_ns
 
     # --- waiting
 
@@ -238,9 +237,8 @@ class Deployment:
             while self.program.runs():
                 await trio.sleep(COUNTING_POLL_S if self.options.is_counted else request_log_reader.POLL_S)
                 self.logs.read()
-                if (
-                    self.options.service.decode or self.options.service.id_of
-                ):  # they may be slow, and must not hold up the feed
+                # The user's functions may be slow, and must not hold up the feed.
+                if self.options.service.decode or self.options.service.id_of:
                     records = [*self.traffic.inputs_ns, *self.traffic.outputs_ns]
                     await trio.to_thread.run_sync(self.identifiers.prepare, records)
                 if holds():

@@ -106,7 +106,8 @@ async def _dead(cluster: Cluster, kill: InjectedFault) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def kill_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    async with _dead(cluster, await cluster.kill(used.leader)):
+    kill = await cluster.kill(used.leader)
+    async with _dead(cluster, kill):
         yield
 
 
@@ -156,7 +157,8 @@ async def rolling_restart(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def kill_coordinator(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    async with _dead(cluster, await cluster.kill(used.coordinator)):
+    kill = await cluster.kill(used.coordinator)
+    async with _dead(cluster, kill):
         yield
 
 
@@ -176,13 +178,15 @@ async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 @asynccontextmanager
 async def input_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     assert used.last_read is not None
-    async with _dead(cluster, await _kill_for_outage(cluster, f"leader:{used.last_read}")):
+    kill = await _kill_for_outage(cluster, f"leader:{used.last_read}")
+    async with _dead(cluster, kill):
         yield
 
 
 @asynccontextmanager
 async def coordinator_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    async with _dead(cluster, await _kill_for_outage(cluster, used.any_coordinator)):
+    kill = await _kill_for_outage(cluster, used.any_coordinator)
+    async with _dead(cluster, kill):
         yield
 
 

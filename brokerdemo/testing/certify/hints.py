@@ -52,10 +52,8 @@ def _number_them(options: CertifyOptions) -> str:
 
 def on_undeclared_filter(options: CertifyOptions) -> str:
     """Return what to do about a service that leaves some of our bare numbers without an output."""
-    declare, feed = (
-        options.service.written("--filter", "filters=True"),
-        options.service.written("--feed-from", "records="),
-    )
+    declare = options.service.written("--filter", "filters=True")
+    feed = options.service.written("--feed-from", "records=")
     return f"if it is meant to drop inputs, declare that with {declare}, or give it real records with {feed}"
 
 
@@ -117,14 +115,14 @@ def on_no_output(options: CertifyOptions, *, has_read: bool) -> str:
     steps = []
     if not has_read and BOOTSTRAP not in options.command:
         steps.append(GIVE_ADDRESS)
-    first = options.service.feed.line(0, options.service.key_delimiter, end=b"").decode(errors="backslashreplace")[:60]
+    service = options.service
+    first = service.feed.line(0, service.key_delimiter, end=b"").decode(errors="backslashreplace")[:60]
+    uses_our_producer = not service.deliver
     remedies = {
-        options.service.written("--feed-from", "records="): options.service.feed.templates == Feed().templates,
-        options.service.written("-K", "key_delimiter="): not options.service.key_delimiter
-        and not options.service.deliver,
-        options.service.written("--header", "headers="): not options.service.feed.headers
-        and not options.service.deliver,
-        options.service.written("--encode", "encode="): not options.service.encode and not options.service.deliver,
+        service.written("--feed-from", "records="): service.feed.templates == Feed().templates,
+        service.written("-K", "key_delimiter="): uses_our_producer and not service.key_delimiter,
+        service.written("--header", "headers="): uses_our_producer and not service.feed.headers,
+        service.written("--encode", "encode="): uses_our_producer and not service.encode,
     }
     if untried := [remedy for remedy, is_untried in remedies.items() if is_untried]:
         steps.append(f"if it cannot use the input {first!r}, see {', '.join(untried)}")

@@ -77,7 +77,7 @@ def explain(deployment: Deployment, outcome: Outcome, events: Sequence[Event]) -
     outcome.advice += advise(outcome.findings, history, events)
     outcome.conduct.client_bug = stalled_transaction(history) if outcome.conduct.not_resumed else ""
     outcome.warnings = portability_warnings(history)
-    if FAULTS[outcome.fault].hits_brokers and (outcome.conduct.has_broken_down):
+    if FAULTS[outcome.fault].hits_brokers and outcome.conduct.has_broken_down:
         _explain_outage(deployment, outcome, events)
 
 
@@ -102,9 +102,8 @@ def _outage(deployment: Deployment, fault: str, events: Sequence[Event]) -> Prog
     if fault not in OUTAGES and not deployment.options.cluster.fails_over_slowly:
         return None  # a death certificate ends the failover at once
     # A fault that is injected for several topics ends with the injection in which the program exits.
-    kill = next(
-        (event for event in events[::-1] if event["event"] == "fault_injected" and event["kind"] == "kill"), None
-    )
+    injections = (event for event in events[::-1] if event["event"] == "fault_injected")
+    kill = next((event for event in injections if event["kind"] == "kill"), None)
     loss = next((event for event in events[::-1] if event["event"] == "registration_ended"), None)
     if kill is None or loss is None:
         return None

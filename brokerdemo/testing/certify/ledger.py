@@ -83,8 +83,9 @@ class _Requirement:
         """Assign the outputs to the inputs. Inputs that share an identifier get theirs in the order of time."""
         assigned, each = {}, self.per_input or 1
         for inputs, outputs in self.matching.matches:
-            for index, record in enumerate(inputs, 1):
-                assigned[record] = outputs[(index - 1) * each : index * each if index < len(inputs) else None]
+            for index, record in enumerate(inputs):
+                is_last = index == len(inputs) - 1  # it also gets the surplus
+                assigned[record] = outputs[index * each : None if is_last else (index + 1) * each]
         return assigned
 
     def answered_lines(self, line_of: LineOf) -> set[int | None]:
@@ -216,7 +217,8 @@ class Ledger:
             has_copies = any(duplicates_in(match, None) for match in requirement.matching.matches)
             # With a second topic, one dead letter may replace all outputs of an input.
             may_require_several = len(requirement.matchers) == 1 and self.is_exact and not has_copies
-            if len(sample) >= kinds and len(numbers) == 1 and (numbers == {1} or may_require_several):
+            is_uniform = len(sample) >= kinds and len(numbers) == 1
+            if is_uniform and (numbers == {1} or may_require_several):
                 (requirement.per_input,) = numbers
         self._settle()
 
@@ -242,7 +244,10 @@ class Ledger:
 
     def count(self, inputs: Sequence[TopicRecord]) -> Count:
         """Return what has become of some open inputs."""
-        outputs, waits_ns, duplicates, has_surplus = set(), [], [], False
+        outputs: set[TopicRecord] = set()
+        waits_ns: list[int] = []
+        duplicates: list[TopicRecord] = []
+        has_surplus = False
         for requirement in self._matched():
             assigned = requirement.outputs_by_input()
             for record in filter(assigned.get, inputs):

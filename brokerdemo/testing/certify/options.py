@@ -99,7 +99,9 @@ class CertifyOptions:
             return "it needs the brokers of brokerdemo"
         if external and (lacking := [f"--{name}" for name in commands_for(needs) if not external.command(name)]):
             return f"it needs {listed(lacking)}"
-        if not external and self.brokers == 1 and FAULTS[fault].hits_brokers and fault != "rolling_restart":
+        needs_failover = FAULTS[fault].hits_brokers and fault != "rolling_restart"
+        has_one_broker = not external and self.brokers == 1
+        if needs_failover and has_one_broker:
             return "it needs a second broker to fail over to"
         return ""
 

@@ -156,9 +156,11 @@ class Outcome:
         findings, missing = self.findings, set(self.count.missing)
         lost, given_up = findings.lost, findings.given_up
         findings.limit_losses_to(missing, self.counted_topics)
-        if not missing:
-            findings.lost = [batch for batch in lost if batch.acks or batch.partition.topic not in self.counted_topics]
-        if not missing and not self.count.rejected:  # a service may answer a failed write by rejecting its input
+        if missing:
+            return
+        # An acknowledged write that is lost stays a loss, even if another output makes up for it.
+        findings.lost = [batch for batch in lost if batch.acks or batch.partition.topic not in self.counted_topics]
+        if not self.count.rejected:  # a service may answer a failed write by rejecting its input
             findings.given_up = [batch for batch in given_up if batch.partition.topic not in self.counted_topics]
 
     @property
@@ -239,7 +241,8 @@ class Outcome:
         notes = [] if self.is_judged else [self.skipped or self.not_judged]
         if notes and not symptoms:
             return notes
-        notes += [conduct.ended] if conduct.ended else []
+        if conduct.ended:
+            notes.append(conduct.ended)
         notes += [f"the check failed: {line}" for line in self.check_failure.splitlines()]
         notes += [f"it did not go on {what}" for what in conduct.not_resumed]
         if conduct.not_resumed and conduct.waited_s:
@@ -339,9 +342,14 @@ class Outcome:
     def _inputs_as_json(self) -> dict[str, Any]:
         if self.count is None:
             return self.feeding.fed._asdict() if self.feeding.fed else {}
-        counted = self.count.as_json()
-        names = ("inputs", "rejected", "outputs", "exact", "without_output")
-        return {**{name: counted[name] for name in names}, "control": self.decision.control or None}
+        return {
+            "inputs": self.count.inputs,
+            "rejected": self.count.rejected,
+            "outputs": self.count.outputs,
+            "exact": self.count.is_exact,
+            "without_output": self.count.without_output,
+            "control": self.decision.control or None,
+        }
 
 
 def on_failures(outcomes: Sequence[Outcome]) -> str:

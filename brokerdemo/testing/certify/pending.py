@@ -128,7 +128,8 @@ class Pending:
         options = self.run.options
         for outcome in self.outcomes:
             outcome.decision.omission = describe_omissions(options, self.ledger, others)
-        if not others or not options.has_bare_numbers or options.is_filter or self.is_checked:
+        may_filter = options.is_filter or not options.has_bare_numbers
+        if not others or may_filter or self.is_checked:
             return
         for _, _, outcome in self.faults:
             assert outcome.count is not None
@@ -140,8 +141,10 @@ class Pending:
 
     def leave_uncompared(self, failure_of_control: str = "") -> None:
         """Note that no control has confirmed the contents, unless the start of the run has."""
+        if self.is_steady:
+            return
         why = f", because in a control {failure_of_control}" if failure_of_control else ""
-        for fault in () if self.is_steady else self.faults:
+        for fault in self.faults:
             fault.outcome.coverage.uncompared = f"the contents of the outputs{why}"
 
     def doubt_totals(self, outcome: Outcome, example: str) -> None:

@@ -22,7 +22,8 @@ async def separate_output_leader(cluster: Cluster, admin: AdminClient, used: Use
     its handling of slow writes stays hidden. Records with equal keys usually keep their partition number. Return
     True if the leadership was moved.
     """
-    view, (topic, number) = await cluster.refresh(), used.partition
+    view = await cluster.refresh()
+    topic, number = used.partition
     if not used.is_output:
         return False
     matching_inputs = [
@@ -53,14 +54,17 @@ async def kept_off(cluster: Cluster, admin: AdminClient, broker: int, topics: Co
 
     Another broker takes its place. If there is none, a partition has one replica less, unless it then rejects writes.
     """
-    view, min_isr = await cluster.refresh(), await admin.topic_setting(topics, MIN_ISR) if topics else {}
+    view = await cluster.refresh()
+    min_isr = await admin.topic_setting(topics, MIN_ISR) if topics else {}
     during, after = {}, {}
     for key in (TopicPartition(topic, number) for topic in topics for number in view.topic(topic)):
         replicas = view.replicas(*key)
         others = [other for other in replicas if other != broker]
         spare = [other for other in view.live if other not in replicas][:1]
-        if broker in replicas and len(others + spare) >= min(len(replicas), int(min_isr.get(key.topic, 1))):
-            during[key], after[key] = others + spare, [*others, broker]
+        needed_for_writes = min(len(replicas), int(min_isr.get(key.topic, 1)))
+        if broker in replicas and len(others + spare) >= needed_for_writes:
+            during[key] = others + spare
+            after[key] = [*others, broker]
     await _reassign(cluster, admin, during)
     yield bool(during)
     await _reassign(cluster, admin, after)
@@ -73,6 +77,7 @@ async def _reassign(cluster: Cluster, admin: AdminClient, replicas: Mapping[Topi
         return all({*view.replicas(*key)} == {*view.isr(*key)} == {*wanted} for key, wanted in replicas.items())
 
     if replicas:
-        for error in (await admin.move(dict(replicas.items()))).values():
+        errors = await admin.move(dict(replicas.items()))
+        for error in errors.values():
             raise error
         await cluster.until(is_done, "the reassignment of the program's partitions", within=WITHIN)

@@ -159,15 +159,28 @@ class Report:
 
     def remarks(self) -> Iterator[str]:
         """Yield the lines below the table: how outputs were matched, and what may be different on Apache Kafka."""
-        options, tried = self.options, self._tried
+        yield from self._on_comparison()
+        yield from self._on_conditions()
+        if any(outcome.lost_records for outcome in self._tried):
+            yield f"lost     {self.directory / LOST_FILE}"
+        yield f"output   {self.directory / OUTPUT}"
+
+    def _on_comparison(self) -> Iterator[str]:
+        """Yield how the outputs were matched, what the controls have shown, and how to get a better verdict."""
+        tried = self._tried
         # The last comparison has seen the most records, so its choice of identifier is the best.
         for method in next((outcome.matched for outcome in reversed(tried) if outcome.matched), ()):
             yield f"expect   {method}"
         for control in dict.fromkeys(outcome.decision.control for outcome in tried if outcome.decision.control):
             yield f"control  {control}"
-        if self._is_inexact or self.verdict is Verdict.NOT_JUDGED:
-            for hint in [outcome.decision.hint for outcome in tried if outcome.decision.hint][-1:]:
-                yield f"hint     {hint}"
+        hints = [outcome.decision.hint for outcome in tried if outcome.decision.hint]
+        needs_hint = self._is_inexact or self.verdict is Verdict.NOT_JUDGED
+        if hints and needs_hint:
+            yield f"hint     {hints[-1]}"
+
+    def _on_conditions(self) -> Iterator[str]:
+        """Yield how the cluster and the load have differed from those that the program meets on Apache Kafka."""
+        options, tried = self.options, self._tried
         for warning in self._portability_warnings:
             yield f"{self.paint('warning', 'warn')}  {warning}"
         if rates := [rate for outcome in tried if (rate := outcome.feeding.per_s) and rate < options.feed_per_s]:
@@ -178,9 +191,6 @@ class Report:
             yield "skipped  advice and the check for early commits, which need the request logs of our brokers"
         elif not options.cluster.fails_over_slowly and not any(outcome.fault in OUTAGES for outcome in tried):
             yield "note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka"
-        if any(outcome.lost_records for outcome in tried):
-            yield f"lost     {self.directory / LOST_FILE}"
-        yield f"output   {self.directory / OUTPUT}"
 
     @property
     def _is_inexact(self) -> bool:
@@ -189,9 +199,8 @@ class Report:
 
     @property
     def _is_throttled(self) -> bool:
-        return any(outcome.feeding.is_throttled for outcome in self.outcomes) or bool(
-            self.drill and self.drill["throttled_ms"]
-        )
+        is_drill_throttled = bool(self.drill and self.drill["throttled_ms"])
+        return is_drill_throttled or any(outcome.feeding.is_throttled for outcome in self.outcomes)
 
     @property
     def _portability_warnings(self) -> list[Advice]:

@@ -100,7 +100,10 @@ class RequestJudge:
 
     async def judge(self, outcome: Outcome, used: Used, since: int) -> None:
         deployment, runs, until_ns = self._deployment, self._program.runs(), time.monotonic_ns()
-        is_flushed = runs and not outcome.conduct.not_resumed and not await self._await_retries(until_ns)
+        is_flushed = False
+        if runs and not outcome.conduct.not_resumed:
+            has_retried = await self._await_retries(until_ns)
+            is_flushed = not has_retried
         if is_flushed:  # SIGTERM is its last chance to write the records that it holds
             deployment.note_last_output(outcome)
             await self._program.stop(deployment.stop_within_s)
@@ -111,10 +114,12 @@ class RequestJudge:
         events = await save_events(deployment, since)
         explain(deployment, outcome, events)
         # An exit or a stall is evidence in itself, and after SIGTERM the program has nothing to resume.
-        if not outcome.not_judged and not outcome.conduct.has_broken_down and outcome.fault != STOP_PROGRAM:
+        needs_evidence = not outcome.conduct.has_broken_down and outcome.fault != STOP_PROGRAM
+        if needs_evidence and not outcome.not_judged:
             outcome.not_judged = self._lack_of_evidence(outcome.fault, used, events, runs=runs)
         is_sink = deployment.options.judging is Judging.CHECK
-        if is_sink or not (deployment.options.expect or self._history.writes.batches):
+        has_outputs = deployment.options.expect or self._history.writes.batches
+        if is_sink or not has_outputs:
             # The requests show the input that it has skipped, but not what it has done with the rest.
             outcome.coverage.shows_losses = bool(outcome.findings.gone)
         if is_sink:
@@ -132,7 +137,10 @@ class RequestJudge:
         """Wait for the records that a retry may still deliver, because its back-off is unknown. False on a timeout."""
         self._deployment.progress.activity = "waiting for the retries of failed writes"
         deadline_s = trio.current_time() + self._retry_within_s
-        while self._program.runs() and (await self._deployment.logs.preview(until_ns, lambda _: True)).may_be_retried:
+        while self._program.runs():
+            findings = await self._deployment.logs.preview(until_ns, may_retry=lambda _: True)
+            if not findings.may_be_retried:
+                break
             if trio.current_time() > deadline_s:
                 return False
             await trio.sleep(RECHECK_S)

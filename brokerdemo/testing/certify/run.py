@@ -78,7 +78,8 @@ class Run:
         service = self._options.service
         outcome = Outcome(name, allows_duplicates=not service.once, accepted=service.accepted)
         self._progress.stage = name
-        if is_started := await self._start(outcome, is_first=is_first):
+        is_started = await self._start(outcome, is_first=is_first)
+        if is_started:
             await self._go_through(outcome)
         else:
             outcome.coverage.shows_losses = False
@@ -138,7 +139,8 @@ class Run:
     async def _go_through(self, outcome: Outcome) -> None:
         """Inject one fault, wait for the program to recover from it, and fill in its outcome."""
         deployment, program = self._deployment, self._program
-        used = replace(await self._judge.used(), down_for=KAFKA_START if self._options.imitates_kafka else None)
+        used = await self._judge.used()
+        used = replace(used, down_for=KAFKA_START if self._options.imitates_kafka else None)
         if reason := reason_to_skip(outcome.fault, used, self._options, self._history, deployment.started_ns):
             outcome.skipped = reason
             return
@@ -171,10 +173,8 @@ class Run:
             within_s += deployment.takeover_s  # an instance has ended, and `--within` sets no fixed limit
         self._progress.activity = f"waiting up to {within_s:.0f} s for the program to resume its work"
         if not outcome.conduct.not_resumed:  # it may already have stalled beside its second instance
-            outcome.conduct.not_resumed, outcome.conduct.waited_s = (
-                await self._judge.await_resumption(within_s),
-                within_s,
-            )
+            outcome.conduct.not_resumed = await self._judge.await_resumption(within_s)
+            outcome.conduct.waited_s = within_s
         if not outcome.conduct.ended:
             deployment.note_exit(outcome)
         if FAULTS[outcome.fault].hits_brokers and not self._program.runs():
@@ -223,9 +223,11 @@ class Run:
         """Move the replicas that would keep a broker's fault from meeting traffic, and inject that fault."""
         deployment, cluster, fault = self._deployment, self._cluster, outcome.fault
         try:
-            is_at_output = FAULTS[fault].separates_output_leader
-            has_moved = is_at_output and await separate_output_leader(cluster, deployment.admin, used)
-            broker = (cluster.leader(*used.partition) if is_at_output else used.any_coordinator) or 0
+            if FAULTS[fault].separates_output_leader:
+                has_moved = await separate_output_leader(cluster, deployment.admin, used)
+                broker = cluster.leader(*used.partition) or 0
+            else:
+                has_moved, broker = False, used.any_coordinator
             # A script could finish while the replicas move.
             topics = [] if deployment.may_end else topics_that_must_flow(fault, used, self._options)
             async with kept_off(cluster, deployment.admin, broker, topics) as has_reassigned:

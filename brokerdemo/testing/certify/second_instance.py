@@ -44,10 +44,8 @@ async def _run_beside_first(second: Program, deployment: Deployment, judge: Judg
         await second.stop(deployment.stop_within_s)
         return
     elif second.runs():
-        outcome.conduct.not_resumed, outcome.conduct.waited_s = (
-            await judge.await_resumption(deployment.within_s),
-            deployment.within_s,
-        )
+        outcome.conduct.not_resumed = await judge.await_resumption(deployment.within_s)
+        outcome.conduct.waited_s = deployment.within_s
 
     if second.runs():
         await deployment.stop_cleanly(second, outcome, "the second instance")

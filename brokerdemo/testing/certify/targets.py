@@ -66,9 +66,11 @@ def topics_that_must_flow(fault: str, used: Used, options: CertifyOptions) -> li
     """Return the topics that a fault must not stall, or the program would have nothing to write or to commit."""
     service = options.service
     is_slow_pause = fault == "pause_leader" and options.cluster.fails_over_slowly
-    if service.reads and fault == "coordinator_outage" and options.judging is not Judging.REQUESTS:
+    reads_our_input = bool(service.reads) and options.judging is not Judging.REQUESTS
+    if fault == "coordinator_outage" and reads_our_input:
         return [topic.name for topic in service.topics]
-    if used.partition.topic not in service.reads and used.is_output and (fault == "output_outage" or is_slow_pause):
+    aims_at_output = used.is_output and used.partition.topic not in service.reads
+    if aims_at_output and (fault == "output_outage" or is_slow_pause):
         # A service that waits for a write to one topic would write nothing to the topic at which the fault aims.
         other_outputs = [topic for topic in service.output_topics if topic != used.partition.topic]
         return [*service.reads, *other_outputs]

@@ -103,7 +103,8 @@ class Traffic:
                     return
 
     async def _examine(self, name: str) -> None:
-        group, reads = await self._admin.group(name), self._options.counted_topic
+        group = await self._admin.group(name)
+        reads = self._options.counted_topic
         is_assigned = any(topic == reads for member in group.members for topic, _ in member.partitions)
         has_committed = any(topic == reads for topic, _ in group.offsets)
         if is_assigned or has_committed:

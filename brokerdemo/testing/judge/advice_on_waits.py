@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.plurals import plural
-from brokerdemo.kafka.request_log_entry import LogEntry
+from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.reads import Member
 from brokerdemo.testing.judge.records import AT_ONCE_NS
@@ -108,18 +108,14 @@ def _failed_read_replica(wait: Wait, history: ProgramHistory, events: Sequence[E
     """
     if wait.verb != "read":
         return
-    fetches = [
-        (entry, fetched)
-        for entry in history.requests
-        for fetched in entry.fetched
-        if fetched.topic_partition == wait.partition and wait.client_id in (None, entry.client_id)
-    ]
+    fetches = list(_fetches_for(wait, history))
     earlier = [(entry, fetched) for entry, fetched in fetches if entry.t_ns <= wait.begin_ns]
     if not earlier:
         return
     last, result = earlier[-1]
     follower = last.broker if result.is_from_follower else result.read_replica
-    if not any(fault["broker"] == follower and fault["t_ns"] < wait.end_ns for fault in _broker_faults(events)):
+    failed = {fault["broker"] for fault in _broker_faults(events) if fault["t_ns"] < wait.end_ns}
+    if follower not in failed:
         return
     elsewhere = (entry for entry, _ in fetches if entry.client_id == last.client_id and entry.broker != follower)
     left_ns = next((entry.arrived_ns for entry in elsewhere if entry.t_ns > wait.begin_ns), wait.end_ns)
@@ -130,6 +126,13 @@ def _failed_read_replica(wait: Wait, history: ProgramHistory, events: Sequence[E
             f"{stayed_ns / NS_PER_S:.1f} s after it had failed; a consumer asks the leader again only after an error, "
             "a timeout, or about five minutes",
         )
+
+
+def _fetches_for(wait: Wait, history: ProgramHistory) -> Iterator[tuple[LogEntry, PartitionResult]]:
+    """Yield the fetches of the wait's partition by its client, or by any client if that is not known."""
+    for entry in history.requests:
+        if wait.client_id in (None, entry.client_id):
+            yield from ((entry, fetched) for fetched in entry.fetched if fetched.topic_partition == wait.partition)
 
 
 # --- a client that is slow to follow a failover
@@ -148,6 +151,7 @@ class _Failover(NamedTuple):
 
     @property
     def delay_ns(self) -> int:
+        assert self.begin_ns <= self.end_ns
         return self.end_ns - self.begin_ns
 
     def requests_during(self, requests: Sequence[LogEntry]) -> list[LogEntry]:

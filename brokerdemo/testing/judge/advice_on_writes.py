@@ -205,6 +205,7 @@ def _have_similar_ages(abandoned: _Abandoned) -> bool:
     """
     answered = (batch for batch in abandoned.batches if batch.answered_ns)
     ages_ns = [batch.answered_ns - abandoned.history.waits.wanted_ns(batch) for batch in answered]
+    assert ages_ns, "the caller has found an error, which only a response brings"
     return max(ages_ns) < AGE_RATIO_MAX * min(ages_ns)
 
 

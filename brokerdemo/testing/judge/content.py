@@ -55,7 +55,8 @@ def duplicates_in(match: Match, per_input: int | None) -> list[TopicRecord]:
         return match.outputs[len(match.inputs) * (per_input or 1) :]
     copies, duplicates = Counter[Hashable](), []
     for record in match.outputs:
-        copies[content := (record.topic, masked(record))] += 1
+        content = record.topic, masked(record)
+        copies[content] += 1
         if copies[content] > len(match.inputs):
             duplicates.append(record)
     return duplicates

@@ -155,7 +155,9 @@ def _count_outputs(
     for inputs, its_outputs in matching.matches:
         visible = [record for record in its_outputs if not outputs[record].is_in_open_transaction]
         visible.sort(key=lambda record: outputs[record].safe_ns)
-        comparison.unprocessed += filter(is_due, [record for record in inputs if record not in gone][len(visible) :])
+        # Of the inputs that share an identifier, the first ones are taken to have its outputs.
+        without_output = [record for record in inputs if record not in gone][len(visible) :]
+        comparison.unprocessed += filter(is_due, without_output)
         repeated = duplicates_in(Match(inputs, visible), 1 if comparison.is_one_to_one else None)
         comparison.duplicates += [record for record in repeated if outputs[record].batch]
 
@@ -205,12 +207,10 @@ def _is_new_and_before_start(record: TopicRecord, group: Group, history: Program
     Older records are left out, because a service may be meant to ignore what the topic held before.
     """
     cursor = group.cursors.get(record.topic_partition)
-    if cursor is None or cursor.start is None or not cursor.had_no_offset:
-        return False
-    return (
-        record.offset < cursor.start
-        and history.reads.written_ns(record.topic_partition, record.offset) > history.routine.fault_ns
-    )
+    if cursor is None or cursor.start is None:
+        return False  # the group has not read this partition
+    is_new = history.reads.written_ns(record.topic_partition, record.offset) > history.routine.fault_ns
+    return is_new and cursor.had_no_offset and record.offset < cursor.start
 
 
 def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[TopicPartition, Log]) -> dict[TopicRecord, Output]:
@@ -344,6 +344,8 @@ def _compare_group(
         return comparison
     for match in matching.matches:
         _pair_commits_with_outputs(comparison, match, _commits_of(match.inputs, group, until_ns), outputs)
+    judged = comparison.safe + len(comparison.gone) + len(comparison.at_risk)
+    assert judged <= sum(len(match.inputs) for match in matching.matches), "no input is counted twice"
     comparison.commits_ns = {violation.committed_ns for violation in [*comparison.gone, *comparison.at_risk]}
     return comparison
 
@@ -367,6 +369,7 @@ def _pair_commits_with_outputs(
     Where inputs share an identifier, such as a customer's key, there must be as many safe outputs as commits at any
     time. So the first commit is paired with the first safe output, the second with the second, and so on.
     """
+    assert len(commits) <= len(match.inputs), "only the first commit of an input counts"
     earliest = sorted((outputs[record] for record in match.outputs), key=lambda output: output.safe_ns)[: len(commits)]
     at_risk = []
     for (committed_ns, record), output in zip_longest(commits, earliest):

@@ -110,7 +110,8 @@ class Findings:
     def may_be_retried(self) -> bool:
         """True if records are missing, and a late retry could still make up for all of them."""
         is_committed = any(violation.committed_ns for comparison in self.comparisons for violation in comparison.gone)
-        return bool(self.gone) and not (self.lost or self.skipped or self.at_risk or is_committed)
+        is_beyond_repair = any((self.lost, self.skipped, self.at_risk, is_committed))
+        return bool(self.gone) and not is_beyond_repair
 
     def limit_losses_to(self, missing: Collection[TopicRecord], counted: Collection[str]) -> None:
         """Keep the losses that can explain the `missing` inputs of a count, and lost writes to topics not `counted`."""
@@ -254,7 +255,8 @@ class Judge:
             if _identity(batch) in self._reported:
                 continue
             # A batch with acks=0 was never acknowledged, so the clean runs decide whether its records are needed.
-            if batch.acks == 0 and self.references is not None and not _lacks_records(batch.partition.topic, findings):
+            is_left_to_clean_runs = batch.acks == 0 and self.references is not None
+            if is_left_to_clean_runs and not _lacks_records(batch.partition.topic, findings):
                 continue
             findings.lost.append(batch)
 
@@ -294,6 +296,7 @@ class Judge:
                 total += duplicates
                 if batch.producer is None:
                     by_retries += duplicates
+        assert by_retries <= total
         findings.stored_twice = max(0, total - self._stored_twice)
         findings.stored_twice_by_retries = max(0, by_retries - self._stored_twice_by_retries)
 
@@ -326,8 +329,11 @@ class Judge:
         comparison = compare(expectation, matchers, self.history, logs, until_ns)
         if not comparison.gone:
             return comparison
-        reconsidered = [matcher.reconsider() for matcher in matchers.values()]  # a list, so that each one is asked
-        return compare(expectation, matchers, self.history, logs, until_ns) if any(reconsidered) else comparison
+        may_change = False
+        for matcher in matchers.values():
+            if matcher.reconsider():
+                may_change = True
+        return compare(expectation, matchers, self.history, logs, until_ns) if may_change else comparison
 
     def _compare_with_clean_runs(
         self, references: Sequence[Reference], logs: Mapping[TopicPartition, Log], until_ns: int, findings: Findings
@@ -365,6 +371,7 @@ class Judge:
         Example: `invoices` rejects a record with MESSAGE_TOO_LARGE, and the program writes it to `rejected`. That
         record is then neither missing in the one topic nor unexpected in the other.
         """
+        assert [reference.topic for reference in references] == [each.topic for each in findings.differences]
         # All records of a topic are surplus if the clean runs did not write to it.
         surplus = findings.outputs | {difference.topic: difference.unexpected for difference in findings.differences}
         batches = self.history.writes.batches
@@ -394,7 +401,8 @@ class Judge:
         # An expectation notices a missing output, unless an input has several, of which any one satisfies it.
         # It also needs a group: without commits, it notices only a gap between two outputs.
         for comparison in findings.comparisons:
-            if topic in comparison.expectation.output_topics and comparison.group and comparison.is_one_to_one:
+            notices_each_loss = comparison.group is not None and comparison.is_one_to_one
+            if notices_each_loss and topic in comparison.expectation.output_topics:
                 return bool(comparison.gone)
         return not reads.is_redone(topic, failed.last_sent_ns)
 

@@ -85,10 +85,14 @@ def _sequence_is_reused_after_abort(point: Point, trigger: LogEntry, history: Pr
     return next((batch.client_id for batch in later if history.writes.reuses_sequence(batch)), None)
 
 
+def _rejects_a_write(point: Point) -> bool:
+    return point.request == "Produce" and bool(point.error)
+
+
 def _commit_follows_rejection(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer that commits a transaction although a write in it got an error such as MESSAGE_TOO_LARGE."""
     # After a retriable error the client sends the batch again, so it may be right to commit.
-    if point.request != "Produce" or not point.error or ErrorCode[point.error].retriable:
+    if not _rejects_a_write(point) or ErrorCode[point.error].retriable:
         return None
     ends = [end for end in history.sent("EndTxn", trigger.t_ns) if end.transactional_id == trigger.transactional_id]
     # The first EndTxn after the fault ends the transaction that had the rejected write.
@@ -97,7 +101,7 @@ def _commit_follows_rejection(point: Point, trigger: LogEntry, history: ProgramH
 
 def _sequence_stays_out_of_order(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer without transactions that still gets OUT_OF_ORDER_SEQUENCE_NUMBER long after a rejection."""
-    if point.request != "Produce" or not point.error or trigger.transactional_id:
+    if not _rejects_a_write(point) or trigger.transactional_id:
         return None
     answered = [batch for batch in history.writes.batches if batch.answered_ns > trigger.t_ns + HANG_NS]
     # Only the last batch counts: a program that has since replaced its producer has got past the bug.
@@ -296,7 +300,8 @@ def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> 
             continue  # a hang does not excuse a loss in the same run
         # A bug that makes the client hang explains a failure only if the run was stuck, or lasted long enough to show
         # the hang. The bugs with other symptoms are already proved by the requests or by the program's output.
-        if bug.symptom == "stuck" and "stuck" not in symptoms and not _has_hung(client_id, trigger, history):
+        needs_proof_of_hang = bug.symptom == "stuck" and "stuck" not in symptoms
+        if needs_proof_of_hang and not _has_hung(client_id, trigger, history):
             continue
         if _is_affected(bug, client_id, history):
             versions = " to ".join(f"{major}.{minor}" for major, minor in sorted(set(bug.versions)))

@@ -54,6 +54,8 @@ _SPELLED: Final = {
 }
 """How the libraries in `_SPELLED_BY` spell the settings that they share with the Java client."""
 _SPELLED_BY: Final = _LIBRARIES[2:]
+assert all(len(row) == len(_LIBRARIES) for row in _REPLACED.values())
+assert all(len(row) == len(_SPELLED_BY) for row in _SPELLED.values())
 _TRANSACTIONS_V2_SINCE: Final = {"Java": (4, 0), "franz-go": (1, 19)}
 """The first release of each library that uses version 2 of the transaction protocol if the cluster has it."""
 

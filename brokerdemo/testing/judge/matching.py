@@ -115,6 +115,7 @@ class Matching:
         """
         match_of = {record: match for match in self.matches for record in match.inputs}
         for inputs, outputs in other.matches:
+            assert inputs, "a match without an input is dropped when it is made"
             candidates = [match_of[record] for record in inputs]
             lacking = (match for match in candidates if len(match.outputs) < len(match.inputs))
             for output in outputs:
@@ -378,6 +379,7 @@ class _Candidate:
             known: list[str | None] = [text for text in {*values(record, self.output_place)} if text in matches]
             for identifier in known or [None]:
                 matches[identifier].outputs.append(record)
+        assert sum(len(match.inputs) for match in matches.values()) == len(inputs)
         # This drops the unmatched outputs if every input has an identifier.
         return [match for match in matches.values() if match.inputs]
 
@@ -425,6 +427,8 @@ def _singular(topic: str) -> str:
 
 def _choose(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None) -> _Candidate | None:
     """Return the input and output locations that most likely hold the identifier, or None if none agree."""
+    assert inputs, "the ratios of a candidate are relative to the number of records"
+    assert outputs
     contents = {record: _contents(record) for record in (*inputs, *outputs)}
     if not id_field and (tagged := _by_tags(inputs, outputs, contents)):
         return tagged
@@ -465,6 +469,7 @@ def _candidates(
         uniqueness = len(identifiers) / max(len(inputs), identifiers.total())
         for target, values in targets.items():
             if shared := identifiers.keys() & values.keys():
+                assert 0 < uniqueness <= 1
                 explained = sum(values[identifier] for identifier in shared) / len(outputs)
                 yield _Candidate(source, target, shared, uniqueness, explained)
 

@@ -35,6 +35,7 @@ class OffsetRanges:
             # The ranges from `first` until before `last` overlap or touch the new one, and are merged with it.
             first = bisect_left(self._ranges, begin, key=lambda span: span[1])
             last = bisect_right(self._ranges, end, key=lambda span: span[0])
+            assert first <= last, "the ranges are sorted and disjoint"
             bounds = [begin, end, *chain(*self._ranges[first:last])]
             self._ranges[first:last] = [(min(bounds), max(bounds))]
 
@@ -97,6 +98,11 @@ class Cursor:
     @property
     def committed(self) -> int:
         return self.commits[-1].offset if self.commits else 0
+
+    def advance(self, commit: Commit) -> None:
+        assert self.start is not None, "a reader that commits has a start"
+        assert commit.offset > self.committed, "`commit_of` needs the commits in ascending order"
+        self.commits.append(commit)
 
     def confirm_responses(self, fetch_offset: int) -> None:
         """Add to `passed` the records that the reader must have received if it now fetches from this offset."""
@@ -289,12 +295,13 @@ class Reads:
         cursor.had_offset |= position.offset >= 0
         # The committed offset is the start only if we have seen the group join. Otherwise the consumer may have been
         # running before the history began, and may already have fetched beyond that offset.
-        if cursor.start is None and group.has_joined and position.offset >= 0:
-            cursor.start = position.offset
-        elif cursor.start is not None and max(cursor.start, cursor.committed) < position.offset <= cursor.end:
+        if cursor.start is None:
+            if group.has_joined and position.offset >= 0:
+                cursor.start = position.offset
+        elif max(cursor.start, cursor.committed) < position.offset <= cursor.end:
             # A commit took effect, and its coordinator died before it could log that.
             # An offset beyond `end` is not taken for such a commit, because the reader has not fetched that far.
-            cursor.commits.append(Commit(position.offset, entry.asked_ns))
+            cursor.advance(Commit(position.offset, entry.asked_ns))
 
     def fetched(self, entry: LogEntry, fetched: PartitionResult) -> Delivery:
         """Record a fetch response for one partition."""
@@ -327,7 +334,9 @@ class Reads:
         # An empty response sets the time only if it is the reader's first, or its first since all members left.
         if has_records or not cursor.delivered_ns:
             cursor.delivered_ns = t_ns
-        cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
+        cursor.asked = max(offset, cursor.asked)
+        cursor.end = max(end, cursor.end)
+        cursor.fetched_ns = t_ns
         return delivery
 
     def _waited_since_ns(self, cursor: Cursor, partition: TopicPartition, now_ns: int) -> int:
@@ -377,11 +386,12 @@ class Reads:
     def _guess_reader(self, entry: LogEntry, partition: TopicPartition, offset: int) -> Cursor:
         """Return the cursor of the reader that a new connection belongs to, given its first fetch offset."""
         client_id = entry.client_id
-        readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
-        readers.append(self._ungrouped.get(_ClientPartition(client_id, partition)))
+        cursors = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
+        cursors.append(self._ungrouped.get(_ClientPartition(client_id, partition)))
+        readers = [cursor for cursor in cursors if cursor is not None]
         # A consumer continues at the follower that its leader has just named, while another group may be starting.
         for reader in readers:
-            if reader and reader.sent_to == entry.broker and offset <= reader.end:
+            if reader.sent_to == entry.broker and offset <= reader.end:
                 return reader
         # A consumer starts. Example: the groups billing and audit have just got the offsets 0 and 5, and this fetch
         # asks for 5, so it is audit's. If no offset agrees, as after `auto.offset.reset`, the first group is taken.
@@ -391,9 +401,7 @@ class Reads:
         # A consumer continues at a new leader. Of several at this offset, the longest silent one has lost its leader.
         # It asks for `end` if its last response arrived, and for `asked` again if not. A cursor that has never fetched
         # has 0 for both, and must not claim a fetch from offset 0.
-        continuing = [
-            reader for reader in readers if reader and reader.fetched_ns and reader.asked <= offset <= reader.end
-        ]
+        continuing = [reader for reader in readers if reader.fetched_ns and reader.asked <= offset <= reader.end]
         if continuing:
             return min(continuing, key=lambda reader: reader.fetched_ns)
         return self._ungrouped[_ClientPartition(client_id, partition)]
@@ -411,8 +419,9 @@ class Reads:
 
     def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
         """Apply or discard the offsets of a transaction. `committed_ns` is the commit time, or 0 for an abort."""
-        for entry in self._in_transaction.pop(producer, ()):
-            if committed_ns:
+        commits = self._in_transaction.pop(producer, ())
+        if committed_ns:
+            for entry in commits:
                 self._commit(entry, committed_ns)
 
     def _commit(self, entry: LogEntry, t_ns: int) -> None:
@@ -426,10 +435,9 @@ class Reads:
             if cursor.start is None:
                 cursor.start = self._start_before_first_commit(group, entry, committed)
             group.coordinator = entry.broker
-            # An idle consumer may commit the same offset again, and one that seeks back a lower one. Neither is
-            # progress, and `commit_of` needs the commits in ascending order.
+            # An idle consumer may commit the same offset again, and one that seeks back a lower one.
             if offset > cursor.committed:
-                cursor.commits.append(Commit(offset, t_ns))
+                cursor.advance(Commit(offset, t_ns))
                 self.committed_ns = t_ns
                 self.topics.add(partition.topic)
                 if offset < cursor.end:

@@ -241,7 +241,8 @@ class Log:
                 next_marker_commits[header.producer_id] = commits
                 continue
             is_open = header.is_transactional and header.producer_id not in next_marker_commits
-            if not header.is_transactional or is_open or next_marker_commits[header.producer_id]:
+            is_aborted = header.is_transactional and not is_open and not next_marker_commits[header.producer_id]
+            if not is_aborted:
                 batches.append((batch, is_open))
         return batches[::-1]
 
@@ -312,6 +313,7 @@ class Writes:
 
     def _add_new(self, batch: SentBatch) -> None:
         """Add a batch that is no retry to all tables."""
+        assert not batch.sent_ns, "a batch is added before its first attempt, and only then"
         self.batches.append(batch)
         self.partitions.add(batch.partition)
         self._by_signature[batch.partition, batch.signature].append(batch)
@@ -339,6 +341,7 @@ class Writes:
         """Record a Produce response for one partition. Return the batch if this is its first acknowledgement."""
         if (batch := self._by_request.get((entry.request, response.topic_partition))) is None:
             return None  # the request came before the history began
+        assert batch.acks, "a batch with acks=0 awaits no response"
         batch.error, batch.answered_ns = response.error, entry.t_ns
         # If the client never got the first acknowledgement, its retry gets a second one, at a new offset unless the
         # producer is idempotent. The client relies on the latest offset, but the batch counts as written only once.
@@ -349,6 +352,7 @@ class Writes:
         batch.acked_ns = self.last_acked_ns[batch.partition] = entry.t_ns
         self._open.pop(batch, None)
         batch.repeats = self._acknowledged_elsewhere(batch).total()
+        assert batch.repeats <= batch.records
         for record_id in batch.fields.ids:
             self._accepted_by_id[record_id].append(batch)
         return batch
@@ -374,6 +378,7 @@ class Writes:
     def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
         """Record the end of a producer's transaction. `committed_ns` is the commit time, or 0 for an abort."""
         for batch in self._in_transaction.pop(producer, ()):
+            assert not batch.committed_ns, "a batch belongs to one transaction"
             batch.committed_ns = committed_ns
 
     def forget_unsettled(self, now_ns: int) -> None:
@@ -448,7 +453,8 @@ class Writes:
             if 0 < batch.acked_ns <= until_ns and log.has_lost(batch):
                 yield batch
             # With acks=0, a producer takes a batch for delivered as soon as it has sent it.
-            if not batch.acks and batch.first_sent_ns <= until_ns and not log.has(batch):
+            is_taken_for_delivered = not batch.acks and batch.first_sent_ns <= until_ns
+            if is_taken_for_delivered and not log.has(batch):
                 yield batch
 
     def given_up(self, logs: Mapping[TopicPartition, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:

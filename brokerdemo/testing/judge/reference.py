@@ -110,6 +110,7 @@ class Reference:
         has_check: bool,
         may_renumber: bool = False,
     ) -> None:
+        assert samples, "a reference needs a clean run"
         self.topic = topic
         self._inputs = inputs
         self._samples = samples
@@ -206,7 +207,8 @@ class Reference:
         if by_input and by_input.is_by_input:
             yield by_input
         # Outputs that are not tied to their inputs, such as the sums of batches, are left to the user's check.
-        if has_check and self._inputs and (by_input is None or self._is_reduced):
+        are_untied = bool(self._inputs) and (by_input is None or self._is_reduced)
+        if has_check and are_untied:
             return
         # All clean runs wrote the same records.
         if self._is_exact:
@@ -307,6 +309,7 @@ class Reference:
                 # second was a duplicate.
                 is_number_fixed = all(len(in_run) == most for in_run in in_samples)
                 required = [key] * (most if is_number_fixed else 1)
+            assert len(required) <= most, "no record can be both missing and repeated"
             yield _Group(key, actual.get(key, []), required, most)
 
     def _is_of_one_input(self, key: Hashable, clean_records: int) -> bool:
@@ -435,7 +438,8 @@ class Reference:
             return False
         # The user's permission applies only where each output names its input, so that a lost one shows without a look
         # at the contents.
-        if self._method.is_by_input and (self._id_field or self._may_renumber):
+        may_differ = self._id_field or self._may_renumber
+        if may_differ and self._method.is_by_input:
             return False
         # An aggregate has fewer records than inputs, or several records for a key, as a running total has.
         has_updated_keys = len(_last_of_each_key(self._clean)) < len(self._clean)
@@ -492,7 +496,8 @@ class Reference:
         """
         if self._method is _NO_METHOD or self._method.name == BY_LAST_VALUE:
             return ()
-        clean, sequences = self._clean_groups, defaultdict(list)
+        clean = self._clean_groups
+        sequences = defaultdict(list)
         # A group that the clean run lacks has no place in the expected order. The group None may be empty.
         firsts = [
             (copies[0], group) for group, copies in self._method.groups(records).items() if clean.get(group) and copies

@@ -29,8 +29,14 @@ class Result:
 
     @classmethod
     def _from_json(cls, fields: Mapping[str, Any]) -> "Result":
-        names = {name: tuple(fields[name]) for name in ("accepted", "not_covered")}
-        return cls(**{**fields, **names, "verdict": Verdict(fields["verdict"])})
+        return cls(
+            verdict=Verdict(fields["verdict"]),
+            lost=fields["lost"],
+            at_risk=fields["at_risk"],
+            duplicates=fields["duplicates"],
+            accepted=tuple(fields["accepted"]),
+            not_covered=tuple(fields["not_covered"]),
+        )
 
     def as_json(self) -> dict[str, Any]:
         """Convert the result for JSON output.

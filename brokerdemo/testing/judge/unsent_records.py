@@ -43,9 +43,9 @@ def explain_expiry(comparison: Comparison, history: ProgramHistory, downtime: Do
         fetches_ns.append(fetched_ns)
     topics = comparison.expectation.output_topics
     outputs = [batch for batch in history.writes.batches if batch.partition.topic in topics]
-    if _has_written_everywhere(outputs, downtime) or _has_kept_older_record(
-        outputs, history, min(fetches_ns), downtime
-    ):
+    if _has_written_everywhere(outputs, downtime):
+        return None
+    if _has_kept_older_record(outputs, history, min(fetches_ns), downtime):
         return None
     down_s = (downtime.ended_ns - downtime.began_ns) / NS_PER_S
     return (

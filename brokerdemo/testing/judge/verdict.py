@@ -41,6 +41,7 @@ RULES: Final = (
 
 ACCEPTABLE: Final = ("lost", "at-risk", "crashed", "stuck")
 """The findings that a user can accept by name. The other failures break a promise that the user has made."""
+assert {rule.verdict for rule in RULES if rule.symptom in ACCEPTABLE} == {Verdict.FAILED}
 
 
 def parse_accepted(texts: str | Iterable[str]) -> frozenset[str]:

@@ -63,6 +63,7 @@ class Waits:
 
     def first_sent(self, batch: SentBatch) -> None:
         """Record what the first attempt at a batch shows about the time for which its records have waited."""
+        assert len(batch.sent_ns) == 1
         if self._has_impossible_timestamp(batch) or self._has_stale_timestamp(batch):
             self._sets_timestamps.add(batch.client_id)
         self._previous[batch.client_id, batch.partition] = batch
