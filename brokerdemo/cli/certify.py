@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any
@@ -120,23 +120,21 @@ def certify(
 
     program_options.check_commands(command, check, feed_command, encode, decode)
     if external := external_flags.parse():
-        flags = behaviour._asdict() | listeners._asdict() | {"tls": listeners.tls or None}
+        flags = behaviour._asdict() | listeners._asdict()
+        if not listeners.tls:
+            del flags["tls"]  # it has no `--no-tls`, so False means that it was not given
         external_options.refuse_for_running_cluster("--bootstrap", **flags)
     chosen = chosen_behaviour(**behaviour._asdict())
-    names_service = bool(reads or writes or feed_command or external)
+    names_service = any((reads, writes, feed_command, external))
     topics = tuple(TopicSpec.parse(text) for text in topic or ())
-    feed_per_s = parse_load(feed or (FEED_FROM_RATE if feed_from and not names_service else "0"))
-    if names_service and expect:
-        outputs, _, inputs = expect[0].partition("=")
-        do = f"--reads {inputs} --writes {outputs}, and --topic for any other topic"
-        raise opt.usage("--expect cannot be combined with counting", do)
-    if not names_service and (id_places or decode):
-        do = "name the service's topics with --reads and --writes"
-        raise opt.usage("--id and --decode describe the records that are counted", do)
-    if not names_service and feed_per_s:
-        if not topics:
-            raise opt.usage("--feed needs a topic to write to", opt.with_arguments("--topic", "orders"))
-        reads = [topics[0].name]
+    # A service gets its default rate from `for_service`.
+    default_rate = FEED_FROM_RATE if feed_from and not names_service else "0"
+    feed_per_s = parse_load(feed or default_rate)
+    if names_service:
+        _refuse_expectations(expect)
+    else:
+        _refuse_counting_options(id_places, decode)
+        reads = [_fed_topic(topics)] if feed_per_s else []
     broker_count = opt.whole(brokers, "--brokers", 3)
     service = ServiceSpec.parse(
         reads=reads or (),
@@ -190,6 +188,26 @@ def certify(
     if as_json:
         screen.emit(report.as_json(), schema=certification.SCHEMA)
     raise typer.Exit(program_options.exit_code(report.verdict))
+
+
+def _refuse_expectations(expect: list[str] | None) -> None:
+    if expect:
+        outputs, _, inputs = expect[0].partition("=")
+        do = f"--reads {inputs} --writes {outputs}, and --topic for any other topic"
+        raise opt.usage("--expect cannot be combined with counting", do)
+
+
+def _refuse_counting_options(id_places: list[str] | None, decode: str) -> None:
+    if id_places or decode:
+        do = "name the service's topics with --reads and --writes"
+        raise opt.usage("--id and --decode describe the records that are counted", do)
+
+
+def _fed_topic(topics: Sequence[TopicSpec]) -> str:
+    """Return the topic that `--feed` writes to if there is no `--reads`."""
+    if not topics:
+        raise opt.usage("--feed needs a topic to write to", opt.with_arguments("--topic", "orders"))
+    return topics[0].name
 
 
 def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], None]) -> None:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeAlias
 
 import typer
 
@@ -23,6 +23,8 @@ from brokerdemo.observe import event_line
 
 if TYPE_CHECKING:
     from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
+    from brokerdemo.observe.statements.measurements import Reports
+    from brokerdemo.observe.timeline import Timeline
 
 
 def add(app: typer.Typer) -> None:
@@ -162,87 +164,128 @@ def timeline(
         --verbose: This also adds the steps of restarts, truncations of unacknowledged records, the registration after a
             start, the supervisor's own connection, and the prober's slow writes even if you have a producer.
     """
-    # This is slow to import, and `events` does not need it.
-    from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
-
-    recorded, select = _recorded_events(), verbose_timeline_of if verbose else timeline_of
+    recorded = _recorded_events()
+    is_latest = fault == "last"
+    is_text = not (as_json or svg or html)
     try:
-        own, reports, incident = _live(fault, verbose) if recorded is None else _replayed(fault, recorded, verbose)
+        found = _find(fault, recorded, verbose)
     except ClusterError as error:
-        if error.code != Code.NOT_FOUND:
-            raise
-        if (of_stop := _find_stop(fault, recorded, verbose)) is None:
-            is_plain = fault == "last" and not (as_json or svg or html)
-            if is_plain and _show_changes(recorded or state_dir.recorded_events(find_place()), verbose):
-                screen.say("no fault has been injected, so there is no recovery to time")
-                raise typer.Exit(error.code) from None
-            raise
-        (stop, incident), reports = of_stop, []
-        shown, name, document = select([stop], incident), stop["stop"], dict(stop)
-    else:
-        shown, name, document = select(reports, incident), own["fault"], dict(own)
-    if (events or as_json) and not all(map(_has_its_first_event, reports)):
+        if error.code == Code.NOT_FOUND and is_latest and is_text:
+            _show_changes_and_exit(_all_events(recorded), verbose)
+        raise
+    if (events or as_json) and not all(map(_has_its_first_event, found.faults)):
         screen.say("the first events of this fault are no longer in memory; `brokerdemo events` has them")
     if svg:
         from brokerdemo.observe.waterfall import draw
 
-        _write(svg, draw(shown))
+        _write(svg, draw(found.timeline))
     if html:
-        from brokerdemo.dashboard.recording import Recording, page_with
-
-        place = find_place()
-        recording = Recording(recorded if recorded is not None else state_dir.recorded_events(place))
-        if fault != "last":
-            recording.keep_only(name)
-        _write(html, page_with(place.name, [recording], fault=name))
+        _write(html, _replay_page(found.name, recorded, has_all_faults=is_latest))
     if as_json:
-        screen.emit(document)
-    if as_json or svg or html:
+        screen.emit(found.document)
+    if not is_text:
         return
-    if events and reports:
-        _show_events([event for report in reports for event in report["events"]], reports[0]["t_ns"])
-    elif events:
-        everything = recorded or state_dir.recorded_events(find_place())
-        _show_events([event for event in everything if event["t_ns"] >= shown.t0_ns], shown.t0_ns)
-    kill.show(shown)
+    if events:
+        _show_events(found, recorded)
+    kill.show(found.timeline)
     # Scripts expect the latest fault here, so the later incident of a restart does not replace it.
-    shown_stops = [stop["stop"] for stop in incident.get("stops", ())] if incident else []
-    is_followed = document.get("last_stop") is not None and document["last_stop"] not in shown_stops
-    if fault == "last" and is_followed and (of_stop := _find_stop("last", recorded, verbose)):
+    if is_latest and found.has_later_stop and (stop := _find_stop("last", recorded, verbose)):
         screen.out()
-        kill.show(select([of_stop[0]], of_stop[1]))
+        kill.show(stop.timeline)
+
+
+class _Found(NamedTuple):
+    """The fault or the stop that `timeline` shows."""
+
+    name: str
+    document: dict[str, Any]
+    """Its report, as `--json` prints it."""
+    faults: list["FaultReport"]
+    """The faults of the same command. A stop has none."""
+    incident: "IncidentReport | None"
+    timeline: "Timeline"
+
+    @property
+    def has_later_stop(self) -> bool:
+        """True if a stop has followed, and belongs to another incident."""
+        own_stops = [stop["stop"] for stop in self.incident.get("stops", ())] if self.incident else []
+        return self.document.get("last_stop") not in (None, *own_stops)
+
+
+def _find(name: str, recorded: list[Any] | None, verbose: bool) -> _Found:
+    """Return the fault with this id, or else the stop. Raise ClusterError (not found) if there is neither."""
+    try:
+        own, faults, incident = _live(name, verbose) if recorded is None else _replayed(name, recorded, verbose)
+    except ClusterError as error:
+        if error.code == Code.NOT_FOUND and (stop := _find_stop(name, recorded, verbose)):
+            return stop
+        raise
+    return _Found(own["fault"], dict(own), faults, incident, _timeline_of(faults, incident, verbose))
+
+
+def _timeline_of(reports: "Reports", incident: "IncidentReport | None", verbose: bool) -> "Timeline":
+    # This is slow to import, and `events` does not need it.
+    from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
+
+    return verbose_timeline_of(reports, incident) if verbose else timeline_of(reports, incident)
+
+
+def _all_events(recorded: list[Any] | None) -> list[Any]:
+    """Return the events of a stopped cluster, or read those of a running one. Its supervisor has only the latest."""
+    return state_dir.recorded_events(find_place()) if recorded is None else recorded
+
+
+def _replay_page(name: str, recorded: list[Any] | None, *, has_all_faults: bool) -> str:
+    from brokerdemo.dashboard.recording import Recording, page_with
+
+    recording = Recording(_all_events(recorded))
+    if not has_all_faults:
+        recording.keep_only(name)
+    return page_with(find_place().name, [recording], fault=name)
 
 
 def _has_its_first_event(report: "FaultReport") -> bool:
     return any(event["event"] == "fault_injected" for event in report["events"][:1])
 
 
-def _show_events(events: list[Any], t0_ns: int) -> None:
+def _show_events(found: _Found, recorded: list[Any] | None) -> None:
+    events: list[Any]
+    if found.faults:
+        t0_ns = found.faults[0]["t_ns"]
+        events = [event for fault in found.faults for event in fault["events"]]
+    else:  # the report of a stop has no events
+        t0_ns = found.timeline.t0_ns
+        events = [event for event in _all_events(recorded) if event["t_ns"] >= t0_ns]
     for _seq, event in sorted({event["seq"]: event for event in events}.items()):
         since = f"{(event['t_ns'] - t0_ns) / 1e6:+.1f} ms".rjust(11)
         screen.out(screen.look().paint(event_line.line(event, clock=since), event_line.role_of(event)))
     screen.out()
 
 
-def _find_stop(
-    name: str, recorded: list[Any] | None, verbose: bool
-) -> tuple["StopReport", "IncidentReport | None"] | None:
-    """Return a stop's report and its incident, or None if there is no stop. Raise ClusterError for an unknown id."""
+def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> _Found | None:
+    """Return a stop, or None if there is none. Raise ClusterError for an unknown id of a stop or a move."""
     try:
-        if recorded is None:
-            report = opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
-            return report, kill.live_incident(opt.client(), report["stop"], verbose=verbose)
-        from brokerdemo.cluster.event_log import own_changes
-        from brokerdemo.observe.incident import incident_of
-        from brokerdemo.observe.model.cluster_model import ClusterModel
-
-        model = ClusterModel(recorded)
-        incident = incident_of(model, model.stop(name), verbose=verbose)
-        return {**model.stop_report(model.stop(name)), "changes": own_changes(model.stop(name), incident)}, incident
+        report, incident = _stop_and_incident(name, recorded, verbose)
     except ClusterError as error:
         if error.code != Code.NOT_FOUND or re.fullmatch(r"[sm]\d+", name):
             raise
         return None
+    return _Found(report["stop"], dict(report), [], incident, _timeline_of([report], incident, verbose))
+
+
+def _stop_and_incident(
+    name: str, recorded: list[Any] | None, verbose: bool
+) -> tuple["StopReport", "IncidentReport | None"]:
+    if recorded is None:
+        report = opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
+        return report, kill.live_incident(opt.client(), report["stop"], verbose=verbose)
+    from brokerdemo.cluster.event_log import own_changes
+    from brokerdemo.observe.incident import incident_of
+    from brokerdemo.observe.model.cluster_model import ClusterModel
+
+    model = ClusterModel(recorded)
+    incident = incident_of(model, model.stop(name), verbose=verbose)
+    return {**model.stop_report(model.stop(name)), "changes": own_changes(model.stop(name), incident)}, incident
 
 
 _Reports: TypeAlias = tuple["FaultReport", list["FaultReport"], "IncidentReport | None"]
@@ -276,8 +319,8 @@ def _replayed(fault: str, events: list[Any], verbose: bool) -> _Reports:
     return own_report, of_same_command(own_report, report_of), incident_of(model, model.fault(fault), verbose=verbose)
 
 
-def _show_changes(events: list[Any], verbose: bool) -> bool:
-    """List the changes of a cluster that has had no fault, such as those of `add`. Return False if it has none."""
+def _show_changes_and_exit(events: list[Any], verbose: bool) -> None:
+    """List the changes of a cluster that has had no fault, such as those of `add`. Return only if it has none."""
     from brokerdemo.observe import incident, timeline, waterfall
     from brokerdemo.observe.model.cluster_model import ClusterModel
 
@@ -287,7 +330,8 @@ def _show_changes(events: list[Any], verbose: bool) -> bool:
         lines = timeline.lines_of(incident.rows_of(model, changes), changes[0].t_ns)
         for line in waterfall.render_lines(lines, look.width, look.paint):
             screen.out(line)
-    return bool(changes)
+        screen.say("no fault has been injected, so there is no recovery to time")
+        raise typer.Exit(Code.NOT_FOUND) from None
 
 
 def of_same_command(report: "FaultReport", report_of: Callable[[str], "FaultReport"]) -> list["FaultReport"]:

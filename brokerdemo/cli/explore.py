@@ -304,7 +304,8 @@ def explore(
         exploration = new_exploration(options)
     exploration.first, exploration.only_lists = first, only_lists
     if not only_lists:
-        (screen.say if as_json else screen.out)(report.opening(exploration))
+        print_line = screen.say if as_json else screen.out
+        print_line(report.opening(exploration))
     _warn_about_variables(exploration)
     _show_rewritten_commands(exploration)
     if only_lists:

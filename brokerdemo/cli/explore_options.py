@@ -145,19 +145,13 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
         if not given.sasl:
             raise ClusterError(Code.USAGE, "--resume: --sasl is missing", "passwords are not saved", f"{do} --sasl ...")
         options = replace(options, sasl=given.sasl)
-    if given.command:  # a saved value may have come from a file or a variable
-        chosen = chosen_behaviour(
-            **{name.replace("-", "_"): setting.value for name, setting in given.behaviour.items()}
-        )
-        found = {
-            name: setting
-            for name, setting in chosen.items()
-            if name in options.behaviour and name not in given.behaviour
-        }
-        given = given.with_behaviour(found)
+    if given.command:
+        given = _with_implicit_behaviour(given, saved=options)
     for name, value in asdict(given).items():
         is_given = given.command or value != defaults[name]
-        if is_given and name not in _MAY_CHANGE and _meaning(name, value) != _meaning(name, getattr(options, name)):
+        if not is_given or name in _MAY_CHANGE:
+            continue
+        if _meaning(name, value) != _meaning(name, getattr(options, name)):
             changed = _NAMES_IN_ERRORS.get(name, f"--{name.replace('_', '-')}")
             why = "the finished points would not be comparable with the others"
             raise ClusterError(Code.USAGE, f"--resume: {changed} is not as in that exploration", why, do)
@@ -168,6 +162,14 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
         raise ClusterError(Code.USAGE, what, "", "restore the input, or explore without --resume")
     exploration.directory, exploration.points, exploration.outcomes = directory, saved.points, saved.outcomes
     return exploration, options
+
+
+def _with_implicit_behaviour(given: Options, saved: Options) -> Options:
+    """Add the settings of a file or a variable to the typed ones, as far as the saved options have them too."""
+    typed = given.behaviour
+    chosen = chosen_behaviour(**{name.replace("-", "_"): setting.value for name, setting in typed.items()})
+    implicit = {name: setting for name, setting in chosen.items() if name in saved.behaviour and name not in typed}
+    return given.with_behaviour(implicit)
 
 
 def _meaning(name: str, value: Any) -> object:
@@ -299,9 +301,10 @@ def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool)
 def _records(options: Options, service: ServiceSpec) -> int:
     """Return the number of records that each run is fed. A rate, as `certify` takes it, leaves the default."""
     records = 0
-    if options.feed.endswith("/s"):
-        parse_load(options.feed)
-    if options.feed and not options.feed.endswith("/s"):
+    is_rate = options.feed.endswith("/s")
+    if is_rate:
+        parse_load(options.feed)  # only to reject an invalid rate
+    if options.feed and not is_rate:
         records = opt.whole(options.feed, "--feed")
     elif service.reads or service.deliver:
         records = max(RECORDS_DEFAULT, len(service.feed.templates))

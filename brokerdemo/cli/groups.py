@@ -1,7 +1,7 @@
 """`brokerdemo groups list|describe|reset-offsets`: consumer groups, like `kafka-consumer-groups`."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import Annotated, Any, NamedTuple
@@ -191,17 +191,16 @@ def _missing_ends(ends: Ends) -> list[str]:
 
 def _partitions(group: GroupDescription, ends: Ends) -> list[dict[str, Any]]:
     readers = {partition: member for member in group.members for partition in member.partitions}
-    return [
-        {
-            "topic": topic,
-            "partition": partition,
-            "offset": (offset := group.offsets.get((topic, partition))),
-            "end": None if isinstance(end, Unavailable) else end,
-            "lag": None if offset is None or isinstance(end, Unavailable) else max(0, end - offset),
-            "member": readers[topic, partition].member_id if (topic, partition) in readers else None,
-        }
-        for (topic, partition), end in sorted(ends.items())
-    ]
+    rows = []
+    for (topic, partition), known_end in sorted(ends.items()):
+        offset = group.offsets.get((topic, partition))
+        end = None if isinstance(known_end, Unavailable) else known_end
+        lag = None if offset is None or end is None else max(0, end - offset)
+        member = readers[topic, partition].member_id if (topic, partition) in readers else None
+        rows.append(
+            {"topic": topic, "partition": partition, "offset": offset, "end": end, "lag": lag, "member": member}
+        )
+    return rows
 
 
 def _summary(name: str, described: _Described) -> str:
@@ -282,18 +281,7 @@ def reset_offsets(
 
     async def work(admin: AdminClient) -> dict[PartitionKey, int]:
         _, known = await admin.cluster()
-        group = None
-        # Asking for a coordinator would create the offsets topic.
-        may_have_groups = (OFFSETS_TOPIC, 0) in known or await admin.is_forbidden(OFFSETS_TOPIC)
-        try:  # a listing would omit a group that is forbidden, or whose coordinator is down
-            if may_have_groups and (not topic or (topic, 0) in known):
-                group = await admin.group(name)
-        except KafkaError as error:
-            # The coordinator of a streams group decides itself whether it accepts the offsets.
-            if error.code is not ErrorCode.GROUP_ID_NOT_FOUND and not (
-                topic and error.code is ErrorCode.UNSUPPORTED_VERSION
-            ):
-                raise
+        group = await _group_to_reset(admin, name, topic, known)
         if group is not None and group.members:
             why = "they would overwrite the new offsets"
             raise ClusterError(Code.CONFLICT, f"group {name} has members", why, f"stop them, then {again}")
@@ -314,6 +302,25 @@ def reset_offsets(
         screen.emit({"name": name, "partitions": partitions}, schema="brokerdemo.group_offsets/1")
     else:
         screen.print_table(("TOPIC", "PARTITION", "OFFSET"), rows, right=(1, 2))
+
+
+async def _group_to_reset(
+    admin: AdminClient, name: str, topic: str, known: Container[PartitionKey]
+) -> GroupDescription | None:
+    """Describe a group, or return None if it does not exist, or if there is no need or no way to describe it."""
+    # Asking for a coordinator would create the offsets topic.
+    if (OFFSETS_TOPIC, 0) not in known and not await admin.is_forbidden(OFFSETS_TOPIC):
+        return None
+    if topic and (topic, 0) not in known:
+        return None
+    try:  # a listing would omit a group that is forbidden, or whose coordinator is down
+        return await admin.group(name)
+    except KafkaError as error:
+        # The coordinator of a streams group decides itself whether it accepts the offsets.
+        is_left_to_coordinator = bool(topic) and error.code is ErrorCode.UNSUPPORTED_VERSION
+        if error.code is ErrorCode.GROUP_ID_NOT_FOUND or is_left_to_coordinator:
+            return None
+        raise
 
 
 async def _places(admin: AdminClient, partitions: list[PartitionKey], begin: Begin) -> dict[PartitionKey, int]:

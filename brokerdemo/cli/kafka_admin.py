@@ -145,7 +145,8 @@ async def _list(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
 
 
 async def _describe(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    name, topics = args["name"], await _partitions(admin)
+    name = args["name"]
+    topics = await _partitions(admin)
     if name not in topics:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
     metadata, _ = await admin.cluster()
@@ -234,7 +235,8 @@ async def _config_set(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, 
     applied = [{"broker": broker, "delay_ms": ms} for broker, ms in sorted(delays_ms.items())]
     reply = {"scope": scope, "znode": scope, "settings": settings, "applied": applied, "rejected": []}
     # Kafka stores a broker setting that it does not know without a complaint, and never applies it.
-    if hidden := [key for key, value in (await admin.own_settings(scope)).items() if value is None and key in settings]:
+    own = await admin.own_settings(scope)
+    if hidden := [key for key, value in own.items() if value is None and key in settings]:
         reply["warning"] = f"the brokers hide the value of {some(hidden)}: it is a secret, or no setting of theirs"
     return reply
 

@@ -10,7 +10,9 @@ import sys
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated
+from functools import partial
+from itertools import starmap
+from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
@@ -92,37 +94,14 @@ def plan(
 
     The plan moves as few replicas as possible. It is printed in the JSON format of kafka-reassign-partitions.
     """
-    of_topics = opt.command("reassign", "plan", *(word for name in topic or () for word in ("--topic", name)))
+    topics = topic or []
+    of_topics = opt.command("reassign", "plan", *(word for name in topics for word in ("--topic", name)))
     try:
         wanted = set(parse_broker_ids(brokers)) if brokers else set[int]()
     except ClusterError as error:
         raise opt.usage(f"--brokers: {error.what}", f"{of_topics} --brokers 1-3") from None
 
-    async def work(admin: AdminClient) -> MovePlan:
-        metadata, partitions = await admin.cluster()
-        await _check_topics(admin, set(topic or ()), {name for name, _ in partitions})
-        racks = {broker.node_id: broker.rack or "" for broker in metadata.brokers}
-        if unknown := sorted(wanted - racks.keys()):
-            known = ", ".join(map(str, sorted(racks)))
-            raise ClusterError(Code.NOT_FOUND, f"no broker {unknown[0]}", f"brokers: {known}", "brokerdemo status")
-        leaving = {where: move.removing_replicas for where, move in (await admin.moving()).items()}
-        replicas = {
-            (name, number): tuple(b for b in partition.replica_nodes if b not in leaving.get((name, number), ()))
-            for (name, number), partition in partitions.items()
-            if not topic or name in topic
-        }
-        chosen = {broker: rack for broker, rack in racks.items() if not wanted or broker in wanted}
-        if wanted and (stuck := [where for where, held in replicas.items() if len(held) > len(wanted)]):
-            raise opt.usage(
-                f"{partition_name(*stuck[0])} has {len(replicas[stuck[0]])} replicas: list at least that many brokers",
-                f"{of_topics} --brokers {screen.ids(sorted(racks))}",
-            )
-        gone = frozenset(broker for held in replicas.values() for broker in held) - chosen.keys()
-        if offline := {where for where in replicas if partitions[where].leader_id < 0}:
-            names = some(partition_name(*where) for where in sorted(offline))
-            screen.warn(f"the plan leaves out {names}: there is no leader to copy from; see brokerdemo status")
-        return spread_evenly({where: held for where, held in replicas.items() if where not in offline}, chosen, gone)
-
+    work = partial(_plan_moves, topics=set(topics), wanted=wanted, command=of_topics)
     planned = kafka_admin.ask(bootstrap, client_config, "the moves cannot be planned", "brokerdemo status", work)
     assignments = sorted(planned.assignments.items())
     partitions = [{"topic": topic, "partition": number, "replicas": to} for (topic, number), to in assignments]
@@ -136,6 +115,36 @@ def plan(
         screen.say(f"{plural(planned.moves, 'replica')} to copy.   move them: {again} | brokerdemo reassign apply -")
     else:
         screen.say("nothing to move: replicas and leaders are spread evenly already")
+
+
+async def _plan_moves(admin: AdminClient, *, topics: set[str], wanted: set[int], command: str) -> MovePlan:
+    """Spread `topics` over the `wanted` brokers. An empty set means all. `command` is for the advice in errors."""
+    metadata, partitions = await admin.cluster()
+    await _check_topics(admin, topics, {name for name, _ in partitions})
+    racks = {broker.node_id: broker.rack or "" for broker in metadata.brokers}
+    if unknown := sorted(wanted - racks.keys()):
+        known = ", ".join(map(str, sorted(racks)))
+        raise ClusterError(Code.NOT_FOUND, f"no broker {unknown[0]}", f"brokers: {known}", "brokerdemo status")
+
+    moving = await admin.moving()
+    replicas: dict[PartitionKey, tuple[int, ...]] = {}
+    for (name, number), partition in partitions.items():
+        if not topics or name in topics:
+            # A move in progress lists both its old and its new replicas. The plan starts from where it will end.
+            leaving = moving[name, number].removing_replicas if (name, number) in moving else ()
+            replicas[name, number] = tuple(broker for broker in partition.replica_nodes if broker not in leaving)
+    for where, held in replicas.items():
+        if 0 < len(wanted) < len(held):
+            what = f"{partition_name(*where)} has {len(held)} replicas: list at least that many brokers"
+            raise opt.usage(what, f"{command} --brokers {screen.ids(sorted(racks))}")
+
+    chosen = {broker: rack for broker, rack in racks.items() if not wanted or broker in wanted}
+    gone = frozenset[int]().union(*replicas.values()) - chosen.keys()
+    online = {where: held for where, held in replicas.items() if partitions[where].leader_id >= 0}
+    if offline := sorted(replicas.keys() - online.keys()):
+        names = some(starmap(partition_name, offline))
+        screen.warn(f"the plan leaves out {names}: there is no leader to copy from; see brokerdemo status")
+    return spread_evenly(online, chosen, gone)
 
 
 async def _check_topics(admin: AdminClient, named: set[str], known: set[str]) -> None:
@@ -232,8 +241,10 @@ async def _warn_of_single_racks(admin: AdminClient, wanted: Mapping[PartitionKey
     """Name the partitions that a plan puts into one rack, although the cluster has several."""
     metadata, _partitions = await admin.cluster()
     racks = {broker.node_id: broker.rack for broker in metadata.brokers if broker.rack}
+    if len(set(racks.values())) < 2:
+        return
     confined: dict[str, list[str]] = defaultdict(list)
-    for where, replicas in sorted(wanted.items()) if len(set(racks.values())) > 1 else ():
+    for where, replicas in sorted(wanted.items()):
         if rack := shared_rack(replicas or (), racks):
             confined[rack].append(partition_name(*where))
     for rack, names in confined.items():
@@ -258,8 +269,10 @@ async def _move(
     throttle: reassign_throttle.Throttle,
 ) -> None:
     """Reassign partitions and wait until that is complete. A replica list of None cancels a reassignment."""
-    if wanted and (rejected := await admin.move(wanted, throttle.rate)):
-        raise _rejection(rejected, cannot, STATUS)
+    if wanted:
+        rejected = await admin.move(wanted, throttle.rate)
+        if rejected:
+            raise _rejection(rejected, cannot, STATUS)
     follower = Follower(admin, wanted.keys(), is_local=is_local)
     default_ms = math.inf if throttle.rate > 0 else WITHIN_MS
     timeout = Timeout(within_ms, default_ms, lambda obstacle: screen.say_obstacle(str(obstacle)))
@@ -282,7 +295,10 @@ async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collectio
                 differences.append(f"{partition_name(*where)} {has}")
         return some(differences, 1)
 
-    if expected and await wait_until(None, check, Timeout(None, METADATA_WITHIN_MS)) and differences:
+    if not expected:
+        return
+    unmet = await wait_until(None, check, Timeout(None, METADATA_WITHIN_MS))
+    if unmet and differences:
         what = "the reassignment was cancelled or replaced before it had finished"
         raise ClusterError(Code.CONFLICT, what, some(differences, 3), STATUS)
 
@@ -381,37 +397,51 @@ def elect(
 
     The preferred replica is the first one in a partition's replica list.
     """
-
-    offline: set[PartitionKey] = set()
-
-    async def work(admin: AdminClient) -> dict[PartitionKey, KafkaError | None]:
-        _, known = await admin.cluster()
-        if not known and not partitions:
-            screen.warn(NO_TOPICS)
-        offline.update(where for where, partition in known.items() if partition.leader_id < 0)
-        named = await _chosen(admin, partitions, known)
-        chosen = {where: known[where] for where in named if known[where].replica_nodes}
-        if unclean:
-            due = [where for where in chosen if where in offline]
-        else:
-            due = [where for where, partition in chosen.items() if partition.leader_id != partition.replica_nodes[0]]
-        return await admin.elect(due, unclean=unclean) if due else {}
-
     within_ms = opt.duration_ms(within, "--within")
     before = local_status() if unclean and not bootstrap else None
-    errors = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
-    rejected = {where: error for where, error in errors.items() if error is not None}
-    elected = [where for where in errors if where not in rejected]
+    work = partial(_elect, words=partitions, unclean=unclean)
+    result = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
     if unclean:
-        _report_lost_records([partition_name(*where) for where in elected], before)
-    if not rejected or (elected and not as_json):
+        _report_lost_records([partition_name(*where) for where in result.elected], before)
+    # With --json, the error below is the one document that the command prints.
+    shows_partial_success = bool(result.elected) and not as_json
+    if not result.rejected or shows_partial_success:
         outcome = "has a leader again" if unclean else "led by its first replica"
-        _done("brokerdemo.elected/1", elected, outcome, as_json=as_json)
-    if rejected:
-        without_leader = {where: error for where, error in rejected.items() if where in offline}
+        _done("brokerdemo.elected/1", result.elected, outcome, as_json=as_json)
+    if result.rejected:
+        raise result.error()
+
+
+class _Elections(NamedTuple):
+    elected: list[PartitionKey]
+    rejected: dict[PartitionKey, KafkaError]
+    offline: set[PartitionKey]
+    """The partitions that had no leader before the elections."""
+
+    def error(self) -> ClusterError:
+        """Return the error for the rejected partitions. Those that are left without a leader matter most."""
+        without_leader = {where: error for where, error in self.rejected.items() if where in self.offline}
         what = "has no leader" if without_leader else "is not led by its first replica"
-        topic, _ = next(iter(without_leader or rejected))
-        raise _rejection(without_leader or rejected, what, f"brokerdemo topics describe {topic}")
+        reported = without_leader or self.rejected
+        topic, _ = next(iter(reported))
+        return _rejection(reported, what, f"brokerdemo topics describe {topic}")
+
+
+async def _elect(admin: AdminClient, *, words: list[str] | None, unclean: bool) -> _Elections:
+    """Ask for an election in those of the named partitions that need one."""
+    _, known = await admin.cluster()
+    if not known and not words:
+        screen.warn(NO_TOPICS)
+    offline = {where for where, partition in known.items() if partition.leader_id < 0}
+    named = await _chosen(admin, words, known)
+    placed = [where for where in named if known[where].replica_nodes]
+    if unclean:
+        due = [where for where in placed if where in offline]
+    else:
+        due = [where for where in placed if known[where].leader_id != known[where].replica_nodes[0]]
+    errors = await admin.elect(due, unclean=unclean) if due else {}
+    rejected = {where: error for where, error in errors.items() if error is not None}
+    return _Elections([where for where in errors if where not in rejected], rejected, offline)
 
 
 def _report_lost_records(partitions: list[str], before: "Status | None") -> None:

@@ -90,33 +90,42 @@ class Throttle:
         if not self.rate or await admin.throttles_moves():
             return
         metadata, partitions = await admin.cluster()
-        adding = {where: set(move.adding_replicas) for where, move in (await admin.moving()).items()}
+        moving = await admin.moving()
+        adding = {where: set(move.adding_replicas) for where, move in moving.items()}
         sources = {
             where: set(partitions[where].replica_nodes) - adding.get(where, set())
             for where in plan.keys() & partitions.keys()
         }
         copies = {where: new for where, old in sources.items() if (new := set(plan[where] or ()) - old)}
         throttled = await _throttled_moves(admin, adding)
-        if throttled and any(where not in throttled or new != adding[where] for where, new in copies.items()):
+        only_changes_rate = all(where in throttled and new == adding[where] for where, new in copies.items())
+        if throttled and not only_changes_rate:
             why = f"a throttle applies to {some(partition_name(*where) for where in sorted(throttled))}"
             why += ", and Kafka has only one rate for each broker"
             raise ClusterError(Code.CONFLICT, "another move is in progress", why, opt.command("reassign", "status"))
-        if not copies or (self.rate == UNTHROTTLED and not throttled):
+        has_nothing_to_lift = self.rate == UNTHROTTLED and not throttled
+        if not copies or has_nothing_to_lift:
             return
 
         self.is_owner = not throttled
-        involved = {broker for where, new in copies.items() for broker in sources[where] | new}
-        for scope in (f"broker:{broker.node_id}" for broker in metadata.brokers if broker.node_id in involved):
-            own = await admin.own_settings(scope)
-            await admin.validate_settings(scope, dict.fromkeys(RATES, self._value))
-            self.earlier_rates[scope] = {name: own.get(name) for name in RATES}
-            await admin.change_settings(scope, dict.fromkeys(RATES, self._value))
+        holders = {where: sources[where] | new for where, new in copies.items()}
+        involved = set[int]().union(*holders.values())
+        for broker in metadata.brokers:
+            if broker.node_id in involved:
+                await self._set_rate(admin, f"broker:{broker.node_id}")
         if self.is_owner:
-            await self._list(admin, LEADERS, {where: sources[where] | new for where, new in copies.items()})
+            await self._list(admin, LEADERS, holders)
             await self._list(admin, FOLLOWERS, copies)
             self.started = copies.keys() - adding.keys()
         ending = "cancels the unfinished moves" if self.started else "restores the earlier rate"
         screen.say(f"Kafka cannot remove a throttle by itself, so ending this command early {ending}")
+
+    async def _set_rate(self, admin: AdminClient, scope: str) -> None:
+        own = await admin.own_settings(scope)
+        await admin.validate_settings(scope, dict.fromkeys(RATES, self._value))
+        # This comes before the change, so that `undo` also covers a change that Ctrl-C interrupts.
+        self.earlier_rates[scope] = {name: own.get(name) for name in RATES}
+        await admin.change_settings(scope, dict.fromkeys(RATES, self._value))
 
     async def _list(self, admin: AdminClient, setting: str, replicas: Mapping[PartitionKey, set[int]]) -> None:
         """Add replicas to one of their topics' lists of throttled replicas."""
@@ -128,8 +137,10 @@ class Throttle:
 
     async def undo(self, admin: AdminClient) -> None:
         """Cancel the unfinished moves that this command has started, and restore the settings."""
-        if unfinished := self.started & (await admin.moving()).keys():
-            for error in (await admin.move(dict.fromkeys(unfinished))).values():
+        moving = await admin.moving()
+        if unfinished := self.started & moving.keys():
+            errors = await admin.move(dict.fromkeys(unfinished))  # a move to None cancels
+            for error in errors.values():
                 if error.code is not ErrorCode.NO_REASSIGNMENT_IN_PROGRESS:
                     raise error
             screen.warn(f"cancelled {plural(len(unfinished), 'unfinished move')}, to remove the throttle safely")

@@ -251,8 +251,6 @@ def run(
         raise opt.usage("--for needs a time that is longer than 0", "--for 5m")
     if dry_run and not bootstrap:
         raise opt.usage("--dry-run requires --bootstrap", "--bootstrap HOST:PORT")
-    passed_on = ["--kafka-version", kafka_version] if kafka_version else []
-    passed_on += [] if like_kafka is None else ["--like-kafka" if like_kafka else "--no-like-kafka"]
     wanted = runner.RunOptions(
         repeat=opt.whole_if_given(repeat, "--repeat"),
         seed=opt.whole_if_given(seed, "--seed"),
@@ -262,10 +260,11 @@ def run(
         out=Path(out) if out else None,
         cluster=state_dir.select(on).name if on else None,
         dedicated=external_flags.shared is False,
+        # `--dedicated` also applies to `--on`, where it must not ask for an external cluster.
         external=(external_flags._replace(shared=None) if on else external_flags).parse(),
         self_test=self_test,
         against=Path(experiment.against).expanduser() if experiment.against else None,
-        passed_on=tuple(passed_on),
+        passed_on=tuple(_behaviour_words(kafka_version, like_kafka)),
         budget_ms=opt.duration_ms(experiment.budget, "--budget") or 0,
         for_ms=for_ms,
     )
@@ -281,6 +280,14 @@ def run(
         raise typer.Exit(max(_dry_run(variant, wanted.external, runs, as_json) for variant in variants))
     files = scenario_run.ReportFiles(junit, experiment.markdown, experiment.plot)
     raise typer.Exit(scenario_run.run_all(variants, wanted, files, as_json=as_json))
+
+
+def _behaviour_words(kafka_version: str, like_kafka: bool | None) -> list[str]:
+    """Return the options for the brokers' behaviour as they were typed."""
+    words = ["--kafka-version", kafka_version] if kafka_version else []
+    if like_kafka is not None:
+        words.append("--like-kafka" if like_kafka else "--no-like-kafka")
+    return words
 
 
 _CONFLICTS = {

@@ -249,7 +249,8 @@ class _Output:
         """Return the command that repeats a result that has not passed, unless it is the one that was typed."""
         has_failed_run = any(run.trouble for run in result.runs)
         has_ratio = any(not verdict.passed and verdict.threshold.is_ratio for verdict in result.verdicts)
-        if not result.trouble or result.is_interrupted or result.checkout or self._wanted.external:
+        has_failed_here = result.trouble and not result.is_interrupted and not result.checkout
+        if not has_failed_here or self._wanted.external:
             return []
         if has_ratio and not has_failed_run:
             return []

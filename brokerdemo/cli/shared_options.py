@@ -107,7 +107,8 @@ def duration_ms(text: str, option: str) -> int | None:
 
 def whole(text: str, option: str, least: int = 0, most: int | None = None) -> int:
     """Parse an integer option. Raise a usage error if it is not a number or is out of range."""
-    if text.isdecimal() and (len(text) > _DIGITS_MAX or (most is not None and int(text) > most)):
+    is_too_long = len(text) > _DIGITS_MAX
+    if text.isdecimal() and (is_too_long or (most is not None and int(text) > most)):
         shown, most = text if len(text) <= 40 else f"{text[:20]}...", most or INT64_MAX
         raise usage(f"{option} {shown} is above the limit of {most:,}", corrected(option, text, str(most)))
     if not text.isdecimal() or int(text) < least:

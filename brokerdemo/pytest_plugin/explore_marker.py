@@ -283,9 +283,10 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
     accepted, patterns = split_accepted(_texts(options.accept))
     clean = _run(item, None, options)
     item.stash[_CRASHES_BY_ITSELF] = bool(clean.crashes)
-    if len(clean.reports) < 3 or clean.failure or not all(report.passed for report in clean.reports):
+    has_all_phases = len(clean.reports) >= 3  # setup, call and teardown
+    if clean.failure or not has_all_phases or not all(report.passed for report in clean.reports):
         return clean.reports
-    for point in reversed(points):
+    for point in reversed(points):  # so that the first impossible point is reported
         if reason := why_impossible(point, has_service=clean.has_service, has_destination=bool(options.destination)):
             mistake = f"@pytest.mark.explore: {reason}"
     if clean.destination and not clean.destination.observations.probe_requests:

@@ -137,12 +137,10 @@ def _session_value(request: pytest.FixtureRequest, name: str, key: pytest.StashK
 def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Generator[None, object, object]:
     """Keep what a long-lived fixture creates on the session's cluster, also if a test's body has requested it."""
     cluster = request.session.stash.get(IN_USE, None)
-    if (
-        cluster is None
-        or not cluster.is_in_test
-        or fixturedef.scope == "function"
-        or not depends_on(request, fixturedef, "session_brokers")
-    ):
+    if cluster is None or not cluster.is_in_test:
+        return (yield)
+    is_long_lived_user = fixturedef.scope != "function" and depends_on(request, fixturedef, "session_brokers")
+    if not is_long_lived_user:
         return (yield)
     with cluster.outliving_test():
         return (yield)

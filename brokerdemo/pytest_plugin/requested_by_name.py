@@ -42,7 +42,8 @@ def _ours_among(test: pytest.Item, pending: list[str], parameters: Mapping[str, 
     """Yield the names of the plugin's fixtures among these fixtures and their dependencies."""
     seen: set[str] = set()
     while pending:
-        if (name := pending.pop()) not in seen:
+        name = pending.pop()
+        if name not in seen:
             seen.add(name)
             for fixture in _definitions(test, name):
                 pending += fixture.argnames
@@ -58,7 +59,9 @@ def _definitions(test: pytest.Item, name: str) -> Iterator[Any]:
     node = test if pytest.version_tuple[:2] >= (8, 1) else test.nodeid
     # Only the test's own table shows that `parametrize` has replaced a fixture.
     visible = getattr(getattr(test, "_fixtureinfo", None), "name2fixturedefs", {}).get(name)
-    for fixture in reversed(visible or (manager and manager.getfixturedefs(name, node)) or ()):
+    if not visible and manager:
+        visible = manager.getfixturedefs(name, node)
+    for fixture in reversed(visible or ()):
         yield fixture
         if _is_ours(fixture) or name not in {*fixture.argnames, *requested_names(fixture.func, {})}:
             return

@@ -274,16 +274,12 @@ def scenario(
     if kafka_version not in (None, *KAFKA_VERSIONS):
         raise ValueError(f"kafka_version={kafka_version!r}: use the major version, 3 or 4")
     needs = (needs,) if isinstance(needs, str) else tuple(needs)
-    if unknown := [need for need in needs if need not in NEEDS]:
-        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join(NEEDS)}")
-    if "n" in cluster:
-        raise TypeError("n: in a scenario, the number of brokers is `brokers`")
-    try:
-        check_names(cluster, others=_OWN_ARGUMENTS)
-    except ValueError as error:
-        raise TypeError(f"@scenario {error}") from None
+    _check_needs(needs)
+    _check_cluster_arguments(cluster)
     described = options_of({"brokers": brokers, "coordination": coordination, **cluster})
-    up_fields = {FIELDS[name]: getattr(described, FIELDS[name]) for name in cluster} | {
+    further_fields = {FIELDS[name]: getattr(described, FIELDS[name]) for name in cluster}
+    # None stands for a field that is not declared, so that the user who runs the scenario can choose it.
+    up_fields = further_fields | {
         "brokers": brokers,
         "topics": None if topics is None else _topic_specs(topics),
         "session_timeout_ms": None if session_timeout is None else parse_ms(session_timeout),
@@ -295,12 +291,8 @@ def scenario(
         "like_kafka": like_kafka,
     }
     own = dict(metrics or {})
-    if clash := sorted(own.keys() & BUILT_IN.keys()):
-        raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
-    if unknown := [name for name, kind in own.items() if kind not in get_args(Kind)]:
-        raise ValueError(f"metrics: the kind of {unknown[0]} must be one of {', '.join(get_args(Kind))}")
-    if single := [name for name, values in (vary or {}).items() if not isinstance(values, list | tuple | range)]:
-        raise ValueError(f"vary: give a list of values for {single[0]}")
+    _check_metrics(own)
+    _check_varied(vary or {})
 
     def declare(story: Story) -> Scenario:
         if not inspect.iscoroutinefunction(story):
@@ -324,10 +316,38 @@ def scenario(
             vary=dict(vary or {}),
             has_default_timeout=timeout is None,
         )
-        story.__globals__.get(_DECLARED, []).append(declared)
+        if _DECLARED in story.__globals__:  # only `load_file` collects the declarations
+            story.__globals__[_DECLARED].append(declared)
         return declared
 
     return declare
+
+
+def _check_needs(needs: Collection[str]) -> None:
+    if unknown := [need for need in needs if need not in NEEDS]:
+        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join(NEEDS)}")
+
+
+def _check_cluster_arguments(cluster: Mapping[str, Any]) -> None:
+    """Raise TypeError for an unknown name, as Python does for a function without `**cluster`."""
+    if "n" in cluster:
+        raise TypeError("n: in a scenario, the number of brokers is `brokers`")
+    try:
+        check_names(cluster, others=_OWN_ARGUMENTS)
+    except ValueError as error:
+        raise TypeError(f"@scenario {error}") from None
+
+
+def _check_metrics(metrics: Mapping[str, Kind]) -> None:
+    if clash := sorted(metrics.keys() & BUILT_IN.keys()):
+        raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
+    if unknown := [name for name, kind in metrics.items() if kind not in get_args(Kind)]:
+        raise ValueError(f"metrics: the kind of {unknown[0]} must be one of {', '.join(get_args(Kind))}")
+
+
+def _check_varied(varied: Mapping[str, object]) -> None:
+    if single := [name for name, values in varied.items() if not isinstance(values, list | tuple | range)]:
+        raise ValueError(f"vary: give a list of values for {single[0]}")
 
 
 def _topic_specs(topics: Mapping[str, tuple[int, int]]) -> tuple[TopicSpec, ...]:
@@ -389,29 +409,41 @@ def find(word: str) -> list[Scenario]:
     """
     file, _, name = word.rpartition("::")
     if file.endswith(".py"):
-        in_file = find(file)
-        if scenarios := [declared for declared in in_file if declared.name == _identifier(name)]:
-            return scenarios
-        names = ", ".join(declared.name for declared in in_file)
-        raise ClusterError(Code.NOT_FOUND, f"{file} has no scenario {name!r}", f"it has {names}")
-    path = Path(word)
-    if path.suffix == ".py":
-        if not path.is_file():
-            raise ClusterError(Code.NOT_FOUND, f"there is no file {word}", "", "brokerdemo scenario list")
-        scenarios = load_file(path)
-        if not scenarios:
-            raise ClusterError(
-                Code.SCENARIO_BROKEN, f"{word} declares no scenario", "", "put @scenario(...) above an async function"
-            )
+        return _one_of_file(file, name)
+    if Path(word).suffix == ".py":
+        return _all_of_file(word)
+    return _by_name(word)
+
+
+def _one_of_file(file: str, name: str) -> list[Scenario]:
+    in_file = find(file)
+    if scenarios := [declared for declared in in_file if declared.name == _identifier(name)]:
         return scenarios
+    names = ", ".join(declared.name for declared in in_file)
+    raise ClusterError(Code.NOT_FOUND, f"{file} has no scenario {name!r}", f"it has {names}")
+
+
+def _all_of_file(file: str) -> list[Scenario]:
+    if not Path(file).is_file():
+        raise ClusterError(Code.NOT_FOUND, f"there is no file {file}", "", "brokerdemo scenario list")
+    scenarios = load_file(Path(file))
+    if not scenarios:
+        do = "put @scenario(...) above an async function"
+        raise ClusterError(Code.SCENARIO_BROKEN, f"{file} declares no scenario", "", do)
+    return scenarios
+
+
+def _by_name(word: str) -> list[Scenario]:
+    """Search the known files. Importing a file runs its code, so only those whose name or text fits are imported."""
     known, name = files(), _identifier(word)
     named_file = [path for path in known if _identifier(path.stem) == name]
     defining = [path for path in known if re.search(rf"\bdef\s+{re.escape(name)}\b", _identifier(_source(path)))]
     mentioning = [] if named_file else [path for path in known if name in _identifier(_source(path))]
     local = Path.cwd() / "scenarios"
-    for path in sorted(
+    candidates = sorted(
         {*named_file, *defining, *mentioning}, key=lambda p: (p.parent != local, p not in named_file, p)
-    ):
+    )
+    for path in candidates:
         if scenarios := [declared for declared in load_file(path) if declared.name == name]:
             _check_is_only(name, path, others=[other for other in defining if other.parent == path.parent])
             return scenarios

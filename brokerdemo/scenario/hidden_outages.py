@@ -60,8 +60,9 @@ def total_ms(outages: Iterable[RunOutage]) -> float:
 
 def warnings(by_run: Mapping[int, Sequence[RunOutage]], passed: Iterable[Threshold]) -> Iterator[str]:
     """Yield a sentence for each of the longest outages that exceed one of the `passed` thresholds on times."""
-    limits = [threshold for threshold in passed if threshold.is_upper_limit]
-    if not (limits := [threshold for threshold in limits if threshold.metric in _WHOLE_RECOVERY] or limits):
+    upper_limits = [threshold for threshold in passed if threshold.is_upper_limit]
+    limits = [threshold for threshold in upper_limits if threshold.metric in _WHOLE_RECOVERY] or upper_limits
+    if not limits:
         return
     lowest_ms = min(threshold.limit for threshold in limits)
     too_long = [

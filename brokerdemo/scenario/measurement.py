@@ -46,7 +46,8 @@ class Measurement:
         self._run, self._scenario, self._cluster, self._since = run, scenario, cluster, since
         self._needs_share = is_soak or any(threshold.metric == "writable_share" for threshold in scenario.thresholds)
         self._final_check: RecordsChecked | None = None
-        self._since_ns = cluster._began_ns = time.monotonic_ns()
+        self._since_ns = time.monotonic_ns()
+        cluster._began_ns = self._since_ns
         self._leaders = cluster.view.assignment()
         self._has_load_at_start = bool(scenario.load_per_s or cluster.view.status.get("prober"))
         self.ended_ns = self._since_ns
@@ -78,7 +79,8 @@ class Measurement:
 
     async def _measure(self) -> None:
         run, cluster, ended_ns = self._run, self._cluster, time.monotonic_ns()
-        story, heals_ns = await cluster.events(since=self._since), list(cluster._heals_ns)
+        story = await cluster.events(since=self._since)
+        heals_ns = list(cluster._heals_ns)  # a copy, without our own healing below
         injected = [event["fault"] for event in story if event["event"] == "fault_injected"]
         # Take the moments before the cluster is healed. Otherwise our own repairs would count as the recovery.
         unhealed = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
@@ -87,15 +89,11 @@ class Measurement:
         ended = await cluster.refresh()
         cluster._is_cleaning_up = True
         check = await self._heal()
-        for fault in cluster.awaited:
-            self._note(metrics.of_fault(await self._final_timeline(fault)), fault)
-        # Beside faults, a restart's 0 would satisfy a threshold such as `min<500` that is meant for them.
-        if cluster._restarts and not cluster.awaited:
-            model = ClusterModel(await cluster.events(since=cluster._past.seq), cluster._past.state.copy())
-            for value in _writable_after_restarts(cluster._restarts, model.outages):
-                self._note({"writable_ms": value}, "")
-        for made in (*(load.last_check for load in cluster._stopped_loads), *([check] if check else [])):
-            self._note_waits(made)
+        await self._note_recoveries()
+        for load in cluster._stopped_loads:
+            self._note_waits(load.last_check)
+        if check:
+            self._note_waits(check)
         events = await cluster.events(since=cluster._past.seq)
         self.ended_ns = time.monotonic_ns()
         own_events = [event for event in events if event["seq"] > self._since]
@@ -126,6 +124,19 @@ class Measurement:
             not_compared=await self._why_not_compared(story),
         )
         findings.judge(run, self._scenario, seen)
+
+    async def _note_recoveries(self) -> None:
+        """Record the metrics of the faults that the scenario has awaited, or else those of its restarts."""
+        cluster = self._cluster
+        for fault in cluster.awaited:
+            report = await self._final_timeline(fault)
+            self._note(metrics.of_fault(report), fault)
+        # Beside faults, a restart's 0 would satisfy a threshold such as `min<500` that is meant for them.
+        if cluster._restarts and not cluster.awaited:
+            events = await cluster.events(since=cluster._past.seq)
+            model = ClusterModel(events, cluster._past.state.copy())
+            for value in _writable_after_restarts(cluster._restarts, model.outages):
+                self._note({"writable_ms": value}, "")
 
     def _copied_bytes(self, events: Sequence[Event], ended: View, ended_ns: int) -> metrics.Value:
         if self._cluster.external:

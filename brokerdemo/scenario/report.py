@@ -130,12 +130,17 @@ def verdict_lines(results: Sequence[Result], paint: Paint) -> list[str]:
         return [f"{paint('STOPPED', 'warn')}  {names}: after {runs}", *failures]
     if failed := sorted((result for result in results if result.trouble), key=lambda result: result.severity):
         return [verdict_line(result, paint) for result in failed]
-    met = sum(len(result.verdicts) for result in ours)
-    accepted = [f"; accepted in {it.name}: {sentence}" for it in ours for sentence in it.accepted().values()]
-    warnings = [sentence for result in ours for sentence in result.warnings()]
-    checked = runs + (f", {plural(met, 'threshold')} met" if met else "")
-    checked += paint("".join(accepted) + worst_warning(warnings, "but"), "warn") + _read_back(results[-1])
-    return [f"{paint('PASSED', 'good') if met else 'MEASURED'}  {names}: {checked}"]
+    details = paint(_caveats(ours), "warn") + _read_back(results[-1])
+    if met := sum(len(result.verdicts) for result in ours):
+        return [f"{paint('PASSED', 'good')}  {names}: {runs}, {plural(met, 'threshold')} met{details}"]
+    return [f"MEASURED  {names}: {runs}{details}"]
+
+
+def _caveats(results: Sequence[Result]) -> str:
+    """Return what limits a pass of these results: the accepted findings, and the worst warning."""
+    accepted = [f"; accepted in {it.name}: {sentence}" for it in results for sentence in it.accepted().values()]
+    warnings = [sentence for result in results for sentence in result.warnings()]
+    return "".join(accepted) + worst_warning(warnings, "but")
 
 
 def _read_back(result: Result) -> str:
@@ -350,7 +355,8 @@ def _troubles(result: Result, paint: Paint) -> list[str]:
     if len(failed) > TROUBLES_SHOWN:
         rows.append(f"{len(failed)} runs in all have not passed; result.json has them")
     rows += [paint(f"warning: {sentence}", "warn") for sentence in result.warnings()]
-    if result.trouble and result.could_not_run and not result.runs and not result.is_interrupted:
+    has_failed_before_any_run = result.could_not_run and not result.runs and not result.is_interrupted
+    if result.trouble and has_failed_before_any_run:
         rows += ["", paint(f"{result.trouble.phase}:", "bad"), *_indent(result.trouble.message)]
     return rows
 

@@ -153,8 +153,12 @@ class Result:
         """Return a sentence for each finding that has occurred, and that the user has accepted or allowed for."""
         sentences = {finding: text for run in reversed(self.runs) for finding, text in run.accepted.items()}
         losses = [run.lost for run in self.runs if run.lost]
-        is_allowed = losses and self.finished and self.trouble in (None, INTERRUPTED) and not self.checkout
-        if (is_allowed and "lost" not in sentences) or ("lost" in sentences and len(losses) > 1):
+        if "lost" in sentences:
+            needs_total = len(losses) > 1  # that sentence is about a single run
+        else:  # a loss that has failed nothing is one that a threshold allows
+            has_not_failed = self.finished and self.trouble in (None, INTERRUPTED)
+            needs_total = bool(losses) and has_not_failed and not self.checkout
+        if needs_total:
             sentences["lost"] = f"{plural(sum(losses), 'acknowledged record')} lost in {plural(len(losses), 'run')}"
         return sentences
 
@@ -176,8 +180,10 @@ class Result:
         """Yield a sentence for each threshold on `recovery_ms` that is met although clients could not write."""
         samples = self.samples_of("writable_ms")
         missing = [missing for missing in self.missing_of("writable_ms") if missing.why != NOT_CHECKED]
+        if not samples and not missing:
+            return
         for threshold in limits:
-            if threshold.metric != "recovery_ms" or not threshold.is_upper_limit or not (samples or missing):
+            if threshold.metric != "recovery_ms" or not threshold.is_upper_limit:
                 continue
             same = judge(threshold, samples, "ms", missing)
             if not same.passed:
@@ -212,9 +218,10 @@ class Result:
             yield Trouble("threshold", "thresholds", self._reasons(failed))
         if undecided := [verdict for verdict in self.verdicts if not verdict.is_judged]:
             pairs, reasons = self.pairs, self._reasons(undecided)
-            if len(pairs) >= comparison.PAIRS_MIN and any(self.needs_more_pairs(it) for it in undecided):
+            lacks_pairs = bool(pairs) and any(map(self.needs_more_pairs, undecided))
+            if lacks_pairs and len(pairs) >= comparison.PAIRS_MIN:
                 reasons += f"; the machine is too noisy, or the ratio too close to the limit, for {len(pairs)} pairs"
-            elif pairs and any(self.needs_more_pairs(it) for it in undecided):
+            elif lacks_pairs:
                 reasons += f"; {plural(len(pairs), 'pair')} of runs cannot decide a ratio"
             yield Trouble("not_judged", "thresholds", reasons)
 

@@ -40,7 +40,8 @@ def of_faults(faults: Sequence[FaultReport], awaited: Container[str], thresholds
             continue
         is_awaited = any(name in awaited for name in fault.get("injected_with", [fault["fault"]]))
         is_pending = fault["kind"] != "cut" and not fault["settled"] and fault["healed_ms"] is None
-        if not is_awaited and (is_pending or (is_measuring and fault["detected_by"] is not None)):
+        has_measurable_failover = is_measuring and fault["detected_by"] is not None
+        if not is_awaited and (is_pending or has_measurable_failover):
             yield f"{_name(fault)} is never passed to `await cluster.recovered(fault)`, so its recovery is not measured"
 
 

@@ -5,7 +5,7 @@ metric and an aggregation, so its values can be typed as thresholds.
 """
 
 import statistics
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo.common.visible_text import visible_line
@@ -78,10 +78,8 @@ class _Source(NamedTuple):
         if aggregation == RATIO:
             ratio = self.ratio(metric)
             return shown(ratio.value, "", self.thresholds(metric, of_ratio=True)) if ratio else self._no_ratio(metric)
-        samples, missing = (
-            self.result.samples_of(metric, self.fault_kind),
-            self.result.missing_of(metric, self.fault_kind),
-        )
+        samples = self.result.samples_of(metric, self.fault_kind)
+        missing = self.result.missing_of(metric, self.fault_kind)
         if not samples:
             return MISSING if missing and counts_missing else ""
         kind = self.result.scenario.kind_of(metric)
@@ -153,25 +151,16 @@ def _table(metric: str, sources: Sequence[_Source]) -> Table:
     kind = sources[0].result.scenario.kind_of(metric)
     values = [source.values(metric) for source in sources]
     medians = [median_of(row) if row and kind != "rate" else None for row in values]
-    cells: dict[Column, list[str]] = {}
-    counts = [str(len(source.result.measured_runs)) for source in sources]
-    if any(source.fault_kind for source in sources):
-        cells[Column("faults")] = [str(_faults_of(source)) for source in sources]
-    elif len(set(counts)) > 1:
-        cells[Column("runs")] = counts
+    cells = _sample_sizes(sources)
     first = "rate" if kind == "rate" else "med"
     cells[Column(metric, first)] = [source.cell(metric, first) or MISSING for source in sources]
     cells |= _intervals(metric, kind, sources, medians)
-    if kind != "rate" and max(map(len, values)) > 1:
-        cells[Column("", "max")] = [source.cell(metric, "max", counts_missing=False) for source in sources]
-    if kind == "count" and any(
-        len(row) > len(it.result.measured_runs) for it, row in zip(sources, values, strict=True)
-    ):
-        cells[Column("", "count")] = [source.cell(metric, "count", counts_missing=False) for source in sources]
+    for aggregation in _further_aggregations(metric, kind, sources):
+        cells[Column("", aggregation)] = [source.cell(metric, aggregation, counts_missing=False) for source in sources]
     cells |= _ratios(metric, sources)
     for column in _other_columns(metric, sources):
         cells[column] = [source.cell(column.name, column.aggregation) for source in sources]
-    if not any(source.fault_kind for source in sources):
+    if not _are_fault_kinds(sources):
         cells[Column("verdict", is_text=True)] = [verdict_word(source.result) for source in sources]
     labels = _labels(sources)
     rows = [
@@ -188,13 +177,35 @@ def _table(metric: str, sources: Sequence[_Source]) -> Table:
     return Table(metric, kind, list(labels), list(cells), rows, _notes(metric, sources))
 
 
+def _are_fault_kinds(sources: Sequence[_Source]) -> bool:
+    """Return whether the rows are the kinds of fault of one soak, and not results with a verdict each."""
+    return any(source.fault_kind for source in sources)
+
+
+def _sample_sizes(sources: Sequence[_Source]) -> dict[Column, list[str]]:
+    """Return the column with the number of faults, or with that of runs if the rows differ in it."""
+    if _are_fault_kinds(sources):
+        return {Column("faults"): [str(_faults_of(source)) for source in sources]}
+    counts = [str(len(source.result.measured_runs)) for source in sources]
+    return {Column("runs"): counts} if len(set(counts)) > 1 else {}
+
+
+def _further_aggregations(metric: str, kind: Kind, sources: Sequence[_Source]) -> Iterator[str]:
+    """Yield the aggregations of the main metric that say more than its first column."""
+    if kind != "rate" and any(len(source.values(metric)) > 1 for source in sources):
+        yield "max"
+    has_several_per_run = any(len(source.values(metric)) > len(source.result.measured_runs) for source in sources)
+    if kind == "count" and has_several_per_run:
+        yield "count"
+
+
 def _faults_of(source: _Source) -> int:
     return sum(list(run.fault_kinds.values()).count(source.fault_kind) for run in source.result.measured_runs)
 
 
 def _labels(sources: Sequence[_Source]) -> dict[str, list[str]]:
     """Return the columns that tell the rows of one scenario apart."""
-    if any(source.fault_kind for source in sources):
+    if _are_fault_kinds(sources):
         return {"fault": [source.fault_kind for source in sources]}
     results = [source.result for source in sources]
     names = dict.fromkeys(name for result in results for name in result.scenario.variant)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from brokerdemo.scenario.fault_names import STAGES, Stages
-from brokerdemo.scenario.table import Table
+from brokerdemo.scenario.table import Column, Table
 
 Paint = Callable[[str, str], str]
 _GLYPHS: Final = {True: "░▒▓█·", False: ":+=#."}
@@ -17,22 +17,16 @@ _GAP: Final = "  "
 def lines(table: Table, paint: Paint, *, width: int, unicode: bool) -> Iterator[str]:
     """Yield the lines of a table. If it has several scenarios, each gets a heading, and its own scale for the bars."""
     groups = table.by_scenario()
-    heads = [
-        [*("" for _ in table.label_names), *(column.name for column in table.columns)],
-        [*table.label_names, *(column.aggregation for column in table.columns)],
-    ]
-    for at, column in enumerate(table.columns, len(table.label_names)):
-        if not column.aggregation:
-            heads[0][at], heads[1][at] = "", column.name
-    is_text = [*(True for _ in table.label_names), *(column.is_text for column in table.columns)]
+    columns = [*(Column(name, is_text=True) for name in table.label_names), *table.columns]
+    heads = list(zip(*map(_heading, columns), strict=True))
     all_cells = [*heads, *([*row.labels, *row.cells] for row in table.rows)]
     widths = [max(map(len, column)) for column in zip(*all_cells, strict=True)]
     bar_width = min(_BAR_MAX, max(_BAR_MIN, width - sum(widths) - len(_GAP) * (len(widths) + 1)))
 
     def padded(cells: Sequence[str]) -> list[str]:
         return [
-            cell.ljust(size) if left else cell.rjust(size)
-            for cell, size, left in zip(cells, widths, is_text, strict=True)
+            cell.ljust(size) if column.is_text else cell.rjust(size)
+            for cell, size, column in zip(cells, widths, columns, strict=True)
         ]
 
     has_stages = any(row.stages for row in table.rows)
@@ -44,13 +38,22 @@ def lines(table: Table, paint: Paint, *, width: int, unicode: bool) -> Iterator[
         longest_ms = max(sum(row.stages.values()) if row.stages else 0 for row in rows)
         for row in rows:
             cells = padded([*row.labels, *row.cells])
-            if table.columns[-1].is_text:
+            if table.columns[-1].is_text:  # the verdict
                 cells[-1] = paint(cells[-1], _ROLES.get(row.cells[-1], ""))
             yield _line([*cells, _bar(row.stages, bar_width / longest_ms, unicode) if row.stages else ""])
     if has_stages:
-        legend = (f"{glyph} {stage}" for glyph, stage in zip(_GLYPHS[unicode], STAGES, strict=True))
-        yield paint(_line(["stages:", *legend, "(a scale for each scenario)" if len(groups) > 1 else ""]), "dim")
+        yield paint(_legend(unicode, has_several_scales=len(groups) > 1), "dim")
     yield from (paint(_line([note]), "warn") for note in table.notes)
+
+
+def _heading(column: Column) -> tuple[str, str]:
+    """Return the two lines above a column. A name that stands alone goes into the lower one."""
+    return (column.name, column.aggregation) if column.aggregation else ("", column.name)
+
+
+def _legend(unicode: bool, *, has_several_scales: bool) -> str:
+    stages = (f"{glyph} {stage}" for glyph, stage in zip(_GLYPHS[unicode], STAGES, strict=True))
+    return _line(["stages:", *stages, "(a scale for each scenario)" if has_several_scales else ""])
 
 
 def _line(cells: Sequence[str]) -> str:

@@ -256,14 +256,8 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
             return _fault(change)
         case t.StopBegan(brokers, _, action):
             return _inflect(_ACTIONS[action], brokers).format(who=processes_name(brokers))
-        case t.FaultHealed(_, (first, *_) as reports):
-            # The name of this kind is only "slow", which is no noun.
-            broken = "slow link" if first["kind"] == "slow" else kind_of(first).name
-            return f"the {broken} of {processes_name([report['target'] for report in reports])} is healed"
-        case t.FaultHealed(part_of=whole) if whole:
-            return f"{whole} is healed"
-        case t.FaultHealed(faults):
-            return f"{listed(faults)} {_inflect('[is|are]', faults)} healed"
+        case t.FaultHealed():
+            return _healing(change)
         case t.ProcessChanged(processes, step):
             return f"{processes_name(processes)} {_inflect(_WORDS[step], processes)}"
         case t.ZnodeChanged(paths, exists):
@@ -284,11 +278,8 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
             # `coordination:2` is shortened to `2`.
             voter, chosen = (str(name).partition(":")[2] for name in (servers[0], candidate))
             return f"server {voter} votes for {chosen}, which has {votes} of {voters} votes"
-        case t.LeaderChanged(names, old, new, epoch):
-            changed = f"{partitions(names, most, written)}: leader {_succession(old, new)}"
-            if new == NO_LEADER:
-                return f"{changed} (offline)"
-            return changed if epoch is None else f"{changed}, epoch {epoch}"
+        case t.LeaderChanged(names):
+            return f"{partitions(names, most, written)}: {_new_leader(change)}"
         case t.ReplicaChanged(names, broker, replica_step):
             return _WORDS[replica_step].format(broker=broker, partitions=partitions(names, most, written))
         case t.Reassigned():
@@ -307,6 +298,24 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
         case t.OwnerChanged(names, member, group):
             taken = partitions(names, most, written) if len(names) <= most else plural(len(names), "partition")
             return f"consumer {member} of {group} takes over {taken}"
+
+
+def _healing(healed: t.FaultHealed) -> str:
+    faults, reports, whole = healed
+    if reports:
+        # The name of this kind is only "slow", which is no noun.
+        broken = "slow link" if reports[0]["kind"] == "slow" else kind_of(reports[0]).name
+        return f"the {broken} of {processes_name([report['target'] for report in reports])} is healed"
+    if whole:
+        return f"{whole} is healed"
+    return f"{listed(faults)} {_inflect('[is|are]', faults)} healed"
+
+
+def _new_leader(changed: t.LeaderChanged) -> str:
+    text = f"leader {_succession(changed.old, changed.new)}"
+    if changed.new == NO_LEADER:
+        return f"{text} (offline)"
+    return text if changed.epoch is None else f"{text}, epoch {changed.epoch}"
 
 
 def _succession(old: int, new: int) -> str:
@@ -367,21 +376,16 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return f"the prober waits up to {readable_ms(longest_ms)} for an ack from {partitions(names, most)}{period}"
         case t.RecordsLost(is_after_fault=True) | t.PartitionsOut(is_after_fault=True):
             return f"after the recovery, {say(measurement._replace(is_after_fault=False), most)}"
-        case t.RecordsLost(names, count, is_exact, settings):
-            lost = f"{_records_of(plural(count, 'acknowledged record'), names, most)} {noun_for(count, 'is', 'are')}"
-            written = f" (acks={' and '.join(settings)})" if settings else ""
-            aborted = ": a committed transaction is aborted" if measurement.has_aborted else ""
-            return f"{'' if is_exact else 'up to '}{lost} lost{written}{aborted}"
+        case t.RecordsLost():
+            return _loss(measurement, most)
         case t.PartitionsOut():
             return _partitions_out(measurement, most)
         case t.ProducerGap():
             return _gap(measurement, most)
         case t.ProducerSilent():
             return _silence(measurement, most)
-        case t.MoreProducers(waits, silences, groups):
-            counts = {"more wait": waits, "more silence": silences, "more group": groups}
-            omitted = listed([plural(count, noun) for noun, count in counts.items() if count])
-            return f"not shown: {omitted}; --json has all {'clients' if groups else 'producers'}"
+        case t.MoreProducers():
+            return _not_shown(measurement)
         case t.GroupsOut():
             return _groups_out(measurement, most)
         case t.OutageLasted(names, began_ms, ms, is_slow):
@@ -413,6 +417,19 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return f"the machine was busy, with a load of {load:.1f} on {cpus} CPUs"
         case Method() | NoLoss():
             return _WORDS[measurement]
+
+
+def _loss(lost: t.RecordsLost, most: int) -> str:
+    records = _records_of(plural(lost.records, "acknowledged record"), lost.subjects, most)
+    written = f" (acks={' and '.join(lost.acks)})" if lost.acks else ""
+    aborted = ": a committed transaction is aborted" if lost.has_aborted else ""
+    return f"{'' if lost.is_exact else 'up to '}{records} {noun_for(lost.records, 'is', 'are')} lost{written}{aborted}"
+
+
+def _not_shown(more: t.MoreProducers) -> str:
+    counts = {"more wait": more.waits, "more silence": more.silences, "more group": more.groups}
+    omitted = listed([plural(count, noun) for noun, count in counts.items() if count])
+    return f"not shown: {omitted}; --json has all {'clients' if more.groups else 'producers'}"
 
 
 def _partitions_out(out: t.PartitionsOut, most: int) -> str:
@@ -498,6 +515,27 @@ def _awaited(offline: t.Offline) -> str:
     return f"{brokers}; one is enough unless it was killed or crashed; otherwise all must return, and {last_resort}"
 
 
+def _moves_due(due: t.MovesDue) -> str:
+    # A timer with less than half a second left is still ahead, so it must not read "in 0 s".
+    when = f"in {max(1, round(due.in_ms / 1000))} s"
+    if not due.is_lost:
+        return f"broker {due.broker} gets its share of the replicas {when}"
+    unless = "" if due.is_removed else ", unless it returns"
+    return f"replicas of broker {due.broker} move to other brokers {when}{unless}"
+
+
+def _availability(availability: t.Availability) -> str:
+    state, count, total = availability
+    if total == 0:
+        return "the cluster has no topic yet"
+    if state == "served":
+        return "every partition is served"
+    if state == "led":
+        return "every partition has a leader"
+    words = state if state == "offline" else "not writable with acks=all"
+    return f"{count} of {plural(total, 'partition')} {noun_for(count, 'is', 'are')} {words}"
+
+
 def _condition(condition: t.Condition, most: int) -> str:
     """Word a present condition. Each case is the sentence of one type of statement."""
     match condition:
@@ -531,22 +569,12 @@ def _condition(condition: t.Condition, most: int) -> str:
             return f"{processes_name(brokers)} {_inflect(template, brokers)}"
         case t.CopyProgress(progress):
             return copy_progress.describe(progress)
-        case t.MovesDue(broker, in_ms, is_lost, is_removed):
-            # A timer with less than half a second left is still ahead, so it must not read "in 0 s".
-            when = f"in {max(1, round(in_ms / 1000))} s"
-            if is_lost:
-                unless = "" if is_removed else ", unless it returns"
-                return f"replicas of broker {broker} move to other brokers {when}{unless}"
-            return f"broker {broker} gets its share of the replicas {when}"
+        case t.MovesDue():
+            return _moves_due(condition)
         case t.SettingRejected(brokers, rejection):
             return f"rejected by {processes_name(brokers)}: {describe_rejection(rejection)}"
-        case t.Availability(total=0):
-            return "the cluster has no topic yet"
-        case t.Availability("served" | "led" as state):
-            return "every partition is served" if state == "served" else "every partition has a leader"
-        case t.Availability(state, count, total):
-            words = state if state == "offline" else "not writable with acks=all"
-            return f"{count} of {plural(total, 'partition')} {noun_for(count, 'is', 'are')} {words}"
+        case t.Availability():
+            return _availability(condition)
         case t.Copying(names, broker, offset, leader_end):
             return f"broker {broker} fills its new replica of {names[0]}: offset {offset} of {leader_end}"
         case t.AckedOnlyOn(names, broker, records):
