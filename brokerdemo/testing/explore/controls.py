@@ -178,10 +178,12 @@ class Controls:
         if failed is None or not _may_pass_check_after_long_wait(failed):
             return False
         sample = runs.index(failed)
-        if problem := problem_of(await self._valid_run(runner, sample, control_grace(failed).always_ns)):
+        patient = await self._valid_run(runner, sample, control_grace(failed).always_ns)
+        if problem := problem_of(patient):
             raise problem
         for _ in range(SHORT_FAILURES):
-            if (await self._valid_run(runner, sample)).check_failure:
+            ordinary = await self._valid_run(runner, sample)
+            if ordinary.check_failure:
                 clean.grace_period = longer_grace(clean.grace_period, failed)
                 return True
         return False
@@ -250,7 +252,8 @@ class Controls:
 
         The test uses the first `ISOLATION_RUNNERS` runners, which must exist.
         """
-        if reason := await self._test_isolation(HeadStart(runs=0), are_together=False):
+        reason = await self._test_isolation(HeadStart(runs=0), are_together=False)
+        if reason:
             self._notes.append(
                 f"the runs take turns, because {reason}; use $BROKERDEMO_RUN and $BROKERDEMO_PORT to keep them apart"
             )

@@ -151,7 +151,8 @@ class Execution:
     async def set_up(self) -> None:
         """Run the `--setup` command. Its Kafka requests are no part of the run. Raises SetupError if it fails."""
         await self._copy_files(self._copies.create)
-        if failure := await self._run_to_end(self._copies.for_helper(self._subject.setup), "setup"):
+        failure = await self._run_to_end(self._copies.for_helper(self._subject.setup), "setup")
+        if failure:
             why = f"{failure}\nsee {self._run.directory}"
             do = "--setup runs before each run; it must exit with 0, and leave nothing running"
             if name := missed_file(failure, self._subject.origin, self._run.directory / "work"):
@@ -366,7 +367,7 @@ class Execution:
         """Return whether to report an exit of an instance now. One during a ZooKeeper fault waits for its end."""
         run = self._run
         # The proxy carries out that fault on instance 1, which must not be restarted before the proxy is done.
-        is_in_zookeeper_fault = name == FIRST and run.zookeeper.is_injecting
+        is_in_zookeeper_fault = name == FIRST and run.zookeeper.fault.is_injecting
         return run.instances[name].is_running and not run.is_over and not is_in_zookeeper_fault
 
     async def _ended(self, name: str, code: int) -> None:

@@ -229,7 +229,8 @@ class _Explorer:
         is_fixed = exploration.are_jobs_chosen or exploration.are_chosen or exploration.strict
         is_measured = bool(controls.cores_per_run)  # once the first clean run has ended
         # A usual limit of 1 may mean that runs share state, which no amount of idle CPU time changes.
-        if is_fixed or self._clean.zookeeper.tree or self._usual_jobs == 1 or not is_measured:
+        may_share_state = self._usual_jobs == 1
+        if is_fixed or may_share_state or self._clean.zookeeper.tree or not is_measured:
             return self._usual_jobs
         jobs = capacity.waiting_jobs(
             controls.cores_per_run + controls.cluster_cores_per_run,

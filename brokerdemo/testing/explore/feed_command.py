@@ -78,7 +78,8 @@ class FeedCommand:
         """Call the feed command with one record, and return whether the record was accepted."""
         kafka = self._run.kafka
         kafka.input.offers.offered_ns = time.monotonic_ns()
-        if refusal := await offer(self._command, self._stdin_of(index), self._run.directory / "record"):
+        refusal = await offer(self._command, self._stdin_of(index), self._run.directory / "record")
+        if refusal:
             kafka.input.offers.refuse(refusal, time.monotonic_ns())
             return False
         # A command such as `cat >> app.log` has written to its own copy of the file, which the program must see.

@@ -160,7 +160,8 @@ class KafkaDriver:
     async def armed(self) -> AsyncIterator[None]:
         """Arm the fault of the run for the block, if it is at a Kafka request."""
         run, point = self._run, self._run.point
-        if point is None or point.request == INPUT or run.zookeeper.point or run.destination.point:
+        is_at_proxy = run.zookeeper.point or run.destination.point
+        if point is None or point.request == INPUT or is_at_proxy:
             yield
             return
         if point.action is Action.KILL_CLIENT and run.plan.instances > 1:

@@ -164,7 +164,7 @@ class Run:
         """
         kafka, zookeeper = self.kafka, self.zookeeper
         if zookeeper.is_used:
-            is_held_up = self.state in (RunState.AWAITING_TAKEOVER, RunState.RECOVERING) or zookeeper.is_injecting
+            is_held_up = self.state in (RunState.AWAITING_TAKEOVER, RunState.RECOVERING) or zookeeper.fault.is_injecting
             if is_held_up or zookeeper.is_starting(now_ns):
                 kafka.activity.disturbed(now_ns)
             if kafka.history.progress.advanced_ns > zookeeper.progress_ns.get("record", 0):
@@ -204,7 +204,7 @@ class Run:
 
     def _inject(self, now_ns: int) -> Event | Step:
         """Decide during the fault. The proxy carries out a ZooKeeper fault, and `self.fault` the steps of any other."""
-        if self.zookeeper.is_injecting:
+        if self.zookeeper.fault.is_injecting:
             return self._feed_or_wait(now_ns)
         # The time is 0 after a ZooKeeper fault and for odd input, neither of which has any steps.
         if self._fault_triggered_ns and (step := self.fault.next_step(now_ns, self._fault_triggered_ns)):
@@ -446,7 +446,7 @@ class Run:
     def _has_fault_begun(self) -> bool:
         """True if the request of the point has come. The fault may still be in effect."""
         if self.zookeeper.point:
-            return self.zookeeper.trigger is not None
+            return self.zookeeper.fault.trigger is not None
         if self.point and self.point.request == INPUT:
             return self.kafka.input.records_fed > 0  # the odd record is in the first input batch
         return bool(self._fault_triggered_ns)
@@ -460,7 +460,7 @@ class Run:
     @property
     def is_triggered(self) -> bool:
         """True if the fault has taken effect."""
-        return self._has_fault_begun and not self.zookeeper.is_injecting
+        return self._has_fault_begun and not self.zookeeper.fault.is_injecting
 
     @property
     def _awaited_znodes(self) -> list[str]:
@@ -507,7 +507,8 @@ class Run:
     @property
     def is_complete(self) -> bool:
         """True if the fault, if any, was triggered, and the latest comparisons found everything of the clean runs."""
-        return (self.point is None or self.is_triggered) and self.kafka.output.is_all_found and not self.wrong_znodes
+        awaits_fault = self.point is not None and not self.is_triggered
+        return not awaits_fault and self.kafka.output.is_all_found and not self.wrong_znodes
 
     @property
     def may_have_stalled(self) -> bool:

@@ -160,7 +160,10 @@ class RunnerPool:
         del self.runners[size:]
         del self.spare_clusters[size - len(self.runners) :]
         surplus = self._stack_of.keys() - {*self.spare_clusters, *(runner.cluster for runner in self.runners)}
-        await trio.to_thread.run_sync(_close_all, [self._stack_of.pop(cluster) for cluster in surplus])
+        stacks = [self._stack_of[cluster] for cluster in surplus]
+        for cluster in surplus:
+            del self._stack_of[cluster]
+        await trio.to_thread.run_sync(_close_all, stacks)
 
     async def _start_cluster(self) -> Cluster:
         """Start a cluster that is ready for runs. `shrink_to` or `stop_clusters` stops it."""

@@ -25,7 +25,7 @@ def for_their_libraries(advice: Iterable[Advice], history: ProgramHistory) -> li
     """
     # A client whose library was not recognised has an empty name. `Library("")` keeps the Java client's settings.
     names = {client.library.name for client in history.clients.values() if client.library.name}
-    library = Library(*names) if len(names) == 1 else Library("")
+    library = Library(next(iter(names)) if len(names) == 1 else "")
     translated = []
     for java_setting, why in advice:
         setting = library.setting(java_setting)

@@ -12,6 +12,7 @@ from brokerdemo.kafka.client.connection import Connections, LoginFailed
 from brokerdemo.kafka.client.producer import Report
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from tests.brokerdemo.cluster.external.fake_kafka import FakeKafka
+from tests.tables import case, cases
 
 
 @pytest.mark.parametrize(("blocked_s", "says"), [(0, "waiting: it is stalled\n"), (4, "")])
@@ -71,7 +72,10 @@ async def test_produce_says_that_it_gets_no_producer_id(rejecting, monkeypatch):
     assert reason.startswith("the brokers grant no producer id: ")
 
 
-@pytest.mark.parametrize(("is_input_read", "is_lost", "code"), [(True, True, 2), (False, False, 5)])
+@cases(
+    case("records are lost", is_input_read=True, is_lost=True, code=2),
+    case("input is left", is_input_read=False, is_lost=False, code=5),
+)
 def test_produce_fails_unless_all_of_its_input_is_stored(is_input_read, is_lost, code):
     run = new_run()
     run._is_input_read = is_input_read

@@ -10,6 +10,7 @@ from brokerdemo.dashboard.recording import Recording, page_with
 from tests.brokerdemo.dashboard.inputs import golden
 from tests.brokerdemo.observe.recorded import GOLDEN, Log, t_ns
 from tests.brokerdemo.observe.recorded import checked as recorded_check
+from tests.tables import case, cases
 
 
 def recording(name: str) -> Recording:
@@ -200,14 +201,12 @@ def test_a_killed_broker_is_shown_as_dead_before_it_is_detected() -> None:
     assert replay["steps"][0]["changes"]["broker 1"]["away"]
 
 
-@pytest.mark.parametrize(
-    ("peers", "text", "away", "is_silent"),
-    [
-        ([1, "coordination", "clients"], "cut off", True, True),
-        (["coordination"], "cut from coordination", False, True),
-        ([1], "cut from 1", False, False),
-        ([1, 2, 4, "coordination"], "cut from 1, 2, 4, …", False, True),
-    ],
+@cases(
+    case("from all", peers=[1, "coordination", "clients"], text="cut off", away=True, is_silent=True),
+    case("from the coordination service", peers=["coordination"], text="cut from coordination", is_silent=True),
+    case("from one broker", peers=[1], text="cut from 1", is_silent=False),
+    case("from all but clients", peers=[1, 2, 4, "coordination"], text="cut from 1, 2, 4, …", is_silent=True),
+    away=False,
 )
 def test_only_a_fully_isolated_broker_is_away(peers: list[Any], text: str, away: bool, is_silent: bool) -> None:
     log = Log()

@@ -7,6 +7,7 @@ import pytest
 from brokerdemo.exercise import causes
 from brokerdemo.testing.harness.zookeeper.history import Call, History, Operation, Session
 from coordination.wire import opcodes
+from tests.tables import case, cases
 
 A, B = 1, 2
 
@@ -16,17 +17,18 @@ def request(history, session, verb, path, error="", **flags):
     return call
 
 
-@pytest.mark.parametrize(
-    ("ephemeral", "live", "later", "is_named"),
-    [
-        pytest.param(False, [B], (), True, id="left over"),
-        pytest.param(True, [B], (), False, id="ephemeral"),
-        pytest.param(False, [A, B], (), False, id="its owner is alive"),
-        pytest.param(False, [], (), False, id="nobody waits"),
-        pytest.param(False, [B], ("delete", "/lock"), False, id="deleted"),
-        pytest.param(False, [B], ("create", "/lock/b"), False, id="a parent"),
-        pytest.param(False, [B], ("set", "/lock"), False, id="a counter"),
-    ],
+@cases(
+    case("left over", is_named=True),
+    case("ephemeral", ephemeral=True),
+    case("its owner is alive", live=[A, B]),
+    case("nobody waits", live=[]),
+    case("deleted", later=("delete", "/lock")),
+    case("a parent", later=("create", "/lock/b")),
+    case("a counter", later=("set", "/lock")),
+    ephemeral=False,
+    live=[B],
+    later=(),
+    is_named=False,
 )
 def test_a_persistent_lock_is_named_only_if_it_keeps_a_program_out(ephemeral, live, later, is_named):
     history = History()

@@ -9,6 +9,7 @@ from brokerdemo.observe.model.entities import Process
 from brokerdemo.observe.model.outages import cause_of
 from brokerdemo.observe.statements.conditions import offline
 from tests.brokerdemo.observe.recorded import COUNTED, Log, killed_leader, results, sample, t_ns
+from tests.tables import case, cases
 
 OFFSETS = {"topic": "__consumer_offsets", "partition": 0}
 
@@ -105,8 +106,11 @@ def test_a_kill_during_a_rolling_restart_lists_only_its_own_steps(is_between_tur
     ]
 
 
-@pytest.mark.parametrize(
-    ("is_like_kafka", "isr", "is_out"), [(False, [1, 2, 3], True), (False, [1], False), (True, [1, 2, 3], False)]
+@cases(
+    case("with successors", isr=[1, 2, 3], is_out=True),
+    case("without a successor", isr=[1], is_out=False),
+    case("like Kafka", is_like_kafka=True, isr=[1, 2, 3], is_out=False),
+    is_like_kafka=False,
 )
 def test_a_stopping_leader_is_out_only_if_it_holds_writes_back(is_like_kafka, isr, is_out):
     log = Log()

@@ -24,6 +24,7 @@ from coordination.storage.snapshot import snapshot_files
 from coordination.tools.shell.zkcli_client import Client
 from coordination.tree.txn import CloseSessionTxn, decode_entry
 from tests.coordination import forked_server
+from tests.tables import case, cases
 
 SESSION_ID, TIMEOUT_MS = 0x1000, 4000
 
@@ -119,15 +120,16 @@ def test_collections_skip_a_large_tree_and_still_free_young_cycles() -> None:
     assert said["alive"] is False
 
 
-@pytest.mark.parametrize(
-    ("has_txn", "is_member", "free_bytes", "purge_interval_h", "written"),
-    [
-        pytest.param(True, False, 1 << 40, 0, [1], id="replayed"),
-        pytest.param(False, False, 1 << 40, 0, [], id="nothing new"),
-        pytest.param(True, False, 1 << 20, 0, [], id="nearly full"),
-        pytest.param(True, True, 1 << 40, 0, [2], id="member"),
-        pytest.param(True, False, 1 << 40, 1, [], id="autopurge"),
-    ],
+@cases(
+    case("replayed", written=[1]),
+    case("nothing new", has_txn=False, written=[]),
+    case("nearly full", free_bytes=1 << 20, written=[]),
+    case("member", is_member=True, written=[2]),
+    case("autopurge", purge_interval_h=1, written=[]),
+    has_txn=True,
+    is_member=False,
+    free_bytes=1 << 40,
+    purge_interval_h=0,
 )
 async def test_a_server_takes_a_snapshot_when_it_starts(
     has_txn, is_member, free_bytes, purge_interval_h, written, tmp_path, nursery, monkeypatch

@@ -11,6 +11,7 @@ import pytest
 from coordination.storage import LogDamagedError, TxnLog
 from coordination.storage.log_file import HEADER_BYTES, RECORD_HEAD
 from tests.coordination.storage.conftest import MakeLog, overwrite, payload, reopened
+from tests.tables import case, cases
 
 pytestmark = pytest.mark.usefixtures("no_syncs")
 
@@ -90,7 +91,10 @@ def test_an_empty_newest_file_is_removed(make_log: MakeLog, content: bytes) -> N
     assert reopened(directory) == [1, 2]
 
 
-@pytest.mark.parametrize(("lost", "refused"), [(False, False), (True, True)])
+@cases(
+    case("no zxid is missing", lost=False, refused=False),
+    case("a zxid is missing", lost=True, refused=True),
+)
 def test_a_torn_file_that_is_not_the_newest(tmp_path: Path, lost: bool, refused: bool) -> None:
     """ZooKeeper leaves a torn file in place and starts a new one. That is valid if no zxid is missing in between."""
     log = TxnLog.open(tmp_path, prealloc_bytes=0)

@@ -35,7 +35,7 @@ class _Failure:
     def later_calls(self) -> list[Call]:
         """The requests of instance 1 that got a reply after the fault, in the order in which it sent them."""
         zookeeper = self.run.zookeeper
-        after_fault = (call for call, t_ns in zookeeper.times_ns.items() if t_ns > zookeeper.fault_ns)
+        after_fault = (call for call, t_ns in zookeeper.times_ns.items() if t_ns > zookeeper.fault.began_ns)
         return [call for call in after_fault if call.error is not None]
 
     @property
@@ -56,9 +56,9 @@ def classic_cause(run: Run, evidence: Evidence) -> str:
     """Return a sentence that explains a failed run, or an empty string."""
     if run.state is RunState.NOT_TAKEN_OVER:
         return "no other instance takes over when the owner of an ephemeral znode dies; watch the znode, and try again"
-    if run.zookeeper.point is None or run.zookeeper.trigger is None:
+    if run.zookeeper.point is None or run.zookeeper.fault.trigger is None:
         return ""
-    failure = _Failure(run, evidence, run.zookeeper.point, run.zookeeper.trigger)
+    failure = _Failure(run, evidence, run.zookeeper.point, run.zookeeper.fault.trigger)
     for rule in _rules_for(failure):
         if cause := rule(failure):
             return cause
@@ -136,7 +136,7 @@ def _did_not_repair_half_done_work(failure: _Failure) -> str:
     creates `/b`.
     """
     zookeeper = failure.run.zookeeper
-    before_fault = (call for call, t_ns in zookeeper.times_ns.items() if t_ns <= zookeeper.fault_ns)
+    before_fault = (call for call, t_ns in zookeeper.times_ns.items() if t_ns <= zookeeper.fault.began_ns)
     has_done_first_step = any(call.is_write and call.error == "" for call in before_fault)
     if has_done_first_step and zookeeper.differences.missing:
         return "the restart did not repair a crash between two steps; use one multi, or make them safe to repeat"
@@ -153,10 +153,10 @@ def _acted_as_owner_after_expiry(failure: _Failure) -> str:
     """
     zookeeper = failure.run.zookeeper
     # Without an ephemeral znode at the fault, it had no lock or leadership to lose. Of several, any one is named.
-    if not zookeeper.ephemerals or not zookeeper.has_acted_unaware:
+    if not zookeeper.fault.ephemerals or not zookeeper.fault.has_acted_unaware:
         return ""
     return (
-        f"{FIRST} went on as the owner of {pattern(zookeeper.ephemerals[-1])} after its session had expired; "
+        f"{FIRST} went on as the owner of {pattern(zookeeper.fault.ephemerals[-1])} after its session had expired; "
         "no check before a write prevents that, so let the resource reject a stale fencing token"
     )
 
@@ -171,7 +171,7 @@ def _did_not_register_again(failure: _Failure) -> str:
     requested = (operation for call in failure.later_calls for operation in call.requested)
     registered_under = {parent_pattern(operation.path) for operation in requested if operation.ephemeral}
     present = {znode.path for znode in zookeeper.tree}
-    deleted = [path for path in zookeeper.ephemerals if path not in present]
+    deleted = [path for path in zookeeper.fault.ephemerals if path not in present]
     forgotten = [path for path in deleted if parent_pattern(path) not in registered_under]
     if not forgotten:
         return ""

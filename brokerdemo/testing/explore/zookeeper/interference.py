@@ -88,13 +88,13 @@ class Interference:
 
         In the clean run with a long head start, they wait until the winner has nothing new to do.
         """
-        if self._run.trigger:
+        if self._run.fault.trigger:
             return True
         return bool(self._claims[winner]) and not self._run.is_first_slow
 
     def _has_had_turn_to_claim(self, claim: Call, name: str) -> bool:
         """Return whether an instance has made the same claim. From the fault on, no order is enforced."""
-        return self._run.trigger is not None or _kind(claim) in self._claims[name]
+        return self._run.fault.trigger is not None or _kind(claim) in self._claims[name]
 
     async def _before_reply(self, call: Call) -> None:
         """Hold the reply to the winner's claim until the others have lost, and inject a fault that hits a reply."""
@@ -112,7 +112,7 @@ class Interference:
 
     async def _after_reply(self, call: Call) -> None:
         """Begin a pause, once the reply to the request that has triggered it is on its way."""
-        if call is self._run.trigger and (point := self._run.point) and point.action is Action.PAUSE_CLIENT:
+        if call is self._run.fault.trigger and (point := self._run.point) and point.action is Action.PAUSE_CLIENT:
             self._nursery.start_soon(self._pause, point)
 
     def _is_new_claim(self, call: Call) -> bool:
@@ -194,7 +194,7 @@ class Interference:
 
         await _wait_while(is_starved, TURN_NS)
         # The next request is expected `work_ns` after `due_ns`, or later. Half of that is the tolerance.
-        self._run.is_mistimed = time.monotonic_ns() > due_ns + work_ns // 2
+        self._run.fault.is_mistimed = time.monotonic_ns() > due_ns + work_ns // 2
 
     async def _pause(self, point: ZooKeeperPoint) -> None:
         """Pause instance 1 and end its sessions, let the others take over, and let it resume before it knows."""
@@ -214,7 +214,7 @@ class Interference:
             # Instances with periodic progress, such as a heartbeat, never become quiet. The limit leaves them the time
             # to take over and to do the work of a clean run; the factor 2 is a margin.
             await _wait_while(are_others_busy, TAKEOVER_NS + run.quiet_ns + 2 * run.baseline.work_ns)
-            run.resumed_ns = time.monotonic_ns()
+            run.fault.resumed_ns = time.monotonic_ns()
             self._first.send_signal(signal.SIGCONT)
             run.history.note(FIRST, "resumes")
             await trio.sleep(UNAWARE_S)
@@ -232,7 +232,7 @@ class Interference:
         if last_progress_ns > paused_ns:
             return now_ns < last_progress_ns + run.quiet_ns
         # Nobody has reacted yet. If there is a znode to take over, a standby may notice that only at its next poll.
-        takeover_ns = TAKEOVER_NS if run.ephemerals else 0
+        takeover_ns = TAKEOVER_NS if run.fault.ephemerals else 0
         return now_ns < paused_ns + takeover_ns + run.quiet_ns
 
 

@@ -48,6 +48,41 @@ class ZooKeeperBaseline:
     """The longest time without progress."""
 
 
+@dataclass(slots=True)
+class FaultProgress:
+    """How far the ZooKeeper fault of a run has got."""
+
+    trigger: Call | None = None
+    """The request that has triggered the fault."""
+    began_ns: int = 0
+    """When the fault took effect."""
+    ephemerals: list[str] = field(default_factory=list)
+    """The ephemeral znodes of instance 1 at the fault."""
+    is_injecting: bool = False
+    """True from the request that triggers the fault until the end of the fault."""
+    is_mistimed: bool = False
+    """True if a pause began much later than planned, because the machine was busy."""
+    resumed_ns: int = 0
+    """When instance 1 got SIGCONT after a pause."""
+    has_acted_unaware: bool = False
+    """True if a file or a record was written between the end of a pause and the reconnection of instance 1."""
+
+
+@dataclass(slots=True)
+class _Sample:
+    """What a clean run contributes to the baseline."""
+
+    has_session: bool = False
+    """True if instance 1 had a session when the run ended."""
+    stopped_ns: int = 0
+    written_ns: dict[str, int] = field(default_factory=dict)
+    """The time of the latest write to each pattern of paths."""
+    startup_ns: int = 0
+    """The longest time from the start of an instance to its first request."""
+    pause_ns: int = 0
+    """The longest time without progress."""
+
+
 @dataclass(slots=True, eq=False)
 class ZooKeeperObservations:
     """The ZooKeeper side of a run. The instance `winner` gets ahead of the others wherever they contend."""
@@ -74,39 +109,15 @@ class ZooKeeperObservations:
     """The sessions that have a connection."""
     ended_by_us: set[int] = field(default_factory=set)
     """The sessions that a fault or a crash has ended."""
+    fault: FaultProgress = field(default_factory=FaultProgress)
 
-    trigger: Call | None = None
-    """The request that has triggered the fault."""
-    fault_ns: int = 0
-    """When the fault took effect."""
-    ephemerals: list[str] = field(default_factory=list)
-    """The ephemeral znodes of instance 1 at the fault."""
-    is_injecting: bool = False
-    """True from the request that triggers the fault until the end of the fault."""
-    is_mistimed: bool = False
-    """True if a pause began much later than planned, because the machine was busy."""
-    resumed_ns: int = 0
-    """When instance 1 got SIGCONT after a pause."""
-    has_acted_unaware: bool = False
-    """True if a file or a record was written between the end of a pause and the reconnection of instance 1."""
     _connected_ns: int = 0
     """When instance 1 last established or resumed a session."""
     _requested_ns: int = 0
     """When instance 1 last sent a request."""
-
     _since_ns: int = 0
     """When the program was last given work to do, by a start, a fault or new input. All waits count from then."""
-
-    # What a clean run contributes to the baseline:
-    _has_session: bool = False
-    """True if instance 1 had a session when the run ended."""
-    _stopped_ns: int = 0
-    _written_ns: dict[str, int] = field(default_factory=dict)
-    """The time of the latest write to each pattern of paths."""
-    _startup_ns: int = 0
-    """The longest time from the start of an instance to its first request."""
-    _pause_ns: int = 0
-    """The longest time without progress."""
+    _sample: _Sample = field(default_factory=_Sample)
 
     @property
     def calls(self) -> list[Call]:
@@ -126,7 +137,7 @@ class ZooKeeperObservations:
     @property
     def has_missed_point(self) -> bool:
         """True if the request of the point never came, or if its pause began too late."""
-        return self.point is not None and (self.trigger is None or self.is_mistimed)
+        return self.point is not None and (self.fault.trigger is None or self.fault.is_mistimed)
 
     # --- events
 
@@ -148,15 +159,16 @@ class ZooKeeperObservations:
 
     def stopped(self, now_ns: int) -> None:
         """Record the end of the run. It comes before the signal that ends the instances."""
-        self._stopped_ns, self.is_injecting = now_ns, False
-        self._has_session = bool(self.history.sessions_of(FIRST))
+        self.fault.is_injecting = False
+        self._sample.stopped_ns = now_ns
+        self._sample.has_session = bool(self.history.sessions_of(FIRST))
 
     def session_connected(self, name: str, now_ns: int) -> None:
         """Record that an instance has established or resumed a session."""
         # ZooKeeper faults hit only instance 1, so only its recovery is tracked.
         if name != FIRST:
             return
-        is_first_since_fault = self.trigger is not None and not self.has_reconnected
+        is_first_since_fault = self.fault.trigger is not None and not self.has_reconnected
         if is_first_since_fault:
             self.disturbed(now_ns)  # it could not work until now
         self._connected_ns = now_ns
@@ -164,12 +176,12 @@ class ZooKeeperObservations:
     def requested(self, call: Call, now_ns: int) -> None:
         """Record a request. The first one after a start or a reconnection restarts all waiting times."""
         if started_ns := self.starting_ns.pop(call.program, 0):
-            self._startup_ns = max(self._startup_ns, now_ns - started_ns)
+            self._sample.startup_ns = max(self._sample.startup_ns, now_ns - started_ns)
             self._since_ns = now_ns
         if call.program != FIRST:
             return
         is_first_on_connection = self._requested_ns < self._connected_ns
-        if self.trigger and is_first_on_connection:
+        if self.fault.trigger and is_first_on_connection:
             self.disturbed(now_ns)  # Curator, for example, backs off between its reconnection and its retry
         self._requested_ns = now_ns
 
@@ -180,23 +192,25 @@ class ZooKeeperObservations:
             return
         for operation in call.operations:
             self.progressed(f"{operation.verb} {parent_pattern(operation.path)}", now_ns)
-            self._written_ns[pattern(operation.path)] = now_ns
+            self._sample.written_ns[pattern(operation.path)] = now_ns
 
     def progressed(self, kind: str, now_ns: int) -> None:
         """Record progress. Its `kind` is a write such as `create /jobs/`, or `file`, `record`, `exit` or `expiry`."""
         last_active_ns = max([self._since_ns, *self.progress_ns.values()])
-        self._pause_ns = max(self._pause_ns, now_ns - last_active_ns)
+        self._sample.pause_ns = max(self._sample.pause_ns, now_ns - last_active_ns)
         self.progress_ns[kind] = now_ns
         is_outside_zookeeper = kind in ("file", "record")
         # `resumed_ns` is 0 until a pause ends. For a record, `now_ns` comes from the brokers' request logs, and may be
         # earlier than the SIGCONT.
-        has_resumed_but_not_reconnected = self._connected_ns < self.resumed_ns <= now_ns
+        has_resumed_but_not_reconnected = self._connected_ns < self.fault.resumed_ns <= now_ns
         if is_outside_zookeeper and has_resumed_but_not_reconnected:
-            self.has_acted_unaware = True
+            self.fault.has_acted_unaware = True
 
     def triggered(self, call: Call, now_ns: int) -> None:
         """Record that a request has triggered the fault, and mark it for the diagram."""
-        self.trigger, self.is_injecting, self._since_ns = call, True, now_ns
+        self.fault.trigger = call
+        self.fault.is_injecting = True
+        self._since_ns = now_ns
         self.note_ephemerals(now_ns)
         self.history.begin_excerpt(FIRST)
         call.step.is_fault = True
@@ -208,18 +222,19 @@ class ZooKeeperObservations:
 
         A pause such as `pause_client=50ms` takes effect later than the request that triggers it.
         """
-        self.ephemerals = sorted(create.path for create in self.history.ephemerals_of(FIRST))
-        self.fault_ns = now_ns
+        self.fault.ephemerals = sorted(create.path for create in self.history.ephemerals_of(FIRST))
+        self.fault.began_ns = now_ns
 
     def fault_ended(self, now_ns: int) -> None:
-        self.is_injecting, self._since_ns = False, now_ns
+        self.fault.is_injecting = False
+        self._since_ns = now_ns
 
     # --- recovery
 
     @property
     def has_reconnected(self) -> bool:
         """True if instance 1 has established or resumed a session since the fault."""
-        return self._connected_ns > self.fault_ns
+        return self._connected_ns > self.fault.began_ns
 
     @property
     def lacks_session(self) -> bool:
@@ -298,7 +313,7 @@ class ZooKeeperObservations:
 
     def may_have_settled(self, now_ns: int) -> bool:
         """Return whether it is time to inspect the results of the run."""
-        if self.is_injecting or self.is_starting(now_ns):
+        if self.fault.is_injecting or self.is_starting(now_ns):
             return False
         if not self.baseline.is_known:
             return self._may_first_run_have_settled(now_ns)
@@ -364,9 +379,9 @@ class ZooKeeperObservations:
         periodic, changing = known.periodic, known.changing
         if is_service and not known.is_known:
             # Only the first run lasts so long that whatever the service still does near its end must be periodic.
-            near_end_ns = self._stopped_ns - self._patience_ns
+            near_end_ns = self._sample.stopped_ns - self._patience_ns
             periodic = frozenset(kind for kind, t_ns in self.progress_ns.items() if t_ns > near_end_ns)
-            changing = frozenset(path for path, t_ns in self._written_ns.items() if t_ns > near_end_ns)
+            changing = frozenset(path for path, t_ns in self._sample.written_ns.items() if t_ns > near_end_ns)
         last_work_ns = max((t_ns for kind, t_ns in self.progress_ns.items() if kind not in periodic), default=0)
         # `lacks_session` can fail a run, so a session is required only if every clean run has ended with one.
         earlier_runs_kept_session = known.keeps_session or not known.is_known
@@ -375,14 +390,14 @@ class ZooKeeperObservations:
             known,
             is_known=True,
             exits=exits,
-            keeps_session=self._has_session and earlier_runs_kept_session,
+            keeps_session=self._sample.has_session and earlier_runs_kept_session,
             # This replaces the known value, which before the first run is only the assumption True.
             has_ephemerals=any(operation.ephemeral for call in all_calls for operation in call.operations),
             ownership=self.ownership.learned(known.ownership),
             periodic=periodic,
             changing=changing,
-            startup_ns=max(known.startup_ns, self._startup_ns),
-            pause_ns=max(known.pause_ns, self._pause_ns),
+            startup_ns=max(known.startup_ns, self._sample.startup_ns),
+            pause_ns=max(known.pause_ns, self._sample.pause_ns),
             # The difference is negative if no such progress came after `_since_ns`; the known value then stays.
             work_ns=max(known.work_ns, last_work_ns - self._since_ns),
         )
@@ -413,7 +428,7 @@ class ZooKeeperObservations:
 
         Example: the reply to `create /m (ephemeral)` is lost, so the program may not know that it owns `/m`.
         """
-        trigger = self.trigger
+        trigger = self.fault.trigger
         # The error is None if the fault dropped the request. Neither that nor a failed request has created a znode.
         if trigger is None or trigger.error != "":
             return []

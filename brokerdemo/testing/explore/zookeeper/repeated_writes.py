@@ -142,18 +142,18 @@ def harm_of_repeat(run: ZooKeeperObservations, repeat: Call, following: Sequence
     """Describe the harm that `repeat` has done, or return an empty string.
 
     Args:
-        run: A run in which the reply to the request `run.trigger` was lost.
+        run: A run in which the reply to the request `run.fault.trigger` was lost.
         repeat: The next request of the same kind that got a reply.
         following: The requests of instance 1 after `repeat`.
         evidence: What the run has shown.
     """
-    assert run.trigger is not None
+    assert run.fault.trigger is not None
     assert repeat.error is not None
-    if not run.trigger.is_write:
+    if not run.fault.trigger.is_write:
         return ""
-    if run.trigger.is_multi:
+    if run.fault.trigger.is_multi:
         return ""  # the rules know only single operations
-    original = run.trigger.operations[0]
+    original = run.fault.trigger.operations[0]
     retry = _Retry(
         original=original,
         repeat=repeat.operations[0],

@@ -39,7 +39,8 @@ class Server:
         # whose port is unknown, and the next call would start a second one.
         with trio.CancelScope(shield=True):
             async with self._starting:
-                self._port = self._port or await self._start()
+                if not self._port:
+                    self._port = await self._start()
         return f"127.0.0.1:{self._port}"
 
     async def _start(self) -> int:
@@ -59,7 +60,8 @@ class Server:
             )
             assert self._process.stdout is not None
             async with self._process.stdout as ready:
-                if not (line := await ready.receive_some()):
+                line = await ready.receive_some()
+                if not line:
                     raise ClusterError(Code.ENVIRONMENT, "the coordination server did not start", "", "")
         # The line is `ready PORT`; see `--ready-fd`.
         return int(line.split()[1])

@@ -4,6 +4,7 @@ import json
 import os
 import re
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -66,12 +67,15 @@ def read_file(path: Path, key_delimiter: str) -> Contents:
                 raise
         else:
             has_cr_between_objects = "\r" in text and text.startswith("{")
-            if is_named_json or has_cr_between_objects or any("\n" in value for value in values):
+            is_indented = any("\n" in value for value in values)
+            if is_named_json or has_cr_between_objects or is_indented:
                 return Contents([(None, record.encode()) for record in _json_records(values, path)], [])
     lines = {number: line for number, line in enumerate(text.split("\n"), 1) if line.strip()}
     templates = {number: _split(line.encode(), key_delimiter, path, number) for number, line in lines.items()}
     warnings = [f"{path}: a carriage return within a line is part of its record"] if "\r" in text else []
-    if is_named_json or any(_JSON_OBJECT_START.match(part) for record in templates.values() for part in record if part):
+    parts = filter(None, chain.from_iterable(templates.values()))
+    is_meant_as_json = is_named_json or any(map(_JSON_OBJECT_START.match, parts))
+    if is_meant_as_json:
         try:
             for number, (_, value) in templates.items():
                 parse_json(_parsable(value.decode()), path, line=number)

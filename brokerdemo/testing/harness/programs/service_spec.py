@@ -118,7 +118,8 @@ class ServiceSpec:
             raise _usage("headers and an encoder are for our producer, which a feed replaces", "set them in the feed")
         if self.id_of and self.id_field:
             raise _usage("the id of a record is defined twice", f"leave out {self.written('--id-field', 'id_field=')}")
-        if self.id_of and not (self.writes and (self.reads or self.deliver)):
+        has_input = self.reads or self.deliver
+        if self.id_of and not (has_input and self.writes):
             raise _usage("ids need an input of ours and an output", self.example)
         if isinstance(self.id_of, IdPlaces):
             known = [*(self.reads or [DELIVERED]), *self.output_topics]

@@ -146,10 +146,13 @@ class ZooKeeper:
     def _restore_chroot(self) -> None:
         """Create the test's chroot again after a loss of data, so that new clients find an empty tree."""
         injector = self._require_injector()
-        if injector.chroot and injector.members and injector.members.has_lost_data and injector.members.has_quorum:
-            with _connected(injector.members.responsive_hosts(), randomize_hosts=False) as client:
+        members = injector.members
+        if not injector.chroot or not members:
+            return
+        if members.has_lost_data and members.has_quorum:
+            with _connected(members.responsive_hosts(), randomize_hosts=False) as client:
                 client.ensure_path(injector.chroot)
-            injector.members.has_lost_data = False
+            members.has_lost_data = False
 
     def heal(self) -> None:
         """End all cuts and pauses, start the dead members, and wait until every member serves."""

@@ -188,7 +188,7 @@ class History:
             results = [*replies.multi(body, 0, len(body))]
         elif call.paths("create"):
             results[0] = replies.path(body, 0, len(body))
-        elif opcode == opcodes.GET_DATA and len(value := replies.data(body, 0, len(body))[0] or b"") > 0:
+        elif opcode == opcodes.GET_DATA and (value := replies.data(body, 0, len(body))[0]):
             call.step.result = value.decode(errors="replace") if len(value) <= _VALUE_SHOWN_MAX else ""
         error = next((result for result in results if isinstance(result, errors.KeeperError)), None)
         call.error = type(error).__name__.removesuffix("Error") if error else ""
@@ -248,7 +248,8 @@ class History:
         for step in [*earlier, *self.steps[self._excerpt_start :]]:
             if step.is_fault:
                 times.clear()
-            times[message := step.message()] += 1
+            message = step.message()
+            times[message] += 1
             if times[message] <= 2 and not others & {step.sender, step.receiver}:
                 shown.append(message)
         if len(shown) > steps_max and (fault := next((message for message in shown if message.marked), None)):

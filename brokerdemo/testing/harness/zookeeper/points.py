@@ -80,11 +80,9 @@ class ZooKeeperPoint(Point):
         if self.after and call.is_write and call.error:
             return False
         pattern = ".*".join(map(re.escape, self.path.split("*")))
-        return any(
-            (self.request == REQUESTS.get(operation.verb) or (self.request == "multi" and call.is_multi))
-            and re.fullmatch(pattern, operation.path.removeprefix(chroot) or "/")
-            for operation in call.requested
-        )
+        selects_whole_multi = self.request == "multi" and call.is_multi
+        operations = (it for it in call.requested if selects_whole_multi or self.request == REQUESTS.get(it.verb))
+        return any(re.fullmatch(pattern, operation.path.removeprefix(chroot) or "/") for operation in operations)
 
     def as_python(self, client: str = "") -> str:
         """Return the line of a test that injects this fault, or "" if the fixture does not offer it."""

@@ -299,9 +299,11 @@ class _Connection:
                 await self._proxy.wait_while_cut(self.session)
                 raise Lose  # an attempt that the client has abandoned would take the session from its next connection
             await self._proxy.wait_while_isolated(self.session)
-            self._server.write(pieces.pop(0))
+            handshake, *pieces = pieces
+            self._server.write(handshake)
             await self._server.flush()
-            pieces = pieces or await self._client.receive()
+            if not pieces:
+                pieces = await self._client.receive()
         while pieces:
             await self._proxy.wait_while_cut(self.session)
             for is_ping, group in groupby(pieces, lambda piece: piece.header[0] == opcodes.XID_PING):

@@ -29,6 +29,7 @@ from brokerdemo.kafka.record_batch import Record, build
 from coordination.faults import disk
 from tests.brokerdemo.broker.conftest import Cluster
 from tests.brokerdemo.broker.storage.log_operations import append, values
+from tests.tables import case, cases
 
 TOPIC_ID = b"x" * 16
 FIRST_EPOCH = 7
@@ -67,24 +68,27 @@ def contents(path: Path) -> dict[Path, bytes]:
     return {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
 
 
-ACCIDENTS: dict[str, tuple[Callable[[Path], object], bool, bool]] = {
-    # what happens to the directory; whether it is intact if the broker was killed, and if it stopped cleanly
-    "nothing": (lambda path: None, True, True),
-    "power cut": (simulate_power_cut, False, True),
-    "copied": (replace_by_copy, False, True),
-    "emptied": (shutil.rmtree, False, False),
-    "log deleted": (lambda path: shutil.rmtree(path / "t-0"), False, False),
-    "log cut": (lambda path: next(path.glob("t-0/*.log")).write_bytes(b""), False, False),
-    "proof damaged": (lambda path: (path / LAST_RUN_FILE).write_bytes(bytes(9)), False, False),
-}
-
-
+@cases(
+    case("nothing", happen=lambda path: None, is_intact_if_killed=True, is_intact_if_clean=True),
+    case("power cut", happen=simulate_power_cut, is_intact_if_clean=True),
+    case("copied", happen=replace_by_copy, is_intact_if_clean=True),
+    case("emptied", happen=shutil.rmtree),
+    case("log deleted", happen=lambda path: shutil.rmtree(path / "t-0")),
+    case("log cut", happen=lambda path: next(path.glob("t-0/*.log")).write_bytes(b"")),
+    case("proof damaged", happen=lambda path: (path / LAST_RUN_FILE).write_bytes(bytes(9))),
+    is_intact_if_killed=False,
+    is_intact_if_clean=False,
+)
 @pytest.mark.parametrize("is_clean", [False, True], ids=["killed", "stopped"])
-@pytest.mark.parametrize("accident", ACCIDENTS)
 async def test_whether_a_directory_is_proven_intact(
-    accident: str, is_clean: bool, cluster: Cluster, tmp_path: Path
+    happen: Callable[[Path], object],
+    is_intact_if_killed: bool,
+    is_intact_if_clean: bool,
+    is_clean: bool,
+    cluster: Cluster,
+    tmp_path: Path,
 ) -> None:
-    happen, *expected = ACCIDENTS[accident]
+    is_intact = is_intact_if_clean if is_clean else is_intact_if_killed
     path = tmp_path / "data"
     directory, _ = await start(cluster.zk, path)
     commit_record(path)
@@ -92,7 +96,7 @@ async def test_whether_a_directory_is_proven_intact(
         directory.close()
     happen(path)
     for _ in range(2):  # another restart neither forgets a loss nor invents one
-        assert (await start(cluster.zk, path))[1] == expected[is_clean]
+        assert (await start(cluster.zk, path))[1] == is_intact
 
 
 async def test_a_kill_ends_the_series_of_clean_stops_and_a_new_session_does_not(

@@ -17,6 +17,7 @@ from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.kafka.server_connection import Request
 from tests.brokerdemo.broker.conftest import Cluster
+from tests.tables import case, cases
 
 
 class Scene:
@@ -133,9 +134,12 @@ async def test_a_write_is_verified_again_if_its_transaction_ends_during_the_wait
     assert await verifier.check(produce_request(topics)) is ErrorCode.INVALID_TXN_STATE
 
 
-@pytest.mark.parametrize(
-    ("is_open", "is_current", "expected"),
-    [(True, False, ErrorCode.NONE), (False, True, ErrorCode.NONE), (False, False, ErrorCode.NOT_LEADER_OR_FOLLOWER)],
+@cases(
+    case("the transaction is open", is_open=True, expected=ErrorCode.NONE),
+    case("the topic is the same", is_current=True, expected=ErrorCode.NONE),
+    case("the topic may be new", expected=ErrorCode.NOT_LEADER_OR_FOLLOWER),
+    is_open=False,
+    is_current=False,
 )
 @pytest.mark.parametrize("commits", [True, False])
 async def test_a_marker_that_ends_nothing_counts_only_if_the_topic_was_not_recreated(

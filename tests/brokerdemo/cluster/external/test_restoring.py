@@ -6,6 +6,7 @@ import trio
 from brokerdemo.cluster.external import observer
 from brokerdemo.common.errors import Code
 from tests.brokerdemo.cluster.external.fake_kafka import SESSION_S
+from tests.tables import case, cases
 
 MODES = pytest.mark.parametrize("voters", [(1, 2, 3), ()], ids=["KRaft", "ZooKeeper"])
 
@@ -201,8 +202,13 @@ async def test_a_restart_waits_for_a_broker_that_somebody_else_is_starting(drill
     assert (drill.ran, drill.kafka.down()) == ([], [])
 
 
-@pytest.mark.parametrize(
-    ("target", "shared", "is_cleanup"), [(1, False, False), ("all", False, False), (3, True, False), (3, False, True)]
+@cases(
+    case("another broker", target=1),
+    case("all brokers", target="all"),
+    case("on a shared cluster", target=3, shared=True),
+    case("in the cleanup", target=3, is_cleanup=True),
+    shared=False,
+    is_cleanup=False,
 )
 @pytest.mark.parametrize("how", ["kill", "term", "pause"])
 async def test_a_broker_that_somebody_else_has_stopped_is_left_alone_and_ends_the_faults(

@@ -98,7 +98,7 @@ class Script:
         self.zookeeper.triggered(self.last_call, self.now_ns)
         if self.run.point.is_lasting:
             del self.history.sessions[self.sessions.pop(name)]
-        self.zookeeper.resumed_ns = self.now_ns if self.run.point.action == "pause_client" else 0
+        self.zookeeper.fault.resumed_ns = self.now_ns if self.run.point.action == "pause_client" else 0
         self.zookeeper.fault_ended(self.now_ns)
 
     def _writes(self, _name):

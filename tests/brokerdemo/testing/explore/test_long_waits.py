@@ -14,6 +14,7 @@ from tests.brokerdemo.testing.explore.simulated_shapes import Api, api
 
 POINT = Point.parse("Fetch:after:drop")
 NEVER = 1000
+NO_WAIT_S, LONG_WAIT_S, FLUSH_S = 0, 15, 6
 
 
 def inbox(service, delay_s):
@@ -94,7 +95,8 @@ async def test_a_program_that_is_only_late_survives(tmp_path, program, delay_s):
 
 async def test_the_wait_for_a_check_grows_no_more_than_necessary(tmp_path):
     _, waits_s = await explored(tmp_path, sink, [2])
-    assert waits_s == [0, 15, 0, 15, 0, 15, 6]
+    # Three pairs show that only a long wait passes. Twice no wait is still none, so the next step is the minimum.
+    assert waits_s == [NO_WAIT_S, LONG_WAIT_S] * 3 + [FLUSH_S]
 
 
 @pytest.mark.parametrize("are_chosen", [False, True])

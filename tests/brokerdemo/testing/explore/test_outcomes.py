@@ -7,6 +7,7 @@ import pytest
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.testing.explore.outcomes import Results, Status, split_accepted
 from brokerdemo.testing.judge.verdict import Evidence
+from tests.tables import case, cases
 
 CRASH, DROP = Point.parse("Produce#2:before:kill_client=6s"), Point.parse("Produce#1:after:drop")
 RUNS = {
@@ -208,16 +209,18 @@ def test_the_doubt_counts_the_points_that_were_not_judged():
     assert results.doubt.endswith(" at 1 point")
 
 
-@pytest.mark.parametrize(
-    ("are_chosen", "run", "runs", "seconds", "repeats"),
-    [
-        (True, "ok", 9, 2, True),
-        (True, "ok", 9, 2.1, False),
-        (True, "ok", 10, 1, False),
-        (True, "lost", 1, 1, False),
-        (True, "missed", 1, 1, False),
-        (False, "ok", 1, 1, False),
-    ],
+@cases(
+    case("cheap", runs=9, seconds=2, repeats=True),
+    case("too slow", runs=9, seconds=2.1),
+    case("often enough", runs=10),
+    case("failed", run="lost"),
+    case("not reached", run="missed"),
+    case("not chosen", are_chosen=False),
+    are_chosen=True,
+    run="ok",
+    runs=1,
+    seconds=1,
+    repeats=False,
 )
 def test_a_chosen_point_that_survives_is_repeated_while_that_is_cheap(are_chosen, run, runs, seconds, repeats):
     results = Results(are_chosen=are_chosen, spare_s=20)

@@ -18,6 +18,7 @@ from tests.brokerdemo.testing.explore.simulated_service import (
     restart,
     with_baseline,
 )
+from tests.tables import case, cases
 
 STOPPED, PAUSED, JOINED = (
     "Produce:before:stop_client",
@@ -175,14 +176,14 @@ def test_a_join_that_waits_for_the_held_member_shows_that_the_second_instance_ha
     assert service.run.fault.skipped == ""
 
 
-@pytest.mark.parametrize(
-    ("point", "is_assigned", "lacks_port", "verdict"),
-    [
-        (JOINED, True, False, ["crashed"]),
-        (JOINED, True, True, "not judged"),
-        (JOINED, False, False, "not judged"),
-        (PAUSED, True, False, "passed"),
-    ],
+@cases(
+    case("at work", verdict=["crashed"]),
+    case("its port is in use", lacks_port=True, verdict="not judged"),
+    case("before its assignment", is_assigned=False, verdict="not judged"),
+    case("beside a paused instance", point=PAUSED, verdict="passed"),
+    point=JOINED,
+    is_assigned=True,
+    lacks_port=False,
 )
 def test_a_second_instance_that_exits_has_crashed_only_if_it_could_work(point, is_assigned, lacks_port, verdict):
     service = with_second_instance(point)

@@ -26,6 +26,7 @@ from tests.brokerdemo.testing.explore.simulated_shapes import (
     ship,
     sink_runs,
 )
+from tests.tables import case, cases
 
 
 def crash(service):
@@ -159,8 +160,11 @@ def test_the_wait_for_the_reaction_to_an_input(events, seconds):
     assert reaction_wait_ns(service.run.kafka, usual_ns=NS_PER_S) / NS_PER_S == seconds
 
 
-@pytest.mark.parametrize(
-    ("has_fetched", "idle_ms", "is_due"), [(False, 5000, False), (True, 900, False), (True, 1100, True)]
+@cases(
+    case("before any fetch", has_fetched=False, idle_ms=5000, is_due=False),
+    case("within the second", idle_ms=900, is_due=False),
+    case("after the second", idle_ms=1100, is_due=True),
+    has_fetched=True,
 )
 def test_a_consumer_that_starts_at_the_end_is_fed_once_it_has_fetched_for_a_second(has_fetched, idle_ms, is_due):
     service = first_run(starts_at_end=True, input_topics=frozenset({"orders"}))

@@ -14,6 +14,7 @@ from brokerdemo.testing.explore.zookeeper.tree import TreeReference, Znode, patt
 from brokerdemo.testing.harness.zookeeper.history import Call, Operation, Session
 from brokerdemo.testing.harness.zookeeper.points import parse_point
 from tests.brokerdemo.testing.explore.zookeeper_runs import MS, STUCK, UUID, S, is_over, observations, run_of, tree
+from tests.tables import case, cases
 
 SECOND = "instance 2"
 KNOWN = ZooKeeperBaseline(is_known=True)
@@ -78,21 +79,43 @@ def test_a_later_clean_run_changes_neither_the_periodic_work_nor_the_longest_tim
     assert played("1 create:/a,ephemeral 1 set:/a").learned(known) == replace(known, ownership=ANY)
 
 
-@pytest.mark.parametrize(
-    ("script", "fields", "check_failed", "is_usable", "learned"),
-    [
-        ("exit", {}, False, True, {}),
-        ("get:/a 9", {}, False, True, {"is_known": True}),
-        ("set:/a", {}, False, False, {"is_known": True}),
-        ("set:/a", {"baseline": KNOWN}, False, True, {"is_known": True}),
-        ("get:/a 9", {"instances": 2}, False, False, {"is_known": True}),
-        ("create:/a,ephemeral 9", {"instances": 2}, False, True, {"is_known": True}),
-        ("get:/a", {"has_failed": True}, False, True, {}),
-        ("get:/a", {"has_failed": True, "winner": SECOND}, False, False, {}),
-        ("get:/a", {}, True, False, {"is_checked_late": True}),
-        ("get:/a exit", {}, True, True, {}),
-        ("get:/a", {"baseline": ZooKeeperBaseline(is_checked_late=True)}, True, True, {}),
-    ],
+@cases(
+    case("no request", script="exit"),
+    case("an idle service", script="get:/a 9", learned={"is_known": True}),
+    case("still writing", script="set:/a", is_usable=False, learned={"is_known": True}),
+    case("writing with a baseline", script="set:/a", fields={"baseline": KNOWN}, learned={"is_known": True}),
+    case(
+        "two without an ephemeral znode",
+        script="get:/a 9",
+        fields={"instances": 2},
+        is_usable=False,
+        learned={"is_known": True},
+    ),
+    case(
+        "two with an ephemeral znode",
+        script="create:/a,ephemeral 9",
+        fields={"instances": 2},
+        learned={"is_known": True},
+    ),
+    case("a failed run", script="get:/a", fields={"has_failed": True}),
+    case(
+        "a failed run that the second leads",
+        script="get:/a",
+        fields={"has_failed": True, "winner": SECOND},
+        is_usable=False,
+    ),
+    case("a failed check", script="get:/a", check_failed=True, is_usable=False, learned={"is_checked_late": True}),
+    case("a failed check after the exit", script="get:/a exit", check_failed=True),
+    case(
+        "a failed late check",
+        script="get:/a",
+        fields={"baseline": ZooKeeperBaseline(is_checked_late=True)},
+        check_failed=True,
+    ),
+    fields={},
+    check_failed=False,
+    is_usable=True,
+    learned={},
 )
 def test_a_clean_run_is_repeated_if_it_has_shown_a_better_way_to_run_it(
     script, fields, check_failed, is_usable, learned
@@ -121,18 +144,24 @@ def test_the_reference_covers_all_clean_runs_and_leaves_out_what_is_written_peri
     assert clean.tree.unjudged == ["/beat", "/n"]
 
 
-@pytest.mark.parametrize(
-    ("instances", "point", "sample", "needs_first_ahead", "expected"),
-    [
-        (2, None, 0, False, {}),
-        (2, None, 1, False, {"winner": SECOND}),
-        (2, None, 2, False, {"winner": SECOND, "is_first_slow": True}),
-        (2, None, 3, False, {}),
-        (2, None, 1, True, {}),
-        (1, None, 1, False, {}),
-        (2, "Produce:after:drop", None, False, {}),
-        (2, "exists:before:drop", None, False, {"winner": SECOND, "point": parse_point("exists:before:drop")}),
-    ],
+@cases(
+    case("first sample", sample=0),
+    case("second sample", sample=1, expected={"winner": SECOND}),
+    case("third sample", sample=2, expected={"winner": SECOND, "is_first_slow": True}),
+    case("fourth sample", sample=3),
+    case("the first must lead", sample=1, needs_first_ahead=True),
+    case("one instance", instances=1, sample=1),
+    case("a Kafka point", point="Produce:after:drop"),
+    case(
+        "a ZooKeeper point",
+        point="exists:before:drop",
+        expected={"winner": SECOND, "point": parse_point("exists:before:drop")},
+    ),
+    instances=2,
+    point=None,
+    sample=None,
+    needs_first_ahead=False,
+    expected={},
 )
 def test_the_instances_take_turns_as_the_winner(instances, point, sample, needs_first_ahead, expected):
     clean = ZooKeeperCleanRuns(KNOWN, [run_of("exists /a", winner=SECOND)], TreeReference([[]], 1), needs_first_ahead)
@@ -145,34 +174,49 @@ def test_the_instances_take_turns_as_the_winner(instances, point, sample, needs_
 # --- the end of a run
 
 
-@pytest.mark.parametrize(
-    ("script", "baseline", "has_check", "is_complete", "seconds", "is_stuck"),
-    [
-        ("get:/a", None, False, True, 15, False),
-        ("get:/a", None, True, True, 5, False),
-        ("get:/a 9.9 set:/a", None, False, True, 15, False),
-        ("get:/a 10.1 set:/a", None, False, True, 0, False),
-        ("", None, True, True, 15, False),
-        ("", {"startup_ns": 2 * S}, False, True, 11, False),
-        ("get:/a", {}, False, True, 1, False),
-        ("get:/a 0.5 input", {}, False, True, 1, False),
-        ("get:/a fault 20 healed", {}, False, True, 1, False),
-        ("get:/a fault", {}, False, True, None, False),
-        ("get:/a", {"pause_ns": 2 * S}, False, True, 4, False),
-        ("get:/a", {"work_ns": 3 * S}, False, True, 3, False),
-        ("get:/a", {}, False, False, 5, False),
-        ("get:/a", {"is_checked_late": True}, False, False, 15, False),
-        ("get:/a", {"exits": 1, "pause_ns": 2 * S}, False, True, 18, True),
-        ("get:/a 30 set:/a", {"exits": 1, "work_ns": 2 * S}, False, True, 4, True),
-        ("get:/a 0.9 set:/a", {"periodic": {"set /"}}, False, True, 14.1, True),
-        ("get:/a 1.1 set:/a", {"periodic": {"set /"}}, False, True, 0, False),
-    ],
+@cases(
+    case("first run", script="get:/a", baseline=None, seconds=15),
+    case("first run with a check", script="get:/a", baseline=None, has_check=True, seconds=5),
+    case("first run that wrote late", script="get:/a 9.9 set:/a", baseline=None, seconds=15),
+    case("first run that keeps writing", script="get:/a 10.1 set:/a", baseline=None, seconds=0),
+    case("first run without a request", script="", baseline=None, has_check=True, seconds=15),
+    case("still starting", script="", baseline={"startup_ns": 2 * S}, seconds=11),
+    case("quiet", script="get:/a", seconds=1),
+    case("after new input", script="get:/a 0.5 input", seconds=1),
+    case("after a long fault", script="get:/a fault 20 healed", seconds=1),
+    case("during the fault", script="get:/a fault", seconds=None),
+    case("usual pauses", script="get:/a", baseline={"pause_ns": 2 * S}, seconds=4),
+    case("usual work", script="get:/a", baseline={"work_ns": 3 * S}, seconds=3),
+    case("incomplete", script="get:/a", is_complete=False, seconds=5),
+    case(
+        "incomplete and checked late",
+        script="get:/a",
+        baseline={"is_checked_late": True},
+        is_complete=False,
+        seconds=15,
+    ),
+    case("a job that is idle", script="get:/a", baseline={"exits": 1, "pause_ns": 2 * S}, seconds=18, is_stuck=True),
+    case(
+        "a job that works too long",
+        script="get:/a 30 set:/a",
+        baseline={"exits": 1, "work_ns": 2 * S},
+        seconds=4,
+        is_stuck=True,
+    ),
+    case(
+        "periodic work ends", script="get:/a 0.9 set:/a", baseline={"periodic": {"set /"}}, seconds=14.1, is_stuck=True
+    ),
+    case("periodic work resumes", script="get:/a 1.1 set:/a", baseline={"periodic": {"set /"}}, seconds=0),
+    baseline={},
+    has_check=False,
+    is_complete=True,
+    is_stuck=False,
 )
 def test_the_wait_before_the_end(script, baseline, has_check, is_complete, seconds, is_stuck):
     baseline = ZooKeeperBaseline() if baseline is None else replace(KNOWN, **baseline)
     run = observations(baseline=baseline, has_check=has_check)
     began_ns = play(script, run) + 1
-    run.is_injecting = script.endswith("fault")
+    run.fault.is_injecting = script.endswith("fault")
     times_ns = range(began_ns, began_ns + 20 * S, S // 10)
     end_ns = next((t for t in times_ns if is_over(run, t, is_complete)), None)
     assert (end_ns and (end_ns - began_ns) / S) == seconds
@@ -192,17 +236,18 @@ def test_the_check_runs_beside_a_service_that_is_in_operation(baseline, is_ready
     assert ZooKeeperObservations(baseline=baseline).is_ready_for_check is is_ready
 
 
-@pytest.mark.parametrize(
-    ("script", "fields", "is_missed"),
-    [
-        ("get:/a", {}, True),
-        ("get:/a fault", {}, False),
-        ("get:/a fault", {"is_mistimed": True}, True),
-        ("", {"point": None}, False),
-    ],
+@cases(
+    case("never triggered", script="get:/a", is_missed=True),
+    case("in time", script="get:/a fault", is_missed=False),
+    case("too late", script="get:/a fault", is_mistimed=True, is_missed=True),
+    case("a clean run", script="", point=None, is_missed=False),
+    point=parse_point("getData:after:pause_client"),
+    is_mistimed=False,
 )
-def test_a_point_is_missed_if_its_request_never_came_or_its_pause_began_late(script, fields, is_missed):
-    assert played(script, **{"point": parse_point("getData:after:pause_client")} | fields).has_missed_point is is_missed
+def test_a_point_is_missed_if_its_request_never_came_or_its_pause_began_late(script, point, is_mistimed, is_missed):
+    run = played(script, point=point)
+    run.fault.is_mistimed = is_mistimed
+    assert run.has_missed_point is is_missed
 
 
 @pytest.mark.parametrize(
@@ -214,8 +259,8 @@ def test_an_ephemeral_znode_that_was_created_at_the_fault_may_be_an_orphan(error
     run.history.sessions[1] = Session(FIRST, 0, b"")
     run.history.replied(call := run.history.calls[FIRST][1], 1, error_code, b"\0\0\0\2/m")
     run.triggered(call, S)
-    assert run.ephemerals == ([] if error_code else ["/m"])
-    assert run.fault_ns == S
+    assert run.fault.ephemerals == ([] if error_code else ["/m"])
+    assert run.fault.began_ns == S
     assert [message.marked for message in run.history.excerpt(9)] == [False, True]
     assert [text[: len(explained)] for text in run.explain_ephemerals()] == ([explained] if explained else [])
 

@@ -16,6 +16,7 @@ from brokerdemo.testing.explore.zookeeper.tree import TreeReference, Znode
 from brokerdemo.testing.harness.zookeeper.history import Call, Operation
 from tests.brokerdemo.testing.explore.simulated_service import DROPPED, Service, clean_runs, faulty, healthy, produce
 from tests.brokerdemo.testing.explore.zookeeper_runs import tree
+from tests.tables import case, cases
 
 KNOWN = ZooKeeperBaseline(is_known=True)
 CONFIG = Znode("/config", "on")
@@ -59,13 +60,17 @@ def test_wrong_records_and_wrong_znodes_add_up():
     assert evidence_of(service.run, is_compared=True).changed == 3
 
 
-@pytest.mark.parametrize(
-    ("is_triggered", "is_injecting", "fed"), [(False, False, 11), (True, True, 11), (True, False, 12)]
+@cases(
+    case("before the fault", is_triggered=False, is_injecting=False, fed=11),
+    case("during the fault", is_triggered=True, is_injecting=True, fed=11),
+    case("after the fault", is_triggered=True, is_injecting=False, fed=12),
 )
 def test_the_last_input_is_held_back_until_a_zookeeper_fault_is_over(is_triggered, is_injecting, fed):
     service = Service(healthy(), DROPPED)
     zookeeper = using_zookeeper(service)
-    zookeeper.point, zookeeper.trigger, zookeeper.is_injecting = Mock(), Mock() if is_triggered else None, is_injecting
+    zookeeper.point = Mock()
+    zookeeper.fault.trigger = Mock() if is_triggered else None
+    zookeeper.fault.is_injecting = is_injecting
     assert service.run.next_batch.stop == fed
 
 
@@ -84,15 +89,17 @@ def test_a_program_is_starting_and_not_idle_until_its_first_zookeeper_request():
 def test_the_time_of_a_zookeeper_fault_is_not_idle_time(is_injecting, seconds):
     service = faulty(DROPPED)
     service.feed_next()
-    using_zookeeper(service).is_injecting = is_injecting
+    using_zookeeper(service).fault.is_injecting = is_injecting
     assert service.wait() is Step.END
     assert service.waited_s == seconds
     assert service.run.is_stuck is True
 
 
-@pytest.mark.parametrize(
-    ("point", "has_input", "may_have_settled"),
-    [(DROPPED, False, True), (DROPPED, True, False), ("Produce:after:delay=3s", False, False)],
+@cases(
+    case("nothing to do", point=DROPPED, may_have_settled=True),
+    case("input is left", point=DROPPED, has_input=True, may_have_settled=False),
+    case("a response is delayed", point="Produce:after:delay=3s", may_have_settled=False),
+    has_input=False,
 )
 def test_the_zookeeper_side_does_not_settle_while_the_kafka_side_has_work_or_a_fault(
     point, has_input, may_have_settled

@@ -19,6 +19,7 @@ from tests.brokerdemo.testing.judge.clients import (
     Clients,
 )
 from tests.brokerdemo.testing.judge.examples import invoices
+from tests.tables import case, cases
 
 IDEMPOTENT = TRANSACTION | {"is_transactional": False}
 
@@ -268,7 +269,10 @@ def test_wrong_values_after_a_restart_are_blamed_on_the_state(clients, read_twic
     assert advice_on_totals(clients, "stuck", read_twice=read_twice) == []
 
 
-@pytest.mark.parametrize(("is_killed", "has_wrong_results"), [(False, True), (True, False)])
+@cases(
+    case("no restart", is_killed=False, has_wrong_results=True),
+    case("right results", is_killed=True, has_wrong_results=False),
+)
 @pytest.mark.parametrize("symptom", ["changed", "stuck"])
 def test_the_state_is_not_blamed_without_a_restart_or_a_wrong_result(clients, is_killed, has_wrong_results, symptom):
     if is_killed:

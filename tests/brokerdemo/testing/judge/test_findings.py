@@ -12,6 +12,7 @@ from brokerdemo.testing.judge.records import Log
 from brokerdemo.testing.judge.reference import Difference, Reference
 from tests.brokerdemo.testing.judge.clients import NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
 from tests.brokerdemo.testing.judge.examples import invoices, offsets
+from tests.tables import case, cases
 
 IDEMPOTENT = TRANSACTION | {"is_transactional": False}
 FAILS = {"error": NOT_ENOUGH_REPLICAS}
@@ -227,7 +228,11 @@ def test_a_batch_with_a_delete_horizon_is_recognised_without_its_timestamp(clien
     assert batch.is_stored_as(header._replace(last_offset_delta=5)) is False
 
 
-@pytest.mark.parametrize(("end", "visible", "is_open"), [(None, 2, True), (True, 2, False), (False, 0, False)])
+@cases(
+    case("open", end=None, visible=2, is_open=True),
+    case("committed", end=True, visible=2, is_open=False),
+    case("aborted", end=False, visible=0, is_open=False),
+)
 def test_a_log_hides_aborted_transactions_and_marks_open_ones(clients, end, visible, is_open):
     clients.write("invoices", "a", header=TRANSACTION)
     clients.write("invoices", "plain", header=IDEMPOTENT)
@@ -270,8 +275,10 @@ def test_an_abandoned_write_is_lost_if_no_input_is_left_to_cause_it_again(billin
     assert len(billing.findings().gone) == 1
 
 
-@pytest.mark.parametrize(
-    ("producer", "commits", "is_lost"), [([7, 0], False, False), ([7, 0], True, True), ([8, 0], False, True)]
+@cases(
+    case("aborted with its offsets", producer=[7, 0], commits=False, is_lost=False),
+    case("committed", producer=[7, 0], commits=True, is_lost=True),
+    case("the offsets of another producer", producer=[8, 0], commits=False, is_lost=True),
 )
 def test_a_write_is_harmless_if_it_was_aborted_together_with_its_offsets(billing, producer, commits, is_lost):
     billing.commit(1, producer=producer)

@@ -7,6 +7,7 @@ from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.waits import Wait
 from tests.brokerdemo.testing.judge.clients import NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
+from tests.tables import case, cases
 
 WRITE, READ, COMMIT = "to write a record", "to read orders/0", "to commit what it reads"
 ORDERS, INVOICES = TopicPartition("orders", 0), TopicPartition("invoices", 0)
@@ -51,18 +52,16 @@ EVENTS = {
 WRITES, FETCHES, COMMITS = "write 100 write 100 write", "fetch 100 fetch 100 fetch", "feed join fetch commit"
 
 
-@pytest.mark.parametrize(
-    ("script", "must_write", "is_warm"),
-    [
-        (WRITES, True, True),
-        ("write write", False, False),
-        (FETCHES, False, True),
-        (FETCHES, True, False),
-        ("fetch fetch", False, False),
-        (f"join {FETCHES}", False, False),
-        (COMMITS, False, True),
-        (f"{WRITES} start", True, False),
-    ],
+@cases(
+    case("three writes", script=WRITES, must_write=True, is_warm=True),
+    case("two writes", script="write write", is_warm=False),
+    case("three fetches", script=FETCHES, is_warm=True),
+    case("fetches of a writer", script=FETCHES, must_write=True, is_warm=False),
+    case("two fetches", script="fetch fetch", is_warm=False),
+    case("a group without a commit", script=f"join {FETCHES}", is_warm=False),
+    case("a commit", script=COMMITS, is_warm=True),
+    case("writes before a restart", script=f"{WRITES} start", must_write=True, is_warm=False),
+    must_write=False,
 )
 def test_a_baseline_needs_three_writes_or_fetches_or_a_commit(script, must_write, is_warm):
     assert Program(script).history.routine.is_warm(must_write=must_write) is is_warm

@@ -8,6 +8,7 @@ from brokerdemo.testing.certify.outcome import Conduct, Outcome
 from brokerdemo.testing.judge.known_bugs import hangs_by_chance, known_bug, stalled_transaction
 from brokerdemo.testing.judge.libraries import Library
 from tests.brokerdemo.testing.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
+from tests.tables import case, cases
 
 
 @pytest.fixture
@@ -68,7 +69,11 @@ def test_a_hang_of_confluent_kafka_python_is_no_bug_of_kafka_python(clients):
     assert not known_bug(clients.history, ["stuck"], "")
 
 
-@pytest.mark.parametrize(("is_aiokafka", "commits"), [(True, True), (True, False), (False, True)])
+@cases(
+    case("the bug", is_aiokafka=True, commits=True),
+    case("it aborts", is_aiokafka=True, commits=False),
+    case("another library", is_aiokafka=False, commits=True),
+)
 def test_aiokafka_is_recognised_by_its_requests(clients, is_aiokafka, commits):
     if is_aiokafka:
         as_aiokafka(clients)
