@@ -184,7 +184,9 @@ async def _delete(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]
 def _scope_of(args: Mapping[str, Any]) -> str:
     """Return the scope of a request, such as `topic:demo`. Raise a usage error if it is invalid."""
     kind, _, name = args["scope"].partition(":")
-    if (kind, name) != ("cluster", "") and (kind not in ("broker", "topic", "group") or not name):
+    is_cluster = (kind, name) == ("cluster", "")
+    is_named_resource = kind in ("broker", "topic", "group") and bool(name)
+    if not is_cluster and not is_named_resource:
         what = f"{args['scope']!r} is not a scope: use cluster, broker:3, topic:demo or group:shop"
         raise opt.usage(what, "brokerdemo config get")
     if kind == "broker" and name.isdecimal():

@@ -113,9 +113,8 @@ def session_outlasts_the_check(history: History, stopped: Collection[int]) -> st
         program, timeout_ms, _password = history.sessions[session_id]
         owned = history.ephemerals_of(program)
         for call in reversed(history.calls[program]):
-            if call.session == session_id and (
-                creates := [operation for operation in call.operations if operation in owned]
-            ):
+            creates = [operation for operation in call.operations if operation in owned]
+            if creates and call.session == session_id:
                 call.step.is_pinned = True
                 timeout = f"{timeout_ms / 1000:g} s"
                 return f" {program} still owns `{creates[0].path}`, through a session with a timeout of {timeout}."

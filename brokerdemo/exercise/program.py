@@ -186,7 +186,10 @@ def _waiting_lines(file: str) -> Iterator[int]:
     """Yield the innermost line in `file` of each trio task that is suspended there."""
     with suppress(RuntimeError):  # trio is not running yet
         tasks = [trio.lowlevel.current_root_task()]
-        while tasks and (task := tasks.pop()):
+        while tasks:
+            task = tasks.pop()
+            if task is None:  # trio has not created its root task yet
+                return
             yield from [line for at, line in task.iter_await_frames() if at.f_code.co_filename == file][-1:]
             tasks += [child for nursery in task.child_nurseries for child in nursery.child_tasks]
 

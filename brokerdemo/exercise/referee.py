@@ -132,7 +132,8 @@ class Programs:
         """
         self.proxy.hold(name, lambda call: bool(call.watched))
         self.start(name)
-        if is_held := await self.wait(lambda: name in self.proxy.held, WATCHES_WITHIN_S):
+        is_held = await self.wait(lambda: name in self.proxy.held, WATCHES_WITHIN_S)
+        if is_held:
             others = sorted(self._processes.keys() - {name})
             for other in others:
                 self.kill(other)
@@ -319,8 +320,9 @@ class Programs:
             raise Failed("crashed", error=args[0])
         else:
             self._questions[name] += 1
-            text = getattr(self.world, "SHOWN", {}).get(verb)
-            step = text and self.history.add(name, type(self.world).__name__.lower(), text.format(*args))
+            step = None
+            if text := getattr(self.world, "SHOWN", {}).get(verb):
+                step = self.history.add(name, type(self.world).__name__.lower(), text.format(*args))
             try:
                 answer = await getattr(self.world, verb)(name, *args)
             except ValueError as error:

@@ -157,7 +157,8 @@ class Clusters:
                     pass
                 self.running.append(name)
             brokers = _open(stack, ClusterSpec(options, is_running=self._keep))
-            if like_kafka is None and (session_timeout is None or options.certificates):
+            has_own_timing = session_timeout is not None and not options.certificates
+            if like_kafka is None and not has_own_timing:
                 self._with_our_timing.add(name)
             if settings:
                 change = run_in_real_time(brokers.aio.config.set, "cluster", settings)

@@ -327,7 +327,7 @@ def _moves(reassigned: t.Reassigned) -> str:
     """Word equal moves as in `replicas 1,2,3 -> 4,2,3`, and others by the brokers that lose and gain replicas."""
     moves = set(reassigned.replicas)
     if len(moves) == 1:
-        old, new = (",".join(map(str, replicas)) for replicas in moves.pop())
+        old, new = (",".join(map(str, replicas)) for replicas in reassigned.replicas[0])
         return f"replicas {old} -> {new}"
     left = processes_name(sorted({broker for old, new in moves for broker in old if broker not in new}))
     joined = processes_name(sorted({broker for old, new in moves for broker in new if broker not in old}))

@@ -471,7 +471,8 @@ class CountingJudge:
         may_retry = self._program.runs() and not count.missing
         await add_findings(self._deployment, outcome, cut_ns, may_retry=may_retry)
         outcome.limit_findings()
-        if not count.is_exact and (self._omits_outputs or count.missing):
+        lacks_outputs = self._omits_outputs or count.missing
+        if lacks_outputs and not count.is_exact:
             # Commits were paired with outputs by their number, so each missing output makes the later ones look late.
             outcome.coverage.shows_early_commits = False
             for comparison in outcome.findings.comparisons:

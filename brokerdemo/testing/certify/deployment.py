@@ -265,8 +265,9 @@ class Deployment:
                     return
         self.progress.activity = "waiting for late outputs"
         with trio.move_on_after(quiet_s + LATE_OUTPUT_S):
-            while not is_complete() and await advances(quiet_s):
-                pass
+            while not is_complete():
+                if not await advances(quiet_s):
+                    return
 
 
 @asynccontextmanager

@@ -81,7 +81,10 @@ class Controls:
         while await self._has_ended_too_soon(runs):
             runs = await self._two_clean_runs()
         self._add(runs)
-        if clean.may_have_late_output and await self._has_late_output():
+        has_late_output = False
+        if clean.may_have_late_output:
+            has_late_output = await self._has_late_output()
+        if has_late_output:
             clean.forget_runs()
             runs = await self._two_clean_runs()
             self._add(runs)

@@ -462,7 +462,8 @@ class _Explorer:
             # During a head start, `_try_points_with_head_start` takes the error as a failed test of isolation.
             if self.pool.head_start or not is_oversubscribed():
                 raise
-        if is_oversubscribed() and (outcome is None or outcome.status is Status.FAILED):
+        has_failed = outcome is None or outcome.status is Status.FAILED
+        if has_failed and is_oversubscribed():
             exploration.jobs = self._slots.total_tokens = self._usual_jobs
         if outcome is None:
             return await self._attempt(runner, point), False
@@ -518,8 +519,10 @@ class _Explorer:
         """Return whether a run shows nothing about its point, by itself or in the light of the clean runs."""
         if is_void(run):
             return True
-        if evidence.has_crashed and await self._controls.is_batch_job(runner, run):
-            return True  # its exit was no crash, and the next run treats it as a batch job
+        if evidence.has_crashed:
+            is_batch_job = await self._controls.is_batch_job(runner, run)  # this may make a control run
+            if is_batch_job:
+                return True  # its exit was no crash, and the next run treats it as a batch job
         # A derived point that kills the program between an early commit and its write passes only if it hit that gap.
         # The other early-commit points are at the destination, whose writes we cannot match with their input. A point
         # of `--at` only names a request, and does not have to hit the gap.

@@ -146,7 +146,8 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
             for line in run.kafka.input.offers.refusal.splitlines():
                 yield "feed", line
     # Ephemeral znodes end with their sessions, so they explain a failed check only if the instances were running.
-    if "stuck" in failures or ("check" in failures and run.state is not RunState.EXITED):
+    has_failed_check_while_running = "check" in failures and run.state is not RunState.EXITED
+    if "stuck" in failures or has_failed_check_while_running:
         for text in run.zookeeper.explain_ephemerals():
             yield "tree", text
     if "check" in failures:

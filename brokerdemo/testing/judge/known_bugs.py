@@ -330,6 +330,7 @@ def _is_affected(bug: KnownBug, client_id: str, history: ProgramHistory) -> bool
     libraries = (client.library for client in history.clients.values())
     version = version or max(library.version for library in libraries if library.name == name)
     # So an aiokafka program without such a consumer has no version, and is assumed to have the bug.
-    if bug.is_proved_by_requests or (name == "aiokafka" and not version):
+    hides_its_version = name == "aiokafka" and not version
+    if bug.is_proved_by_requests or hides_its_version:
         return True
     return bug.versions[0] <= version <= bug.versions[1]

@@ -194,7 +194,8 @@ class History:
         call.error = type(error).__name__.removesuffix("Error") if error else ""
         call.step.result = call.error or call.step.result
         # `exists` is the only request that sets its watch on a missing znode.
-        if not error or (opcode == opcodes.EXISTS and isinstance(error, errors.NoNodeError)):
+        watches_missing_znode = opcode == opcodes.EXISTS and isinstance(error, errors.NoNodeError)
+        if not error or watches_missing_znode:
             for operation, result in zip(call.operations, results, strict=True):
                 self._apply(call, operation, result[0] if isinstance(result, tuple) else result)
 
