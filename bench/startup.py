@@ -2,16 +2,17 @@
 
     python -m bench.startup [--against DIR] [--rounds 3] [--only runs|commands]
 
-The scenario is that of the README. A single run is the whole `scenario run`. A repeated run is what each further run
-adds to that. CPU time is that of the whole machine, so keep the machine idle.
+The scenario is that of the README. A single run is the whole `scenario run`. A repeated run lasts from the end of one
+run to the end of the next. CPU time is that of the whole machine, so keep the machine idle.
 
-A command's own time is its wall time without what it reports to have waited for the cluster, as `kill` does. The floor
-is a program with one typer command that does nothing.
+The floor is a program with one typer command that does nothing. It runs just before each command, and a command's
+ratio to it is the median of those pairs. `kill`, `restart` and `down` also wait for the cluster.
 
-With `--against`, the `.venv` of another checkout takes turns with this one, and each figure gets its ratio.
+With `--against`, the `.venv` of another checkout takes turns with this one, and each figure gets its median ratio.
 """
 
 import argparse
+import operator
 import os
 import statistics
 import subprocess
@@ -21,6 +22,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,7 +30,7 @@ import psutil
 
 from bench.load import spread
 
-FURTHER_RUNS = 3
+REPEAT = 4
 SCENARIO = """
 from brokerdemo.scenario import Cluster, scenario
 
@@ -51,10 +53,13 @@ class Times(NamedTuple):
     wall_ms: float
     cpu_ms: float
 
+    @classmethod
+    def now(cls) -> "Times":
+        busy = psutil.cpu_times()
+        return cls(time.monotonic() * 1000, (busy.user + busy.nice + busy.system) * 1000)
 
-def busy_ms() -> float:
-    times = psutil.cpu_times()
-    return (times.user + times.nice + times.system) * 1000
+    def since(self, earlier: "Times") -> "Times":
+        return Times(self.wall_ms - earlier.wall_ms, self.cpu_ms - earlier.cpu_ms)
 
 
 class Checkout:
@@ -63,29 +68,46 @@ class Checkout:
     def __init__(self, binaries: Path, directory: Path) -> None:
         self._binaries, self._directory = binaries, directory
         self.ms: dict[str, list[float]] = defaultdict(list)
+        self.floors: dict[str, list[float]] = defaultdict(list)
+        """The times of each command, as multiples of the floor."""
         (directory / "failover.py").write_text(SCENARIO)
 
-    def _time(self, program: str, *arguments: str) -> Times:
+    def _output(self, program: str, *arguments: str) -> Iterator[str]:
+        """Run a program, and yield each line that it prints."""
         environment = os.environ | {"BROKERDEMO_HOME": str(self._directory)}
         command = [str(self._binaries / program), *arguments]
-        began_s, began_cpu_ms = time.monotonic(), busy_ms()
-        subprocess.run(command, cwd=self._directory, env=environment, capture_output=True, check=True)
-        return Times((time.monotonic() - began_s) * 1000, busy_ms() - began_cpu_ms)
+        with subprocess.Popen(
+            command, cwd=self._directory, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as process:
+            yield from process.stdout or ()
+        if process.returncode:
+            raise subprocess.CalledProcessError(process.returncode, command)
+
+    def _time(self, program: str, *arguments: str) -> Times:
+        began = Times.now()
+        list(self._output(program, *arguments))
+        return Times.now().since(began)
 
     def brokerdemo(self, line: str) -> Times:
         return self._time("brokerdemo", *line.split())
 
+    def _note(self, name: str, times: Times) -> None:
+        self.ms[name].append(times.wall_ms)
+        self.ms[f"{name}, CPU"].append(times.cpu_ms)
+
     def measure_runs(self) -> None:
-        single = self.brokerdemo("scenario run failover.py")
-        several = self.brokerdemo(f"scenario run failover.py --repeat {1 + FURTHER_RUNS}")
-        self.ms["single run"].append(single.wall_ms)
-        self.ms["single run, CPU"].append(single.cpu_ms)
-        self.ms["repeated run"].append((several.wall_ms - single.wall_ms) / FURTHER_RUNS)
-        self.ms["repeated run, CPU"].append((several.cpu_ms - single.cpu_ms) / FURTHER_RUNS)
+        self._note("single run", self.brokerdemo("scenario run failover.py"))
+        lines = self._output("brokerdemo", "scenario", "run", "failover.py", "--repeat", str(REPEAT))
+        ends = [Times.now() for line in lines if line.startswith("  run ")]
+        for previous, end in pairwise(ends):
+            self._note("repeated run", end.since(previous))
 
     def measure_command(self, line: str) -> None:
-        self.ms["floor"].append(self._time("python", "-c", FLOOR).wall_ms)
-        self.ms[line].append(self.brokerdemo(line).wall_ms)
+        floor_ms = self._time("python", "-c", FLOOR).wall_ms
+        command_ms = self.brokerdemo(line).wall_ms
+        self.ms["floor"].append(floor_ms)
+        self.ms[line].append(command_ms)
+        self.floors[line].append(command_ms / floor_ms)
 
     @contextmanager
     def cluster(self) -> Iterator[None]:
@@ -103,12 +125,11 @@ class Checkout:
 
 def rows(ours: Checkout, others: Sequence[Checkout]) -> Iterator[str]:
     for name, values in ours.ms.items():
-        median = statistics.median(values)
-        row = f"{name:<36}{spread(values):>22} ms"
-        is_command = name in (*QUERIES, *CHANGES, "down")
-        row += f"  {median / statistics.median(ours.ms['floor']):.2f} x floor" if is_command else " " * 14
+        row = f"{name:<34}{spread(values):>20} ms"
+        row += f"  {statistics.median(ours.floors[name]):.2f} x floor" if name in ours.floors else " " * 14
         for other in others:
-            row += f"  {median / statistics.median(other.ms[name]):.2f} x {spread(other.ms[name])} ms"
+            ratio = statistics.median(map(operator.truediv, values, other.ms[name]))
+            row += f"  {ratio:.2f} x {spread(other.ms[name])} ms"
         yield row.rstrip()
 
 
