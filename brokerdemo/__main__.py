@@ -6,6 +6,7 @@ So is the fork server for `scenario run`.
 """
 
 import gc
+import importlib
 import os
 import signal
 import sys
@@ -47,10 +48,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         from brokerdemo.cluster.processes import fork_server
 
         fork_server.start_early()
+        importlib.import_module("brokerdemo.cli.scenario_run")  # now, so that `app.run` freezes its modules too
     try:
         from brokerdemo.cli import app
 
-        return app.run(args)
+        return app.run(args, owns_process=argv is None)
     finally:
         # If the command failed before using the early zygote, discard it so that a later `main` call cannot reuse it.
         launcher.abandon_early()

@@ -17,7 +17,6 @@ _ARCHIVED = "$Format:%ct %h$"  # `git archive` puts the values here
 def version() -> str:
     """Return the version, from git, the source archive or the installed package. Fall back to `SERIES`.0."""
     # These are imported late, because most commands need only `SERIES`.
-    import importlib.metadata
     import subprocess
     from datetime import UTC, datetime
 
@@ -30,6 +29,8 @@ def version() -> str:
         except (OSError, subprocess.CalledProcessError):
             pass  # no git, or it does not trust the owner of the directory
     if not stamp:
+        import importlib.metadata
+
         try:
             return importlib.metadata.version("brokerdemo")
         except importlib.metadata.PackageNotFoundError:

@@ -1,9 +1,9 @@
 """The CLI's entry point: looks up the command, runs it, and converts its outcome to an exit code.
 
-Only the module of the requested command is imported; the help of all commands imports all of them. Global options may
-appear anywhere on the command line.
+Only the module of the requested command is imported. Global options may appear anywhere on the command line.
 """
 
+import gc
 import importlib
 import itertools
 import os
@@ -106,7 +106,10 @@ class _ShortHelpGroup(_SectionedGroup):
 
 
 def build(command: str | None, *, short_help: bool = False, full_help: bool = False) -> typer.Typer:
-    """Build the typer app with only the module of `command`, or if it is unknown, those that the help describes."""
+    """Build the typer app with the module of `command`, or with all modules if it is None.
+
+    For a word that is no command, the app has only the names and summaries, which suffice for the help or an error.
+    """
     app = typer.Typer(
         name="brokerdemo",
         cls=_ShortHelpGroup if short_help else _SectionedGroup,
@@ -119,11 +122,18 @@ def build(command: str | None, *, short_help: bool = False, full_help: bool = Fa
         add_completion=command not in COMMANDS,
     )
     app.callback()(_globals)
-    listed = _DEMO_COMMANDS if short_help and not _is_completing() else COMMANDS
-    needed = [command] if command and command in COMMANDS else listed
-    for module in dict.fromkeys(COMMANDS[name] for name in needed):
-        importlib.import_module(f"brokerdemo.cli.{module}").add(app)
+    if command is None or command in COMMANDS:
+        needed = COMMANDS if command is None else [command]
+        for module in dict.fromkeys(COMMANDS[name].module for name in needed):
+            importlib.import_module(f"brokerdemo.cli.{module}").add(app)
+    else:
+        for name, listed in COMMANDS.items():
+            app.command(name, help=listed.summary, hidden=name in _HIDDEN_ALIASES)(_never_called)
     return app
+
+
+def _never_called() -> None:
+    raise AssertionError("the module of a requested command is imported")
 
 
 def _globals(
@@ -183,11 +193,15 @@ def command_of(argv: list[str]) -> str | None:
     return None
 
 
-def run(words: list[str]) -> int:
-    """Run a command line without the program's name, and return the exit code."""
+def run(words: list[str], *, owns_process: bool = False) -> int:
+    """Run a command line without the program's name, and return the exit code.
+
+    With `owns_process`, the imported modules are exempted from garbage collection. At the exit it would take a tenth of
+    a command's time, and `scenario run` collects after each run.
+    """
     # In the shell of `zk`, Ctrl-C only clears the line.
     with nullcontext() if command_of(words) == "zk" else signals.as_ctrl_c():
-        code = _run(words)
+        code = _run(words, owns_process)
     screen.forget_scope()
     if lost := screen.lost_output():
         screen.fail(lost)
@@ -195,13 +209,15 @@ def run(words: list[str]) -> int:
     return code
 
 
-def _run(words: list[str]) -> int:
+def _run(words: list[str], owns_process: bool) -> int:
     try:
         signal.signal(signal.SIGINT, _interrupt)
         line = ["version"] if words == ["--version"] else globals_first(words)
         full_help = set(line) in ({"--help", "--all"}, {"-h", "--all"})
-        command = None if _is_completing() or _wants_main_help(line) else command_of(line)
-        app = build(command, short_help=_wants_short_help(line), full_help=full_help)
+        command = "" if _wants_main_help(line) else command_of(line) or ""
+        app = build(None if _is_completing() else command, short_help=_wants_short_help(line), full_help=full_help)
+        if owns_process:
+            gc.freeze()
         app(args=["--help"] if full_help else line, prog_name=screen.program())
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else int(bool(end.code))

@@ -14,7 +14,6 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
 
@@ -123,6 +122,8 @@ def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = N
     try:
         result = ControlClient.of(state_dir.select_of_any_release(name)).call(verbs.down(**how), on_step)
     except ClusterError as error:
+        from brokerdemo.cluster.processes.host import start_time  # slow to import
+
         recorded = state_dir.read_cluster_json(place)
         pid = recorded.get("pid")
         is_alive = pid and state_dir.is_running(place) and start_time(pid) == recorded.get("start_time")

@@ -1,6 +1,5 @@
 """What `scenario run` does with its scenarios: runs them, shows the progress, and prints and saves the results."""
 
-import gc
 import shlex
 import sys
 import time
@@ -85,7 +84,6 @@ def run_all(variants: Sequence[Scenario], wanted: RunOptions, files: ReportFiles
     """Run the variants of some scenarios, and return the exit code."""
     experiments = _experiments(variants, wanted)
     files.prepare()
-    gc.freeze()  # each run ends with a garbage collection, which need not visit the imported modules
     output = _Output(wanted, as_json)
     codes, results = [], []
     # Only a run can say in which state it has left an external cluster.

@@ -12,7 +12,6 @@ connections.
 """
 
 import fcntl
-import hashlib
 import json
 import os
 import re
@@ -20,6 +19,7 @@ import shlex
 import socket
 import stat
 import time
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -161,7 +161,7 @@ def layout(name: str = DEFAULT_NAME) -> StateDir:
     if name in _pinned:
         return _pinned[name]
     base = home()
-    mark = hashlib.sha256(os.path.realpath(base).encode()).hexdigest()[:8]
+    mark = f"{zlib.crc32(os.fsencode(os.path.realpath(base))):08x}"  # importing hashlib would slow every command down
     sockets = Path(f"/tmp/brokerdemo-{os.getuid()}")
     if not os.access(sockets if os.path.lexists(sockets) else sockets.parent, os.W_OK):
         sockets = base / "sockets"
@@ -303,11 +303,13 @@ def select_of_any_release(name: str | None = None) -> StateDir:
         if is_running(place):
             return place
         raise not_running(place)
+    if is_running(usual := layout()):
+        return usual
     alive = running()
-    if DEFAULT_NAME in alive or len(alive) == 1:
-        return layout(DEFAULT_NAME if DEFAULT_NAME in alive else alive[0])
+    if len(alive) == 1:
+        return layout(alive[0])
     if not alive:
-        raise not_running(layout())
+        raise not_running(usual)
     raise ClusterError(
         Code.NOT_FOUND,
         f"{len(alive)} clusters are running: {', '.join(alive)}",

@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import typer
 
-from brokerdemo.cli import COMMANDS, dashboard
+from brokerdemo.cli import COMMANDS, app, dashboard
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard import server
@@ -37,12 +38,18 @@ def test_simple_commands_import_nothing_heavy(fake: Fake, home: Path) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize(("line", "unused"), [("", "trio"), ("cut -h", "brokerdemo.observe.model")])
+@pytest.mark.parametrize(("line", "unused"), [("--help", "brokerdemo.cli.up"), ("cut -h", "brokerdemo.observe.model")])
 def test_a_command_does_not_import_what_only_others_need(line: str, unused: str, home: Path) -> None:
     code = "import sys; from brokerdemo.__main__ import main; main(); print(*sys.modules)"
     modules = in_a_process(home, [sys.executable, "-c", code, *line.split()]).lines[-1].split()
     assert "typer" in modules
     assert unused not in modules
+
+
+def test_the_main_help_has_the_first_sentence_of_each_command() -> None:
+    group: Any = typer.main.get_command(app.build(None))
+    summaries = {name: command.get_short_help_str(200) for name, command in group.commands.items()}
+    assert summaries == {name: command.summary for name, command in COMMANDS.items()}
 
 
 def test_the_shell_completes_a_command_that_the_short_help_omits(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
