@@ -413,7 +413,8 @@ class Broker:
             channel=self._channel,
             fence=self._fence,
             live=self._live,
-            known=self.metadata.partitions_of,
+            metadata=self.metadata,
+            cached_view=lambda: metadata.controller_view(),
         )
         config = ConfigWatch(zk, self._live, self._channel, partial(self._apply_settings, zk))
         metadata = MetadataWatch(

@@ -53,7 +53,7 @@ class Reader(Protocol):
     @property
     def mode(self) -> int: ...
 
-    def changed(self, path: str) -> None: ...
+    def changed(self, path: str, event: int) -> None: ...
 
     def recheck(self) -> None: ...
 
@@ -130,7 +130,7 @@ class WatchTable:
                 if top == path:
                     watches.once -= _FIRED_BY.get(event, set())
                 for reader in watches.readers:
-                    reader.changed(path)
+                    reader.changed(path, event)
             if top == "/":
                 return
             top = paths.parent_of(top)
@@ -180,9 +180,13 @@ class WatchStream(Generic[T]):
         self._stale = trio.Event()
         self._last_mark: Hashable = _NO_MARK
 
-    def changed(self, path: str) -> None:
+    def changed(self, path: str, event: int | None = None) -> None:
         """Handle a watch event for `path`. The client calls this; applications need not."""
-        if path == self.path or self._look in (look_at_children, look_at_children_with_stat):
+        if self._look not in (look_at_children, look_at_children_with_stat):
+            is_affected = path == self.path and event != opcodes.EVENT_CHILDREN_CHANGED
+        else:  # a shared recursive watch reports the child that was created or deleted, and all other descendants
+            is_affected = self.path in (path, paths.parent_of(path)) and event != opcodes.EVENT_DATA_CHANGED
+        if is_affected:
             self._stale.set()
 
     def recheck(self) -> None:
@@ -360,7 +364,12 @@ class TreeWatch:
             self._woken = trio.Event()
             await self._woken.wait()
 
-    def changed(self, path: str) -> None:
+    @property
+    def is_caught_up(self) -> bool:
+        """True if a task is waiting for the next item, as for `WatchStream.is_caught_up`."""
+        return self._woken.statistics().tasks_waiting > 0
+
+    def changed(self, path: str, event: int | None = None) -> None:
         """Record a change to `path`, which is the watched znode or one of its descendants."""
         if self.mode == opcodes.MODE_PERSISTENT_RECURSIVE:
             self._changed.add(path)

@@ -24,7 +24,7 @@ LIMITS = {
     "broker.coordinator.coordinator_runtime.READ_BYTES": (1,),
     "broker.replication.isr_writer.MULTI_BYTES": (1, 500),
     "broker.replication.isr_writer.MULTIS_IN_FLIGHT": (1,),
-    "broker.replication.metadata_watch.OWN_WATCHES_MAX": (0, 6),
+    "broker.controller.controller_loop.METADATA_WITHIN_S": (0, 1),
     "broker.replication.metadata_watch.STEPS_PER_TURN": (1,),
     "broker.replication.replica_fetcher.MANY_REJECTED": (1,),
     "broker.replication.replica_fetcher.NAMED_MAX": (1, 4),

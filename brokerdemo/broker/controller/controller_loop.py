@@ -5,6 +5,7 @@
 * Every write checks the version of /master_epoch. If the check fails, another controller has been elected: this one
   resigns and becomes a candidate again.
 * After a connection loss the outcome of a write is unknown, so the loop reads everything again.
+* A new controller first elects leaders from its broker's metadata, if that is up to date, and then reads everything.
 * A watch event only triggers a read. Plans are based on the data read afterwards.
 * In a large failover, the controller lets its own broker apply the new states of each plan before it plans more.
 * A fenced broker plans and writes nothing.
@@ -13,7 +14,7 @@ Kafka counterpart: ControllerEventManager.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -25,13 +26,14 @@ from brokerdemo.broker import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.controller.lost_brokers import LostBrokers
 from brokerdemo.broker.core.controller.controller import FEW_PARTITIONS, Controller
-from brokerdemo.broker.core.controller.model import Multi, Plan, Set
+from brokerdemo.broker.core.controller.model import ControllerView, Multi, Plan, Set
 from brokerdemo.broker.election.controller_election import ControllerElection
 from brokerdemo.broker.election.controller_epoch import ControllerEpochs
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.fence import Fence
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import ControllerContext, translate
+from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.settings.definitions import controller_settings
 from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.broker.znodes import PartitionState, Worker
@@ -50,6 +52,10 @@ PAUSE_MAX_S = 5.0
 ISR_CHANGES_DELAY_S = 0.0001
 # The longest wait for this broker to apply the partition states of a plan, for each of its multis.
 APPLY_WITHIN_S = 0.2
+# How long a new controller waits for its broker's metadata to be up to date. After that, it reads the znodes itself.
+METADATA_WITHIN_S = 0.01
+# How long a new controller leaves the CPU to the leaders that it has elected, before it reads everything.
+TAKE_OVER_S = 0.03
 
 
 class ControllerLoop:
@@ -64,16 +70,18 @@ class ControllerLoop:
         channel: Channel,
         fence: Fence,
         live: LiveSettings,
-        known: Callable[[str], Collection[int]],
+        metadata: MetadataCache,
+        cached_view: Callable[[], ControllerView | None],
     ) -> None:
         self._zk = zk
         self._broker_id = broker_id
-        epochs = ControllerEpochs(zk, known, self._rejected)
+        epochs = ControllerEpochs(zk, metadata.partitions_of, self._rejected)
         self._election = ControllerElection(zk, broker_id, worker, epochs, self._rejected)
         self._channel = channel
         self._fence = fence
         self._live = live
-        self._known = known
+        self._metadata = metadata
+        self._cached_view = cached_view
         self._unread: dict[Callable[[], Awaitable[None]], None] = {}  # the pending reads, as an ordered set
         self._unread_topics: set[str] = set()
         self._changed = trio.Event()
@@ -118,15 +126,18 @@ class ControllerLoop:
     async def _be_controller(self, epoch: int, version: int) -> None:
         """Act as the controller until deposed. `version` is the data version of /master_epoch."""
         controller = Controller(self._broker_id, epoch)
-        context = self._context = ControllerContext(self._zk, self._rejected, self._known, version)
+        context = self._context = ControllerContext(self._zk, self._rejected, self._metadata.partitions_of, version)
         lost = LostBrokers(self._zk, version)
         self._unread, self._unread_topics = {}, set()
-        await context.read_everything(urgent=True)
-        if not await self._write_plans(controller, context, is_watching=False):
+        await self._elect_from_metadata(controller, context)
+        if not self._deposed:
+            await context.read_everything()
+            await self._write_elections(controller, context)
+        if self._deposed:
             return
         async with trio.open_nursery() as nursery:
-            # The first plan completes a failover, so it does not wait for the watches. Each watch starts by
-            # delivering the current state, so no change is missed.
+            # The elections have not waited for the watches. Each watch starts by delivering the current state, so no
+            # change is missed.
             nursery.start_soon(self._watch_master)
             nursery.start_soon(self._watch_workers, nursery, context)
             nursery.start_soon(self._watch_children, znodes.DELETE_TOPICS, context.read_requests)
@@ -150,6 +161,41 @@ class ControllerLoop:
                 with trio.move_on_at(float("inf") if deadline_ms is None else deadline_ms / 1000):
                     await self._changed.wait()
 
+    async def _elect_from_metadata(self, controller: Controller, context: ControllerContext) -> None:
+        """Elect leaders without a read, and again for each broker that leaves while they take over."""
+        metadata = self._metadata
+        while metadata.complete:
+            await self._fence.until_lifted()
+            await metadata.until(lambda: self._cached_view() is not None, METADATA_WITHIN_S)
+            view = self._cached_view()
+            if view is None:
+                return
+            context.adopt(view)
+            if not await self._write_elections(controller, context):
+                return
+            if not await metadata.until(lambda: metadata.epochs != context.view.live, TAKE_OVER_S):
+                return
+
+    async def _write_elections(self, controller: Controller, context: ControllerContext) -> bool:
+        """Elect leaders before the watches are set. Return True if there were elections, and all are written."""
+        while True:
+            plan = controller.elect(*self._view_and_time(context))
+            written = await self._write_plan(plan, context)
+            if not written or written < len(plan.multis):
+                return False
+            if not plan.has_more_elections:
+                return True
+            # Otherwise this would keep removing a broker that has registered meanwhile from the ISRs, to which the
+            # leaders keep adding it.
+            self._unread[context.read_workers] = None
+            await self._read_changes(context)
+
+    def _view_and_time(self, context: ControllerContext) -> tuple[ControllerView, int]:
+        view = replace(context.view, settings=controller_settings(self._live.present))
+        # Round instead of truncating: at a deadline of 33.154 s the clock may read 33153.9999 ms, and a simulated
+        # clock would then never reach the deadline.
+        return view, round(trio.current_time() * 1000)
+
     def _read_soon(self, read: Callable[[], Awaitable[None]]) -> None:
         """Queue `read` for the main loop, which runs it and then plans again."""
         self._unread[read] = None
@@ -162,9 +208,17 @@ class ControllerLoop:
     async def _watch_workers(self, nursery: trio.Nursery, context: ControllerContext) -> None:
         """Watch the list of registered brokers and each registration, because a broker's rack can change."""
         watched: set[str] = set()
+
+        async def update_workers() -> None:
+            listed = set(znodes.parse_ids(names or ()))
+            if changes.is_caught_up and listed <= context.view.brokers.keys():
+                context.keep_workers(listed)  # brokers have only left, so their elections need no further read
+            else:
+                await context.read_workers()
+
         async with self._zk.watch_children(znodes.WORKERS) as changes:
             async for names in changes:
-                self._read_soon(context.read_workers)
+                self._read_soon(update_workers)
                 for name in sorted(set(names or ()) - watched):
                     watched.add(name)
                     nursery.start_soon(self._watch_worker, name, context)
@@ -249,49 +303,41 @@ class ControllerLoop:
                 await read()
             await context.read_topics(sorted(topics))
 
-    async def _write_plans(
-        self, controller: Controller, context: ControllerContext, *, is_watching: bool = True
-    ) -> bool:
-        """Plan and write until nothing is left to do. Return False if this controller has been deposed.
-
-        Until the watches are set, read the brokers after each large plan, and return after the first small one.
-        Otherwise the controller would keep removing a broker that has registered meanwhile from the ISRs to which
-        the leaders keep adding it.
-        """
-        rejections, is_large = 0, False
+    async def _write_plans(self, controller: Controller, context: ControllerContext) -> bool:
+        """Plan and write until nothing is left to do. Return False if this controller has been deposed."""
+        rejections = 0
         while True:
-            view = replace(context.view, settings=controller_settings(self._live.present))
-            # Round instead of truncating: at a deadline of 33.154 s the clock may read 33153.9999 ms, and a simulated
-            # clock would then never reach the deadline.
-            plan = controller.step(view, round(trio.current_time() * 1000))
-            for fact in plan.facts:
-                self._channel.emit(fact)
-            if not plan.multis:
+            plan = controller.step(*self._view_and_time(context))
+            written = await self._write_plan(plan, context)
+            if self._deposed or not plan.multis:
                 return not self._deposed
-            self._unapplied, self._applied = _partitions_set_by(plan), trio.Event()
-            is_large |= len(self._unapplied) > FEW_PARTITIONS
-            for multi in plan.multis:
-                written = await self._write(multi, context)
-                if self._deposed:
-                    return False
-                if not written:
-                    rejections += 1
-                    break
+            if written:
                 rejections = 0
-            if is_large and self._unapplied and not rejections:
-                # Otherwise the partitions that this broker now leads would be served last, after all further plans.
-                with trio.move_on_after(APPLY_WITHIN_S * len(plan.multis)):
-                    await self._applied.wait()
+            if written < len(plan.multis):
+                rejections += 1
             if rejections > REJECTIONS_AT_ONCE:
                 self._channel.log("warning", "plan_refused_again", times=rejections)
                 # Any change in the cluster ends the backoff, so that a failing plan never delays a failover.
                 with trio.move_on_after(min(PAUSE_FIRST_S * 2 ** (rejections - REJECTIONS_AT_ONCE), PAUSE_MAX_S)):
                     await self._changed.wait()
-            if not is_watching:
-                if sum(len(multi.operations) for multi in plan.multis) <= FEW_PARTITIONS:
-                    return not self._deposed
-                self._unread[context.read_workers] = None
             await self._read_changes(context)
+
+    async def _write_plan(self, plan: Plan, context: ControllerContext) -> int:
+        """Report a plan's events, and write its multis until one fails. Return the number of those that succeeded."""
+        with self._channel.batch():
+            for fact in plan.facts:
+                self._channel.emit(fact)
+        self._unapplied, self._applied = _partitions_set_by(plan), trio.Event()
+        is_large = len(self._unapplied) > FEW_PARTITIONS
+        for index, multi in enumerate(plan.multis):
+            is_written = await self._write(multi, context)
+            if self._deposed or not is_written:
+                return index
+        if is_large and self._unapplied:
+            # Otherwise the partitions that this broker now leads would be served last, after all further plans.
+            with trio.move_on_after(APPLY_WITHIN_S * len(plan.multis)):
+                await self._applied.wait()
+        return len(plan.multis)
 
     async def _write(self, multi: Multi, context: ControllerContext) -> bool:
         """Write one multi. Brokers learn of the new partition states through their own watches (`metadata_watch`).

@@ -54,9 +54,8 @@ class ControllerElection:
             if master is not None and master.ephemeral_owner == self._zk.session_id:
                 return current  # the previous attempt succeeded, and its reply was lost
             if master is not None:
-                master = await anext(changes)
-            if master is not None:
-                return None
+                # Reading /master again would cost a round trip. If it has not been deleted, the claim just fails.
+                await changes.wait()
             self.vacant_since_ns = time.monotonic_ns()
             return await self._claim(current)
 

@@ -83,15 +83,17 @@ class ControllerContext:
         """Return the controller epoch stored in each partition state."""
         return [state.controller_epoch for topic in self._topics.values() for state, _ in topic.states.values()]
 
-    async def read_everything(self, *, urgent: bool = False) -> None:
-        """Read all znodes.
-
-        With `urgent`, skip requests for reassignment, election and shutdown, to fail over sooner.
-        """
+    def adopt(self, view: ControllerView) -> None:
+        """Use the brokers and topics that this broker has read for its own purposes, until `read_everything`."""
         self._topics.clear()
-        reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_deleted]
-        reads += [self.read_joined, self.read_draining, self.read_balanced]
-        await side_by_side(reads if urgent else [*reads, self._read_moves, self._read_elections, self._read_stopping])
+        self._topics.update(view.topics)
+        self.view = replace(view, master_epoch_version=self.view.master_epoch_version, topics=self._topics)
+
+    async def read_everything(self) -> None:
+        self._topics.clear()
+        reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_deleted, self.read_joined]
+        reads += [self.read_draining, self.read_balanced, self._read_moves, self._read_elections, self._read_stopping]
+        await side_by_side(reads)
         if self._states_requested > SINGLE_READS_MAX:
             await self.read_workers()  # the states took long, and brokers that start together have registered meanwhile
         await self.read_topics(sorted(self.view.deletions & self._topics.keys()))
@@ -135,6 +137,10 @@ class ControllerContext:
 
         await side_by_side([partial(read, broker_id) for broker_id in znodes.parse_ids(names)])
         self.view = replace(self.view, brokers=brokers)
+
+    def keep_workers(self, broker_ids: Collection[int]) -> None:
+        """Remove the brokers that a new listing of /workers lacks."""
+        self.view = replace(self.view, brokers={b: each for b, each in self.view.brokers.items() if b in broker_ids})
 
     async def read_all_topics(self) -> None:
         names = await self._children(znodes.TOPICS)

@@ -279,6 +279,11 @@ class MetadataCache:
         topic = self.topics.get(name)
         return topic.partitions.keys() if topic is not None else ()
 
+    def is_caught_up(self, name: str) -> bool:
+        """Return True if the topic is cached, and no change of its znode has been reported since it was read."""
+        topic = self.topics.get(name)
+        return topic is not None and topic.watch is not None and topic.watch.is_caught_up
+
     def address_of(self, broker_id: int, listener: str) -> Address | None:
         """Return a broker's address for the clients of a listener, or None if it is down or has no such listener."""
         broker = self.visible_brokers().get(broker_id)
@@ -396,7 +401,7 @@ class CurrentTopics:
 
         try:
             await _reply(zk, zk.sync(znodes.TOPICS))
-            unchanged = set(filter(self._is_caught_up, names))
+            unchanged = set(filter(self._metadata.is_caught_up, names))
             await side_by_side([partial(read, name) for name in names - unchanged])
         except* NO_REPLY:
             pass  # the topics that were not read stay unconfirmed
@@ -404,10 +409,6 @@ class CurrentTopics:
         known = {name for name in stored if self._knows(name, stored[name])}
         # A topic whose znode is malformed keeps its cache entry, if it has one.
         return unchanged | known | (malformed & self._metadata.topics.keys())
-
-    def _is_caught_up(self, name: str) -> bool:
-        topic = self._metadata.topics.get(name)
-        return topic is not None and topic.watch is not None and topic.watch.is_caught_up
 
     def _knows(self, name: str, topic: tuple[bytes, int] | None) -> bool:
         known = self._metadata.topics.get(name)

@@ -4,33 +4,28 @@ Every broker watches the state of every partition, because clients may ask any b
 with a local replica, the state also tells the broker to lead or follow. Only the latest state matters, so missing an
 intermediate one is harmless.
 
-One watch per partition is the fastest way to learn of an election, but costs a task, and a read for each change. A
-large topic, and any topic beyond `OWN_WATCHES_MAX` partitions in all, gets one recursive watch instead, and a single
-task reads the changes in batches. ZooKeeper before 3.6 has no recursive watches, so there each partition keeps its own.
+`state_watch.py` reads the partitions' states. A broker that becomes the controller elects the first leaders from what
+these watches have read (`controller_view`), instead of reading it again.
 
 Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataRequest. Kafka's controller pushes this
 state to the brokers; here they read it themselves.
 """
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from typing import Any
 
 import trio
 
 import coordination
 from brokerdemo.broker import znodes
+from brokerdemo.broker.core.controller.model import Broker, ControllerView, TopicView
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.metadata.controller_context import in_batches
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache, topic_id_bytes
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
+from brokerdemo.broker.replication.state_watch import StateWatch
 from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.broker.znodes import Master, PartitionState, Topic, Worker
 
-# A broker's departure takes effect immediately. The check for brokers that re-registered between two watch events is
-# postponed by this long, so that it does not delay a failover.
-READ_AGAIN_S = 0.1
-OWN_WATCHES_MAX = 500
-LARGE_TOPIC_PARTITIONS = 100
 # Long loops let other tasks run after this many steps.
 STEPS_PER_TURN = 100
 UNREAD = Topic("")
@@ -61,31 +56,50 @@ class MetadataWatch:
         self._state_read = state_read
         self._wait_for_settings = wait_for_settings
         self._topics: dict[str, trio.CancelScope] = {}
-        self._states: dict[tuple[str, int], tuple[PartitionState, int]] = {}
-        self._own_watches = 0
-        self._has_tree_watches: bool | None = None
-        self._probing = trio.Lock()
-        self._changed_states: dict[tuple[str, int], trio.CancelScope] = {}
-        """Partitions reported as changed by a recursive watch and not yet read, each with that watch's scope."""
-        self._state_changed = trio.Event()
+        self._values: dict[str, tuple[Topic, int]] = {}
+        """The value and the data version of each topic's znode, unless it is unreadable."""
+        self._states: dict[str, dict[int, tuple[PartitionState, int]]] = {}
+        """The same for the state znodes, by topic and partition."""
+        self._state_watch = StateWatch(zk, channel, self._apply_state)
+        self._list_watches: list[coordination.WatchStream[Any]] = []
+        """The watches on the children of /workers and /topics."""
         self._unread: set[tuple[str, int | None]] = {(znodes.WORKERS, None), (znodes.TOPICS, None)}
         """Still to be read in this session: the lists of brokers and topics, each topic, and each partition state."""
         self._listed: set[int] = set()
         """The ids under /workers, as last read."""
         self._worker_mzxids: dict[int, int] = {}
-        self._changes_seen = 0
-        """The number of broker arrivals and departures seen, for comparison with the cversion of /workers."""
+        self._broker_reads = 0
+        """The number of tasks that are reading registrations."""
 
     async def run(self) -> None:
         """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
         self._cache.complete = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_topics)
-            nursery.start_soon(self._read_changed_states)
+            nursery.start_soon(self._state_watch.run)
             nursery.start_soon(self._watch_brokers)
             nursery.start_soon(self._watch_registration_changes)
             nursery.start_soon(self._watch_joined)
             nursery.start_soon(self._watch_controller)
+
+    def controller_view(self) -> ControllerView | None:
+        """Return the brokers, topics and partition states, or None while a reported change has yet to be read.
+
+        A server sends a watch event before any later reply, so the view is as recent as the session's latest reply.
+        """
+        cache = self._cache
+        if not cache.complete or self._unread or self._broker_reads or not self._state_watch.is_caught_up:
+            return None
+        if not all(watch.is_caught_up for watch in self._list_watches) or not all(
+            map(cache.is_caught_up, cache.topics)
+        ):
+            return None
+        brokers = {broker_id: Broker(broker_id, live.epoch, live.worker) for broker_id, live in cache.brokers.items()}
+        topics = {
+            name: TopicView(topic, version, states=dict(self._states.get(name, {})))
+            for name, (topic, version) in self._values.items()
+        }
+        return ControllerView(-1, brokers, topics, draining=cache.draining)
 
     def _was_read(self, name: str, number: int | None = None) -> None:
         self._unread.discard((name, number))
@@ -98,6 +112,7 @@ class MetadataWatch:
     async def _watch_topics(self) -> None:
         replicated = {topic for topic, _ in self._replicas.replicas}  # left by an earlier session
         async with trio.open_nursery() as nursery, self._zk.watch_children(znodes.TOPICS) as changes:
+            self._list_watches.append(changes)
             async for names in changes:
                 if names is None:
                     continue  # someone deleted /topics itself by mistake: do not delete any records
@@ -116,11 +131,13 @@ class MetadataWatch:
                 self._was_read(znodes.TOPICS)
 
     async def _forget(self, names: set[str]) -> None:
-        """Remove deleted topics and their replicas. The caller must have cancelled their watches."""
+        """Remove deleted topics and their replicas. The watches on their own znodes are the caller's job."""
         for name in names:
+            self._state_watch.forget(name)
+            self._values.pop(name, None)
+            self._states.pop(name, None)
             for number in self._cache.partitions_of(name):
                 self._unread.discard((name, number))
-                self._states.pop((name, number), None)
         deleted = [where for where in self._replicas.replicas if where[0] in names] if names else []
         for count, (topic, number) in enumerate(deleted, 1):
             self._replicas.remove(topic, number, along_with=names)
@@ -130,10 +147,9 @@ class MetadataWatch:
 
     async def _watch_topic(self, name: str, scope: trio.CancelScope) -> None:
         path = znodes.topic_path(name)
-        watches: dict[int | None, trio.CancelScope] = {}  # by partition; None is the recursive one
         before = UNREAD
         with scope:
-            async with trio.open_nursery() as nursery, self._zk.watch_data(path) as changes:
+            async with self._zk.watch_data(path) as changes:
                 async for item in changes:
                     cached = self._cache.topics.get(name)  # perhaps from an earlier session
                     if item is None:
@@ -145,10 +161,10 @@ class MetadataWatch:
                         topic = Topic.decode(value, path)
                     except ZnodeValueError as error:
                         self._rejected(error)
+                        self._values.pop(name, None)
                         self._was_read(name)
                         continue
                     if cached is not None and cached.topic_id != topic_id_bytes(topic.topic_id):  # it was recreated
-                        _cancel_all(watches)
                         await self._forget({name})
                         before = UNREAD
                     if name not in self._cache.topics and stat.czxid > self._replicas.broker_epoch:
@@ -163,104 +179,34 @@ class MetadataWatch:
                     )
                     self._cache.topics[name].watch = changes
                     self._replicas.topic_changed(name)
-                    self._watch_states(name, topic.partitions.keys() - before.partitions.keys(), watches, nursery)
+                    self._values[name] = topic, stat.version
+                    added = topic.partitions.keys() - before.partitions.keys()
+                    self._unread.update((name, number) for number in added)
+                    self._state_watch.follow(name, added)
                     for number, assignment in topic.partitions.items():
                         if before.partitions.get(number) == assignment:
                             continue
                         if self._replicas.broker_id not in assignment.replicas:
                             self._replicas.remove(name, number)
-                        elif (name, number) in self._states:
+                        elif number in self._states.get(name, ()):
                             self._lead_or_follow(name, number)
                     before = topic
                     self._was_read(name)
 
-    def _watch_states(
-        self, topic: str, numbers: set[int], watches: dict[int | None, trio.CancelScope], nursery: trio.Nursery
-    ) -> None:
-        """Start watching the states of a topic's new partitions."""
-        self._unread.update((topic, number) for number in numbers)
-        is_small = len(watches) + len(numbers) < LARGE_TOPIC_PARTITIONS
-        if is_small and None not in watches and self._own_watches + len(numbers) <= OWN_WATCHES_MAX:
-            self._own_watches += len(numbers)
-            for number in sorted(numbers):
-                watches[number] = trio.CancelScope()
-                nursery.start_soon(self._watch_state, topic, number, watches[number])
-        elif numbers:
-            _cancel_all(watches)
-            watches[None] = trio.CancelScope()
-            nursery.start_soon(self._watch_all_states, topic, watches[None])
-
-    async def _watch_state(self, topic: str, number: int, scope: trio.CancelScope) -> None:
-        try:
-            with scope:
-                async with self._zk.watch_data(znodes.state_path(topic, number)) as changes:
-                    async for item in changes:
-                        self._apply_state(topic, number, item)
-        finally:
-            self._own_watches -= 1
-
-    async def _watch_all_states(self, topic: str, scope: trio.CancelScope) -> None:
-        parent = znodes.partitions_path(topic)
-        try:
-            with scope:
-                if not await self._supports_tree_watches(parent):
-                    await self._watch_each_state(topic)
-                    return
-                async with self._zk.watch_tree(parent) as changes:
-                    async for paths in changes:
-                        if paths is None:  # anything may have changed
-                            paths = set()
-                            with suppress(coordination.NoNodeError):
-                                paths = {f"{parent}/{child}/state" for child in await self._zk.children(parent)}
-                            for number in self._cache.partitions_of(topic):
-                                if znodes.state_path(topic, number) not in paths:
-                                    self._apply_state(topic, number, None)
-                        changed = sorted(filter(None, map(znodes.partition_of_state_path, paths)))
-                        self._changed_states.update(dict.fromkeys(changed, scope))
-                        self._state_changed.set()
-        finally:
-            scope.cancel()  # discard pending reads, even if it was the topic's scope that was cancelled
-
-    async def _supports_tree_watches(self, path: str) -> bool:
-        """Return whether the server has recursive watches. Ask it only once, because an old server disconnects."""
-        async with self._probing:
-            if self._has_tree_watches is None:
-                try:
-                    async with self._zk.watch_tree(path) as changes:
-                        await anext(changes)
-                    self._has_tree_watches = True
-                except coordination.UnimplementedError:
-                    self._has_tree_watches = False
-            return self._has_tree_watches
-
-    async def _watch_each_state(self, topic: str) -> None:
-        async with trio.open_nursery() as nursery:
-            for number in self._cache.partitions_of(topic):
-                self._own_watches += 1
-                nursery.start_soon(self._watch_state, topic, number, trio.CancelScope())
-
-    async def _read_changed_states(self) -> None:
-        while True:
-            await self._state_changed.wait()
-            changed, self._changed_states, self._state_changed = list(self._changed_states.items()), {}, trio.Event()
-            for batch in in_batches(changed):
-                items = await self._zk.get_many([znodes.state_path(*where) for where, _ in batch])
-                with self._channel.batch():
-                    for (where, watch), item in zip(batch, items, strict=True):
-                        if not watch.cancel_called:
-                            self._apply_state(*where, item)
-
     def _apply_state(self, topic: str, number: int, item: "tuple[bytes, coordination.Stat] | None") -> None:
+        states = self._states.setdefault(topic, {})
         if item is None:
+            states.pop(number, None)
             self._cache.put_state(topic, number, None)
         elif self._cache.partition(topic, number) is not None:
             value, stat = item
             try:
                 state = PartitionState.decode(value, znodes.state_path(topic, number))
             except ZnodeValueError as error:
+                states.pop(number, None)
                 self._rejected(error)
             else:
-                self._states[topic, number] = (state, stat.version)
+                states[number] = (state, stat.version)
                 self._lead_or_follow(topic, number)
                 self._cache.put_state(topic, number, state)
                 self._state_read(topic, number, state, stat.version)
@@ -270,7 +216,7 @@ class MetadataWatch:
         """Pass the partition's state to the replica manager, if this broker is one of its replicas."""
         partition = self._cache.partition(topic, number)
         if partition is not None and self._replicas.broker_id in partition.replicas:
-            state, version = self._states[topic, number]
+            state, version = self._states[topic][number]
             topic_id = self._cache.topics[topic].topic_id
             self._replicas.become_leader_or_follower(topic, topic_id, number, partition.assignment, state, version)
 
@@ -282,18 +228,19 @@ class MetadataWatch:
     # --- brokers
 
     async def _watch_brokers(self) -> None:
-        look = trio.CancelScope()
-        async with trio.open_nursery() as nursery, self._zk.watch_children(znodes.WORKERS) as changes:
-            async for names in changes:
-                present = set(znodes.parse_ids(names or ()))
+        cversion = 0
+        async with trio.open_nursery() as nursery, self._zk.watch_children_with_stat(znodes.WORKERS) as changes:
+            self._list_watches.append(changes)
+            async for item in changes:
+                present, new_cversion = (set(znodes.parse_ids(item[0])), item[1].cversion) if item else (set(), 0)
                 for broker_id in self._cache.brokers.keys() - present:
                     self._cache.remove_broker(broker_id)
-                nursery.start_soon(self._read_brokers, present - self._listed)
-                self._changes_seen += len(present ^ self._listed)
-                self._listed = present
-                look.cancel()  # when many brokers start together, one check after the last is enough
-                look = trio.CancelScope()
-                nursery.start_soon(self._recheck, present, look)
+                # Each arrival and departure increments the cversion. A broker may have done both between two reads.
+                has_seen_all = new_cversion - cversion == len(present ^ self._listed)
+                if unread := present - self._listed if has_seen_all else present:
+                    self._broker_reads += 1
+                    nursery.start_soon(self._read_brokers, unread)
+                self._listed, cversion = present, new_cversion
 
     async def _watch_registration_changes(self) -> None:
         """Read all registrations again whenever a broker has changed its own (`membership.update_registration`)."""
@@ -308,17 +255,9 @@ class MetadataWatch:
         own_id = self._replicas.broker_id
         for broker_id in sorted(broker_ids, key=lambda other: (other <= own_id, other)):
             await self._read_broker(broker_id)
+        self._broker_reads -= 1
         if self._cache.brokers:
             self._was_read(znodes.WORKERS)
-
-    async def _recheck(self, broker_ids: set[int], scope: trio.CancelScope) -> None:
-        """Read all registrations again if /workers has changed more often than the watch has reported."""
-        with scope:
-            await trio.sleep(READ_AGAIN_S)
-            stat = await self._zk.exists(znodes.WORKERS)
-            if stat is not None and stat.cversion != self._changes_seen:
-                await self._read_brokers(broker_ids)
-                self._changes_seen = stat.cversion
 
     async def _read_broker(self, broker_id: int) -> None:
         path = znodes.worker_path(broker_id)
@@ -351,8 +290,3 @@ class MetadataWatch:
                     self._cache.controller = Master.decode(item[0]).broker if item is not None else -1
                 except ZnodeValueError as error:
                     self._rejected(error)
-
-
-def _cancel_all(watches: dict[int | None, trio.CancelScope]) -> None:
-    while watches:
-        watches.popitem()[1].cancel()

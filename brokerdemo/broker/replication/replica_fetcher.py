@@ -49,6 +49,8 @@ RESPONSE_BYTES_MAX = 10 << 20  # replica.fetch.response.max.bytes
 NAMED_MAX = 1000  # partitions in one request
 CONNECT_TIMEOUT_S = 2.0  # doubles after each timeout, up to RESPONSE_TIMEOUT_S, so that a slow link can connect
 RESPONSE_TIMEOUT_S = 30.0  # replica.socket.timeout.ms
+# A broken connection usually means that the leader has died. Attempts to reconnect would only slow its failover down.
+RECONNECT_FIRST_S = 0.05
 # A new leader rejects fetches for a few milliseconds, until it has seen its own election.
 RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.5
@@ -173,7 +175,7 @@ class ReplicaFetcher:
     async def run(self) -> None:
         """Fetch and reconnect until cancelled. Stay connected even with no partitions, to detect the peer's death."""
         metadata = self._manager.metadata
-        pause_s, timeout_s = RETRY_FIRST_S, CONNECT_TIMEOUT_S
+        pause_s, timeout_s = RECONNECT_FIRST_S, CONNECT_TIMEOUT_S
         while True:
             await metadata.until(lambda: self.leader in metadata.brokers, float("inf"))
             broker = metadata.brokers[self.leader]
@@ -184,21 +186,22 @@ class ReplicaFetcher:
                 if isinstance(error, trio.TooSlowError):
                     timeout_s = min(2 * timeout_s, RESPONSE_TIMEOUT_S)
                 metadata.set_reachable(self.leader, False)
-                # A new registration ends the backoff early.
-                if await metadata.until(partial(self._registered_again, broker), pause_s):
-                    pause_s, timeout_s = RETRY_FIRST_S, CONNECT_TIMEOUT_S
-                else:
-                    pause_s = min(2 * pause_s, RETRY_MAX_S)
-                continue
-            metadata.set_reachable(self.leader, True)
-            pause_s, timeout_s = RETRY_FIRST_S, CONNECT_TIMEOUT_S
-            try:
-                await self._copy(connected, session, broker.worker)
-            except* (OSError, ProtocolError) as group:
-                metadata.set_reachable(self.leader, False)
-                self._manager.channel.log(
-                    "info", "replica_fetch_ended", leader=self.leader, reason=str(first_leaf(group))
-                )
+            else:
+                metadata.set_reachable(self.leader, True)
+                pause_s, timeout_s = RECONNECT_FIRST_S, CONNECT_TIMEOUT_S
+                await self._copy_until_broken(connected, session, broker.worker)
+            # A new registration ends the backoff early.
+            if await metadata.until(partial(self._registered_again, broker), pause_s):
+                pause_s, timeout_s = RECONNECT_FIRST_S, CONNECT_TIMEOUT_S
+            else:
+                pause_s = min(2 * pause_s, RETRY_MAX_S)
+
+    async def _copy_until_broken(self, connected: TcpSocket, session: FetchSessionHandler, worker: Worker) -> None:
+        try:
+            await self._copy(connected, session, worker)
+        except* (OSError, ProtocolError) as group:
+            self._manager.metadata.set_reachable(self.leader, False)
+            self._manager.channel.log("info", "replica_fetch_ended", leader=self.leader, reason=str(first_leaf(group)))
 
     def _registered_again(self, tried: LiveBroker) -> bool:
         return self._manager.metadata.brokers.get(self.leader, tried) != tried

@@ -71,21 +71,30 @@ class _Unsettled(NamedTuple):
     version: int
 
 
+class _Elections(NamedTuple):
+    """The elections of one plan. `has_more` is True if others may have been left to the next plan."""
+
+    urgent: list[Step]
+    others: list[Step]
+    has_more: bool
+
+    @property
+    def steps(self) -> list[Step]:
+        return self.urgent + self.others
+
+
 @dataclass(frozen=True, slots=True)
 class _Writes:
     """The steps of one plan, in the order in which they are written. `deletions` has one list for each topic."""
 
-    urgent_elections: list[Step]
-    other_elections: list[Step]
+    elections: _Elections
     creations: list[Step]
     reassignments: list[Step]
     deletions: list[list[Step]]
 
     @property
     def steps(self) -> list[Step]:
-        return list(
-            chain(self.urgent_elections, self.other_elections, self.creations, self.reassignments, *self.deletions)
-        )
+        return list(chain(self.elections.steps, self.creations, self.reassignments, *self.deletions))
 
 
 class _Elector:
@@ -153,7 +162,7 @@ class Controller:
 
     def step(self, view: ControllerView, now_ms: int) -> Plan:
         """Return the writes and events that the view calls for. The result is deterministic."""
-        topics = {name: view.topics[name] for name in sorted(view.topics) if name not in view.deletions}
+        topics = _undeleted_topics(view)
         facts = self._membership(view, now_ms)
 
         reassignment, shares = self._move_planner.plan(view, topics, now_ms)
@@ -162,30 +171,38 @@ class Controller:
 
         writes = self._writes(view, topics, reassignment.moves, now_ms)
         if writes.steps:
-            facts.append(self._planned(writes, reassignment.moves))
+            facts.append(self._planned(writes.steps, reassignment.moves))
         return Plan(tuple(facts), self._multis(view, topics, writes, shares))
+
+    def elect(self, view: ControllerView, now_ms: int) -> Plan:
+        """Return the part of `step` that a failover waits for. It needs only the brokers and topics of the view."""
+        topics = _undeleted_topics(view)
+        facts = self._membership(view, now_ms)
+        facts += self.replacement.plan(view, topics, now_ms).facts  # a lost broker's delay begins, and is announced
+        elected = self._elections(view, topics, now_ms)
+        if elected.steps:
+            facts.append(self._planned(elected.steps, Moves()))
+        multis = self._fenced(view, elected.urgent) + self._fenced(view, elected.others)
+        return Plan(tuple(facts), multis, has_more_elections=elected.has_more)
 
     def _writes(self, view: ControllerView, topics: Topics, moves: Moves, now_ms: int) -> _Writes:
         """Return the steps that elect leaders, create topics, start and finish replica moves, and delete topics."""
         active = self._resting_topics.active_among(topics, view)
-        urgent, others = self._elections(view, active, now_ms)
+        elected = self._elections(view, active, now_ms)
         creations = list(islice(self._creations(view, topics, active), STEPS_MAX))
-        electing = _partitions_of(chain(urgent, others, creations))
+        electing = _partitions_of(chain(elected.steps, creations))
         reassignments = list(move_steps(view, active, moves, electing))
-        return _Writes(urgent, others, creations, reassignments, list(self._deletions(view)))
+        return _Writes(elected, creations, reassignments, list(self._deletions(view)))
 
     def _multis(self, view: ControllerView, topics: Topics, writes: _Writes, shares: Shares) -> tuple[Multi, ...]:
         """Pack each list of steps into its own multis, so that a rejected deletion does not block an election."""
-
-        def fenced(steps: list[Step]) -> tuple[Multi, ...]:
-            return bundle(steps, controller_epoch=self.controller_epoch, master_epoch_version=view.master_epoch_version)
-
+        fenced = partial(self._fenced, view)
         if not writes.steps:
             # The shares are recorded in the topics' znodes only when no other write changes their versions.
             return shares.broker_multis(view) + shares.topic_multis(view, topics)
         return (
-            *fenced(writes.urgent_elections),
-            *fenced(writes.other_elections),
+            *fenced(writes.elections.urgent),
+            *fenced(writes.elections.others),
             *shares.broker_multis(view),  # an empty broker is recorded as new before a topic is placed without it
             *fenced(writes.creations),
             *fenced(writes.reassignments),
@@ -193,14 +210,17 @@ class Controller:
             *fenced(list(chain.from_iterable(writes.deletions[SINGLE_DELETIONS:]))),
         )
 
-    def _planned(self, writes: _Writes, moves: Moves) -> Fact:
+    def _fenced(self, view: ControllerView, steps: list[Step]) -> tuple[Multi, ...]:
+        return bundle(steps, controller_epoch=self.controller_epoch, master_epoch_version=view.master_epoch_version)
+
+    def _planned(self, steps: list[Step], moves: Moves) -> Fact:
         """Return the event that announces a plan's writes."""
         planned: AssignmentPlanned = {
             "event": "assignment_planned",
             "controller_epoch": self.controller_epoch,
             "moves": moves.plan.moves,
             "lower_bound": moves.plan.lower_bound,
-            "partitions": names(_partitions_of(writes.steps)),
+            "partitions": names(_partitions_of(steps)),
         }
         if moves.copies_replicas:
             moving = names(moves.plan.assignments)
@@ -245,7 +265,7 @@ class Controller:
 
     # --- leaders and ISRs
 
-    def _elections(self, view: ControllerView, topics: Topics, now_ms: int) -> tuple[list[Step], list[Step]]:
+    def _elections(self, view: ControllerView, topics: Topics, now_ms: int) -> _Elections:
         """Return the urgent elections and the others, at most `STEPS_MAX` in all."""
         self.leader_return_ms = None
         if view.elections is not None and view.elections.resigning is not None:
@@ -255,11 +275,12 @@ class Controller:
         if first and others:
             # Example: a broker dies that has led 2,000 partitions and followed 4,000. Planning the new ISRs of the
             # 4,000 would delay the leaders of the 2,000, so that is left to the next plan.
-            return first, []
+            return _Elections(first, [], has_more=True)
         second = list(islice(self._election_steps(view, others, now_ms), STEPS_MAX - len(first)))
-        if view.elections is not None and len(first) + len(second) < STEPS_MAX:
+        has_more = len(first) + len(second) >= STEPS_MAX
+        if view.elections is not None and not has_more:
             (second or first).append(Step((Delete(znodes.PREFERRED_REPLICA_ELECTION),)))
-        return first, second
+        return _Elections(first, second, has_more)
 
     def _election_steps(self, view: ControllerView, unsettled: list[_Unsettled], now_ms: int) -> Iterator[Step]:
         request = view.elections or ElectionRequest(frozenset())
@@ -309,26 +330,42 @@ class Controller:
     ) -> Step:
         (topic, partition), epoch = where, self.controller_epoch
         facts: list[Fact] = []
-        # fmt: off
         if new.leader == NO_LEADER:
             offline: PartitionOffline = {
-                "event": "partition_offline", "topic": topic, "partition": partition, "leader_epoch": new.leader_epoch,
-                "controller_epoch": epoch, "isr": list(new.isr),
+                "event": "partition_offline",
+                "topic": topic,
+                "partition": partition,
+                "leader_epoch": new.leader_epoch,
+                "controller_epoch": epoch,
+                "isr": list(new.isr),
             }
             if awaited := eligible_leaders.awaited(new):
                 offline["waiting_for"] = list(awaited)
             facts.append(offline)
         elif old is not None and set(old.isr) != set(new.isr):
-            facts.append({
-                "event": "isr_changed", "topic": topic, "partition": partition, "leader_epoch": new.leader_epoch,
-                "controller_epoch": epoch, "isr": list(new.isr), "leader": new.leader,
-            })
+            facts.append(
+                {
+                    "event": "isr_changed",
+                    "topic": topic,
+                    "partition": partition,
+                    "leader_epoch": new.leader_epoch,
+                    "controller_epoch": epoch,
+                    "isr": list(new.isr),
+                    "leader": new.leader,
+                }
+            )
         if is_unclean and old is not None:
-            facts.append({
-                "event": "unclean_election", "topic": topic, "partition": partition, "leader_epoch": new.leader_epoch,
-                "controller_epoch": epoch, "leader": new.leader, "isr": list(old.isr),
-            })
-        # fmt: on
+            facts.append(
+                {
+                    "event": "unclean_election",
+                    "topic": topic,
+                    "partition": partition,
+                    "leader_epoch": new.leader_epoch,
+                    "controller_epoch": epoch,
+                    "leader": new.leader,
+                    "isr": list(old.isr),
+                }
+            )
         return Step(operations, tuple(facts), ((*where, new.leader, new.leader_epoch),))
 
     # --- new topics
@@ -420,6 +457,10 @@ class Controller:
             facts: tuple[Fact, ...] = ({"event": "topic_deleted", "topic": name},) if topic is not None else ()
             yield [*steps, Step(tuple(last), facts)]
             steps = []
+
+
+def _undeleted_topics(view: ControllerView) -> Topics:
+    return {name: view.topics[name] for name in sorted(view.topics) if name not in view.deletions}
 
 
 def _partitions_of(steps: Iterable[Step]) -> set[tuple[str, int]]:

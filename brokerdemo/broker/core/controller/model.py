@@ -265,6 +265,8 @@ class Plan:
 
     facts: tuple[Fact, ...] = ()
     multis: tuple[Multi, ...] = ()
+    has_more_elections: bool = False
+    """True if some elections may have been left to the next plan."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -497,10 +497,8 @@ class Cluster(ClusterObserver):
         the current view of the cluster.
         """
         self.awaited[fault.id] = None
-        # A broker that is cut from the coordination service takes writes at first, so its outage has yet to begin.
-        servers = (await self.refresh()).status.get("coordination", {}).get("members") or [targets.COORDINATION]
-        is_isolated = fault.kind == "cut" and set(servers) <= set(fault.raw.get("peers", ()))
-        if is_isolated or kind_of(fault.raw).ends_process or not kind_of(fault.raw).part:
+        kind = kind_of(fault.raw)
+        if kind.ends_process or not kind.part or await self._isolates_broker(fault):
             await self.recovered(fault, within=within)
 
         async def look() -> list[str]:
@@ -517,6 +515,13 @@ class Cluster(ClusterObserver):
             raise NotRecovered(str(late), await self.timeline(fault.id)) from None
         await self.refresh()
         return Recovery.of(await self.timeline(fault.id))
+
+    async def _isolates_broker(self, fault: Fault) -> bool:
+        """Return True for a cut from all coordination servers. Its outage has yet to begin: writes work at first."""
+        if fault.kind != "cut":
+            return False
+        servers = (await self.refresh()).status.get("coordination", {}).get("members") or [targets.COORDINATION]
+        return set(servers) <= set(fault.raw.get("peers", ()))
 
     # --- topics and settings
 

@@ -9,7 +9,6 @@ import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.broker.controller import controller_loop
 from brokerdemo.broker.core.controller import controller
-from brokerdemo.broker.replication import metadata_watch
 from tests.brokerdemo.broker.conftest import Cluster
 
 PARTITIONS = 40
@@ -17,7 +16,6 @@ PARTITIONS = 40
 
 @pytest.fixture(autouse=True)
 def low_thresholds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metadata_watch, "OWN_WATCHES_MAX", 0)
     monkeypatch.setattr(controller, "FEW_PARTITIONS", 10)
     monkeypatch.setattr(controller_loop, "FEW_PARTITIONS", 10)
 

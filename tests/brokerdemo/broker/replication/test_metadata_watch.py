@@ -117,7 +117,6 @@ async def test_every_partition_keeps_its_own_watch_on_a_server_without_recursive
         rejected.append(watch.path)
         raise coordination.UnimplementedError
 
-    monkeypatch.setattr(metadata_watch, "OWN_WATCHES_MAX", 1)
     monkeypatch.setattr(TreeWatch, "_set", reject)
     assert await client.create(("t", 2, 3), ("u", 2, 3)) == [ErrorCode.NONE] * 2
     await client.admin.create_partitions("t", 5)

@@ -4,7 +4,6 @@ import pytest
 
 from brokerdemo.broker import znodes
 from brokerdemo.broker.core.controller import limits
-from brokerdemo.broker.replication import metadata_watch
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.metadata import (
     ALTER_REPLICA_LOG_DIRS,
@@ -96,11 +95,8 @@ async def test_a_replica_may_move_to_the_directory_that_it_is_in(cluster: Cluste
     assert await move("/elsewhere") == [ErrorCode.LOG_DIR_NOT_FOUND] * 2
 
 
-async def test_a_topic_with_one_recursive_watch(
-    cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A topic outgrows per-partition watches, fails over, is read by a new broker, and is deleted and recreated."""
-    monkeypatch.setattr(metadata_watch, "OWN_WATCHES_MAX", 3)
+async def test_the_states_of_a_topic_are_followed_through_its_life(cluster: Cluster, client: Client) -> None:
+    """A topic grows, fails over, is read by a new broker, and is deleted and recreated."""
     assert await client.create(("t", 2, 3)) == [ErrorCode.NONE]
     for count in (5, 9):
         await client.admin.create_partitions("t", count)

@@ -53,7 +53,8 @@ class Cluster:
             channel=channel,
             fence=Fence(lambda _: None, now_s=trio.current_time),
             live=live,
-            known=MetadataCache().partitions_of,
+            metadata=MetadataCache(),
+            cached_view=lambda: None,
         )
 
         async def run() -> None:

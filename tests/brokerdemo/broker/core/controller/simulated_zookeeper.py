@@ -198,10 +198,17 @@ class SimulatedWatch:
     def __aiter__(self) -> Self:
         return self
 
+    @property
+    def is_caught_up(self) -> bool:
+        return self._version_of(self._read()) == self._yielded
+
+    async def wait(self) -> None:
+        while self.is_caught_up:
+            await self._client._server.changed.wait()
+
     async def __anext__(self) -> Any:
         while True:
-            while self._version_of(self._read()) == self._yielded:
-                await self._client._server.changed.wait()
+            await self.wait()
             item = await self._client._ask(self._read)
             if self._version_of(item) != self._yielded:
                 self._yielded = self._version_of(item)

@@ -1,0 +1,117 @@
+"""Follows the state znodes of all partitions, for one session.
+
+One recursive watch on /topics reports the changes, and one task reads them in batches, so an election costs a broker
+one request for hundreds of partitions. ZooKeeper before 3.6 has no recursive watches, so there each partition gets a
+watch and a task of its own.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+import trio
+
+import coordination
+from brokerdemo.broker import znodes
+from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.metadata.controller_context import in_batches
+from coordination.client.watches import TreeWatch
+
+Apply: TypeAlias = "Callable[[str, int, tuple[bytes, coordination.Stat] | None], None]"
+
+
+@dataclass(eq=False)
+class _FollowedTopic:
+    """The followed partitions of a topic. A recreated topic gets a new instance, which tells their reads apart."""
+
+    numbers: set[int] = field(default_factory=set)
+    own_watches: list[trio.CancelScope] = field(default_factory=list)
+
+
+class StateWatch:
+    """Calls `apply` with each followed partition and its state znode, at first and after each change."""
+
+    def __init__(self, zk: "coordination.Client", channel: Channel, apply: Apply) -> None:
+        self._zk = zk
+        self._channel = channel
+        self._apply = apply
+        self._topics: dict[str, _FollowedTopic] = {}
+        self._unread: dict[tuple[str, int], _FollowedTopic] = {}
+        self._has_unread = trio.Event()
+        self._tree: TreeWatch | None = None
+
+    def follow(self, topic: str, numbers: Iterable[int]) -> None:
+        """Start following these partitions of a topic."""
+        followed = self._topics.setdefault(topic, _FollowedTopic())
+        added = sorted(set(numbers) - followed.numbers)
+        followed.numbers.update(added)
+        self._read_soon((topic, number) for number in added)
+
+    def forget(self, topic: str) -> None:
+        """Stop following a topic, and discard its reads that are on their way."""
+        for scope in self._topics.pop(topic, _FollowedTopic()).own_watches:
+            scope.cancel()
+
+    @property
+    def is_caught_up(self) -> bool:
+        """True if every change that the server has reported has been applied. Never true without a recursive watch."""
+        is_reader_idle = self._has_unread.statistics().tasks_waiting > 0
+        return self._tree is not None and self._tree.is_caught_up and is_reader_idle
+
+    async def run(self) -> None:
+        """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
+        try:
+            await self._watch_tree()
+        except* coordination.UnimplementedError:
+            self._tree = None
+        await self._watch_each()
+
+    def _read_soon(self, partitions: Iterable[tuple[str, int]]) -> None:
+        for topic, number in partitions:
+            followed = self._topics.get(topic)
+            if followed is not None and number in followed.numbers:
+                self._unread[topic, number] = followed
+        if self._unread:
+            self._has_unread.set()
+
+    async def _take_unread(self) -> list[tuple[tuple[str, int], _FollowedTopic]]:
+        await self._has_unread.wait()
+        unread = list(self._unread.items())
+        self._unread, self._has_unread = {}, trio.Event()
+        return unread
+
+    async def _watch_tree(self) -> None:
+        async with self._zk.watch_tree(znodes.TOPICS) as changes, trio.open_nursery() as nursery:
+            self._tree = changes
+            await anext(changes)  # sets the watch, which must precede the first read
+            nursery.start_soon(self._read_changes)
+            async for paths in changes:
+                if paths is None:  # after a reconnect, anything may have changed
+                    self._read_soon((name, number) for name, topic in self._topics.items() for number in topic.numbers)
+                else:
+                    self._read_soon(sorted(filter(None, map(znodes.partition_of_state_path, paths))))
+
+    async def _read_changes(self) -> None:
+        while True:
+            for batch in in_batches(await self._take_unread()):
+                items = await self._zk.get_many([znodes.state_path(*where) for where, _ in batch])
+                with self._channel.batch():
+                    for ((topic, number), followed), item in zip(batch, items, strict=True):
+                        if self._topics.get(topic) is followed:
+                            self._apply(topic, number, item)
+
+    async def _watch_each(self) -> None:
+        async with trio.open_nursery() as nursery:
+            while True:
+                for (topic, number), followed in await self._take_unread():
+                    if self._topics.get(topic) is followed:
+                        scope = trio.CancelScope()
+                        followed.own_watches.append(scope)
+                        nursery.start_soon(self._watch_one, topic, number, scope)
+
+    async def _watch_one(self, topic: str, number: int, scope: trio.CancelScope) -> None:
+        with scope:
+            async with self._zk.watch_data(znodes.state_path(topic, number)) as changes:
+                async for item in changes:
+                    if not scope.cancel_called:
+                        self._apply(topic, number, item)
