@@ -344,17 +344,22 @@ class ReplicaManager:
         if error is not ErrorCode.NONE or not self.may_serve():
             raise KafkaError(error or ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
-    def appended(self, replica: Replica, written: Appended, acknowledge: Acknowledge | None = None) -> None:
+    def appended(
+        self, replica: Replica, written: Appended, acknowledge: Acknowledge | None = None, *, is_batched: bool = False
+    ) -> None:
         """Record an append by the leader. There must be no `await` between `check_append` and this call.
 
         With acks=all, `acknowledge` is called when every in-sync replica has the records: either during this call, or
-        from `follower_fetched` when the last follower fetches past them.
+        from `follower_fetched` when the last follower fetches past them. With `is_batched`, the caller calls
+        `answer_followers` after the last of its appends.
         """
         self._apply_flush_settings(replica)
         replica.partition.appended(replica.log.log_end_offset)
         if acknowledge is not None:
             replica.partition.wait_for(written.last_offset + 1, acknowledge)
-        self.notify_followers(replica)
+        self._to_notify.update(self._mark(replica))
+        if not is_batched:
+            self._there_is_news.set()
         self._acknowledge_and_notify(replica)
 
     def when_committed(self, replica: Replica, acknowledge: Acknowledge) -> None:
@@ -474,10 +479,14 @@ class ReplicaManager:
         while True:
             await self._there_is_news.wait()
             self._there_is_news = trio.Event()
-            sessions, self._to_notify = self._to_notify, set()
-            for session in sessions:
-                if session.waiting is not None:
-                    session.waiting.answer_if_enough()
+            self.answer_followers()
+
+    def answer_followers(self) -> None:
+        """Respond to the waiting followers that have something new to fetch."""
+        sessions, self._to_notify = self._to_notify, set()
+        for session in sessions:
+            if session.waiting is not None:
+                session.waiting.answer_if_enough()
 
     def _mark(self, replica: Replica) -> list[FetchSession]:
         """Mark the replica as changed in its followers' fetch sessions, and return those sessions."""
