@@ -67,8 +67,7 @@ class Channel:
         name = fields.pop("event")
         payload = {"event": name, "t_ns": time.monotonic_ns(), "source": self._source, **fields}
         self._send(payload)
-        self._unlogged.append(fields | {"event": name})
-        self._to_log.set()
+        self._log_later(fields | {"event": name})
         for listener in self.listeners:
             listener(payload)
 
@@ -101,7 +100,14 @@ class Channel:
 
     def log(self, level: str, event: str, **fields: object) -> None:
         """Write to the log only. `level` is debug, info, warning or error."""
-        getattr(self._log, level)(event, **fields)
+        if level == "info":
+            self._log_later({"broker": self.broker_id, **fields, "event": event})
+        else:
+            getattr(self._log, level)(event, **fields)
+
+    def _log_later(self, entry: dict[str, object]) -> None:
+        self._unlogged.append(entry)
+        self._to_log.set()
 
     def _send(self, line: dict[str, object]) -> None:
         if self._socket is None:

@@ -6,6 +6,7 @@ from typing import Any
 from brokerdemo.broker.core.controller.eligible_leaders import Election
 from brokerdemo.broker.core.coordinator import transaction
 from brokerdemo.broker.core.replication.log_discard import Discard
+from brokerdemo.broker.metadata.controller_context import ControllerContext
 from brokerdemo.broker.replication.log_cleaner import Cleaner
 from brokerdemo.broker.storage import log_loader, power_cuts, segments
 from brokerdemo.broker.storage.log_directory import read_offset
@@ -32,6 +33,7 @@ def _has_expired(cleaner: Cleaner, record: Any, header: Any) -> bool:
 
 
 CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
+    "a new controller elects from its metadata": (ControllerContext, "adopt", lambda _, view: view.topics),
     "a truncation": (PartitionLog, "truncate_to", lambda log, offset: offset < log.log_end_offset),
     "a truncation below a snapshot": (
         PartitionLog,

@@ -1,6 +1,8 @@
 """Tests for the watch iterators: changes to a znode or subtree, reconnects, and session expiry."""
 
 import time
+from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 import pytest
@@ -263,3 +265,32 @@ async def test_a_burst_of_watch_events_is_read_in_few_passes(
         await zk.multi([coordination.Create(path) for path in created])
         assert await anext(changes) == created
     assert len(passes) < 50
+
+
+@pytest.mark.parametrize("has_tree_watch", [False, True])
+async def test_a_stream_reads_again_only_for_its_own_kind_of_change(
+    zk: coordination.Client, other: coordination.Client, root: str, has_tree_watch: bool
+) -> None:
+    async def is_stale(stream: Any) -> bool:
+        await zk.sync()  # its reply follows the watch events
+        is_set = stream._stale.is_set()
+        await stream.read()
+        return is_set
+
+    await other.create(f"{root}/child")
+    async with zk.watch_tree(root) if has_tree_watch else nullcontext() as tree:
+        if has_tree_watch:
+            await anext(tree)
+        async with zk.watch_data(root) as data, zk.watch_children(root) as children:
+            await anext(data)
+            await anext(children)
+            for change, stale in [
+                (partial(other.set, root, b"new"), {"data"}),
+                (partial(other.create, f"{root}/second"), {"children"}),
+                (partial(other.set, f"{root}/child", b"new"), set()),
+                (partial(other.create, f"{root}/child/grandchild"), set()),
+                (partial(other.delete, f"{root}/second"), {"children"}),
+            ]:
+                await change()
+                streams = {"data": data, "children": children}
+                assert {name for name, stream in streams.items() if await is_stale(stream)} == stale, change
