@@ -116,7 +116,7 @@ def test_a_burst_of_events_is_logged_with_one_write_and_in_the_usual_format() ->
         sys.stderr = Stream()
         logs.set_up(process="broker 3")
         channel, label = Channel(3), "a\\x1b\\x7f\\u2028"
-        channel.log("info", "mark", label=label)
+        logs.get(broker=3).info("mark", label=label)
         for level in ("info", "warning"):
             logs.set_level(level)
             channel.emit({"event": "mark", "label": label})

@@ -15,11 +15,11 @@ from tests.brokerdemo.broker.conftest import Cluster
 
 @pytest.fixture
 async def reads(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """Start brokers 1, the controller, 2 and 3 with a topic. Count the events before each read of /workers."""
+    """Start four brokers, of which 1 is the controller. Count the events before each read of /workers."""
     monkeypatch.setattr(controller_loop, "METADATA_WITHIN_S", 2)  # for a busy machine
     await cluster.up(1)
     await cluster.events.first(event="controller_elected")
-    await cluster.up(2, 3)
+    await cluster.up(2, 3, 4)
     await cluster.topic("t", (1, 2, 3), (2, 3, 1))
     for running in cluster.brokers.values():
         assert await running.broker.metadata.until(lambda r=running: r.broker.metadata.topics["t"].led, 20)
