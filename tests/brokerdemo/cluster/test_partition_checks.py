@@ -1,11 +1,11 @@
 """When the supervisor reads the znodes after a fault. The clock is a mock."""
 
-import pytest
 import trio
 
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.partition_checks import DELAY_S, PartitionChecks
 from tests.brokerdemo.observe.recorded import Log
+from tests.tables import case, cases
 
 
 class Reader:
@@ -17,10 +17,10 @@ class Reader:
         return None, True
 
 
-@pytest.mark.parametrize(
-    ("pause_s", "changes_for_s", "earliest_s", "latest_s"),
-    [(0, 5, DELAY_S, DELAY_S), (2, 5, 5, 5.5), (2, 60, 8, 8.1)],
-    ids=["small cluster", "large cluster", "large cluster that keeps changing"],
+@cases(
+    case("small cluster", pause_s=0, changes_for_s=5, earliest_s=DELAY_S, latest_s=DELAY_S),
+    case("large cluster", pause_s=2, changes_for_s=5, earliest_s=5, latest_s=5.5),
+    case("large cluster that keeps changing", pause_s=2, changes_for_s=60, earliest_s=8, latest_s=8.1),
 )
 async def test_only_a_large_cluster_is_left_alone_while_it_changes(
     autojump_clock, nursery, pause_s, changes_for_s, earliest_s, latest_s

@@ -17,6 +17,7 @@ from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.observe.recorded import Log
+from tests.tables import case, cases
 from tests.work import calls_in
 
 LONG_AGO_S = 60
@@ -39,17 +40,19 @@ def test_a_share_is_announced_only_while_it_is_due(change: dict[str, object], is
     assert bool(_replica_moves_due(SimpleNamespace(model=model), state)) == is_announced
 
 
-@pytest.mark.parametrize(
-    ("leader", "adding", "begun_s_ago", "written_s_ago", "why"),
-    [
-        (1, 2, 0, None, ""),
-        (1, 2, LONG_AGO_S, 0, ""),
-        (1, 2, LONG_AGO_S, None, "broker 2 has copied nothing for more than 10 s"),
-        (1, 2, LONG_AGO_S, LONG_AGO_S, "broker 2 has copied nothing for more than 10 s"),
-        (1, 3, LONG_AGO_S, None, ""),  # on another host
-        (1, 4, 0, None, "broker 4 is not live"),
-        (-1, 2, 0, None, "there is no leader to copy from"),
-    ],
+@cases(
+    case("just begun", begun_s_ago=0),
+    case("copying", written_s_ago=0),
+    case("never written", why="broker 2 has copied nothing for more than 10 s"),
+    case("no longer written", written_s_ago=LONG_AGO_S, why="broker 2 has copied nothing for more than 10 s"),
+    case("on another host", adding=3),
+    case("a dead destination", adding=4, begun_s_ago=0, why="broker 4 is not live"),
+    case("no leader", leader=-1, begun_s_ago=0, why="there is no leader to copy from"),
+    leader=1,
+    adding=2,
+    begun_s_ago=LONG_AGO_S,
+    written_s_ago=None,
+    why="",
 )
 def test_a_move_without_progress_is_reported(
     tmp_path: Path, leader: int, adding: int, begun_s_ago: int, written_s_ago: int | None, why: str

@@ -17,6 +17,7 @@ from coordination.zab.membership import Configuration, Membership, Timing, parse
 from coordination.zab.peer_output import AppendTxns, Outgoing, Txn
 from coordination.zab.quorum_peer import EARLY_VOTE_MS, QuorumPeer
 from tests.coordination.zab.scripted_peers import E1, OBSERVER, TO_LEADER, elect, join, looking, persist, synchronise
+from tests.tables import case, cases
 
 THREE = parse_configuration("server.1=h:1:11\nserver.2=h:2:12\nserver.3=h:3:13")
 FIVE = parse_configuration("\n".join(f"server.{id_}=h:{id_}:1{id_}" for id_ in range(1, 6)))
@@ -260,10 +261,13 @@ def test_an_elected_member_that_has_chosen_an_epoch_votes_again_once_that_is_on_
     assert peer.output.take().notify != []
 
 
-@pytest.mark.parametrize(
-    ("sender", "leader", "round_", "keeps_waiting"),
-    [(2, 3, 1, False), (2, 2, 2, False), (2, 2, 1, True), (2, 3, 0, True), (3, 3, 2, True)],
-    ids=["better candidate", "later round", "same vote", "earlier round", "another member"],
+@cases(
+    case("better candidate", leader=3, round_=1, keeps_waiting=False),
+    case("later round", leader=2, round_=2, keeps_waiting=False),
+    case("same vote", leader=2, round_=1, keeps_waiting=True),
+    case("earlier round", leader=3, round_=0, keeps_waiting=True),
+    case("another member", sender=3, leader=3, round_=2, keeps_waiting=True),
+    sender=2,
 )
 def test_a_follower_stops_waiting_for_an_elected_member_that_has_changed_its_vote(
     sender: int, leader: int, round_: int, keeps_waiting: bool

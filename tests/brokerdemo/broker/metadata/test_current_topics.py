@@ -8,6 +8,7 @@ import trio
 
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache, topic_id_bytes
 from brokerdemo.broker.znodes import Topic
+from tests.tables import case, cases
 
 
 class SlowSession:
@@ -36,9 +37,11 @@ def topics_behind(round_trip_s: float, topic_ids: dict[str, str]) -> CurrentTopi
     return topics
 
 
-@pytest.mark.parametrize(
-    ("count", "round_trip_s", "is_confirmed", "duration_s"),
-    [(100, 1, True, 2), (1000, 1, True, 9), (6, math.inf, False, 6)],
+@cases(
+    case("some topics", count=100, is_confirmed=True, duration_s=2),
+    case("many topics", count=1000, is_confirmed=True, duration_s=9),
+    case("no response", count=6, round_trip_s=math.inf, is_confirmed=False, duration_s=6),
+    round_trip_s=1,
 )
 async def test_a_lookup_fails_only_if_the_service_stops_responding(
     autojump_clock, count, round_trip_s, is_confirmed, duration_s

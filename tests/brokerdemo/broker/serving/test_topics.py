@@ -18,6 +18,7 @@ from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, Creatable
 from brokerdemo.kafka.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from tests.brokerdemo.broker.conftest import Cluster
+from tests.tables import case, cases
 
 
 async def test_a_topic_exists_before_this_broker_has_heard_of_it(
@@ -101,9 +102,14 @@ async def test_a_deletion_is_not_confirmed_by_that_of_an_earlier_topic(cluster: 
     assert result.error_code is ErrorCode.REQUEST_TIMED_OUT
 
 
-@pytest.mark.parametrize(
-    ("live", "absent", "asked", "factor", "grows_to"),
-    [(2, 1, -1, 2, 3), (1, 4, -1, 1, 3), (1, 1, -1, 1, 2), (2, 0, -1, 2, 0), (3, 1, -1, 3, 0), (2, 1, 2, 2, 0)],
+@cases(
+    case("one of three is absent", live=2, absent=1, factor=2, grows_to=3),
+    case("four of five are absent", live=1, absent=4, factor=1, grows_to=3),
+    case("one of two is absent", live=1, absent=1, factor=1, grows_to=2),
+    case("a cluster of two", live=2, absent=0, factor=2, grows_to=0),
+    case("enough are live", live=3, absent=1, factor=3, grows_to=0),
+    case("a chosen factor", live=2, absent=1, asked=2, factor=2, grows_to=0),
+    asked=-1,
 )
 def test_only_a_default_replication_factor_grows_after_an_outage(live, absent, asked, factor, grows_to) -> None:
     metadata = MetadataCache()

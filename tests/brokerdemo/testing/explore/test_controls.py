@@ -15,6 +15,7 @@ from brokerdemo.testing.explore.runner_pool import Turns
 from brokerdemo.testing.harness.zookeeper.history import Call, Operation
 from tests.brokerdemo.testing.explore.simulated_pool import calibrated, sink
 from tests.brokerdemo.testing.explore.simulated_service import Service, healthy
+from tests.tables import case, cases
 
 
 def delaying(seconds, *, heartbeat=False):
@@ -140,16 +141,18 @@ def test_the_number_of_parallel_runs_follows_from_their_cpu_time_and_the_load(co
     assert affordable_jobs(cores_per_run, 2, load) == jobs
 
 
-@pytest.mark.parametrize(
-    ("cores_per_run", "cores", "load", "program_mib", "free_mib", "jobs"),
-    [
-        (0.15, 2, 0.5, 30, 16_000, 20),
-        (0.5, 64, 0.5, 30, 16_000, 9),
-        (0.01, 2, 0.5, 30, 16_000, 32),
-        (0.15, 2, 4, 30, 16_000, 5),
-        (0.15, 2, 0.5, 872, 16_000, 8),
-        (0.15, 2, 0.5, 30, 0, 0),
-    ],
+@cases(
+    case("two cores", jobs=20),
+    case("more cores than one judge can use", cores_per_run=0.5, cores=64, jobs=9),
+    case("almost no CPU time", cores_per_run=0.01, jobs=32),
+    case("a shared machine", load=4, jobs=5),
+    case("a large program", program_mib=872, jobs=8),
+    case("no free memory", free_mib=0, jobs=0),
+    cores_per_run=0.15,
+    cores=2,
+    load=0.5,
+    program_mib=30,
+    free_mib=16_000,
 )
 def test_runs_that_wait_are_limited_by_cpu_time_and_memory(cores_per_run, cores, load, program_mib, free_mib, jobs):
     assert waiting_jobs(cores_per_run, cores, load, program_mib << 20, free_mib << 20) == jobs

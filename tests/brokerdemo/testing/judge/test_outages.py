@@ -5,6 +5,7 @@ import pytest
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.testing.judge.outages import ProgramInOutage, advise_on_outage
 from tests.brokerdemo.testing.judge.clients import Clients
+from tests.tables import case, cases
 
 
 def advice_on(clients, began_ns, exits_after_s, output="", broker=1):
@@ -61,9 +62,15 @@ def test_a_transaction_timeout_is_blamed_if_it_is_too_short(timeout_ms, blamed):
     assert setting(clients, clients.now_ns, 10.3) == blamed
 
 
-@pytest.mark.parametrize(
-    ("timeout_ms", "dead_broker", "exits_after_s", "blamed"),
-    [(6000, 1, 10.5, "session.timeout.ms"), (6000, 2, 10.5, None), (6000, 1, 1, None), (45_000, 1, 50, None)],
+@cases(
+    case("the session ran out", blamed="session.timeout.ms"),
+    case("another broker died", dead_broker=2),
+    case("an exit within the session", exits_after_s=1),
+    case("a session longer than the outage", timeout_ms=45_000, exits_after_s=50),
+    timeout_ms=6000,
+    dead_broker=1,
+    exits_after_s=10.5,
+    blamed=None,
 )
 def test_a_session_timeout_is_blamed_if_it_ran_out_without_a_coordinator(
     timeout_ms, dead_broker, exits_after_s, blamed
