@@ -69,7 +69,7 @@ BREAKAGES = {
     ),
     "never-rechecks-isr-write": Breakage(
         "brokerdemo.broker.replication.isr_writer",
-        {"        replica.partition.isr_not_written(write.change)\n": "        return\n"},
+        {"            write.replica.partition.isr_not_written(write.change)\n": "            return\n"},
     ),
     "misses-recreated-topic": Breakage(
         "brokerdemo.broker.replication.metadata_watch",

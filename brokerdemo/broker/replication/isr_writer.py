@@ -6,7 +6,8 @@
   could add a broker that has already deleted its log.
 * And it checks the version of /topics, which counts the deleted topics. The versions of a recreated topic start at 0
   again, so a delayed write could otherwise replace one of its states.
-* Changes that arise together share a multi. If it is rejected, none was applied, and each is written on its own.
+* Changes that arise together share a multi. If it is rejected, none was applied. Those that need the failed operation
+  have failed, and each of the others is written on its own.
 
 Kafka counterpart: ZkIsrManager, AlterPartitionManager.
 """
@@ -109,27 +110,33 @@ class IsrWriter:
         topics = await zk.exists(znodes.TOPICS)
         existing = await _existing_topics(zk, writes)
         guarded: list[_Write] = []
+        outdated: list[_Write] = []
+        for write in writes:
+            if topics is not None and write.replica.topic_id in existing:
+                no_deletion = coordination.Check(znodes.TOPICS, topics.version)
+                guarded.append(write._replace(checks=(*write.checks, no_deletion)))
+            else:
+                outdated.append(write)
         async with trio.open_nursery() as nursery:
-            for write in writes:
-                if topics is not None and write.replica.topic_id in existing:
-                    no_deletion = coordination.Check(znodes.TOPICS, topics.version)
-                    guarded.append(write._replace(checks=(*write.checks, no_deletion)))
-                else:
-                    nursery.start_soon(self._recheck, zk, write)
+            self._start_rechecks(zk, outdated, nursery)
             await side_by_side([partial(self._write, zk, multi) for multi in _in_multis(guarded)])
 
     async def _write(self, zk: "coordination.Client", writes: list[_Write]) -> None:
         checks = list(dict.fromkeys(check for write in writes for check in write.checks))
+        operations: list[coordination.Check | coordination.Set] = [*checks, *(write.set for write in writes)]
         try:
             async with self._in_flight:
-                await zk.multi([*checks, *(write.set for write in writes)])
+                await zk.multi(operations)
         except (coordination.MultiError, *OUTCOME_UNKNOWN) as error:
+            rejected = operations[error.index] if isinstance(error, coordination.MultiError) else None
+            failed = []
             async with trio.open_nursery() as nursery:
                 for write in writes:
-                    if len(writes) > 1 and isinstance(error, coordination.MultiError):
-                        nursery.start_soon(self._write, zk, [write])
+                    if rejected is None or rejected in (*write.checks, write.set):
+                        failed.append(write)
                     else:
-                        nursery.start_soon(self._recheck, zk, write)
+                        nursery.start_soon(self._write, zk, [write])
+                self._start_rechecks(zk, failed, nursery)
             return
         with self._manager.channel.batch():
             for write in writes:
@@ -154,24 +161,37 @@ class IsrWriter:
                 }
             )
 
-    async def _recheck(self, zk: "coordination.Client", write: _Write) -> None:
-        """Reload the partition state after a write was rejected or its outcome is unknown."""
-        replica, path = write.replica, write.set.path
-        replica.partition.isr_not_written(write.change)
+    def _start_rechecks(self, zk: "coordination.Client", writes: list[_Write], nursery: trio.Nursery) -> None:
+        """Report writes that were rejected or whose outcome is unknown, and reload their states topic by topic."""
+        by_topic: dict[str, list[_Write]] = {}
+        for write in writes:
+            write.replica.partition.isr_not_written(write.change)
+            by_topic.setdefault(write.replica.topic, []).append(write)
+        for name, of_topic in by_topic.items():
+            for batch in _in_multis(of_topic):
+                nursery.start_soon(self._recheck, zk, name, batch)
+
+    async def _recheck(self, zk: "coordination.Client", name: str, writes: list[_Write]) -> None:
         metadata = self._manager.metadata
-        try:
-            topic_stat = await zk.exists(znodes.topic_path(replica.topic))
-            value, stat = await zk.get(path)
-            state = PartitionState.decode(value, path)
-        except (coordination.NoNodeError, ZnodeValueError):
-            return
+        topic_stat = await zk.exists(znodes.topic_path(name))
+        items = await zk.get_many([write.set.path for write in writes])
 
         def is_read() -> bool:
-            topic = metadata.topics.get(replica.topic)
+            topic = metadata.topics.get(name)
             return topic is None or topic_stat is None or topic.version >= topic_stat.version
 
         await metadata.until(is_read, ASSIGNMENT_READ_S)
-        partition = metadata.partition(replica.topic, replica.number)
+        for write, item in zip(writes, items, strict=True):
+            if item is not None:
+                self._reload(write, *item)
+
+    def _reload(self, write: _Write, value: bytes, stat: "coordination.Stat") -> None:
+        replica = write.replica
+        try:
+            state = PartitionState.decode(value, write.set.path)
+        except ZnodeValueError:
+            return
+        partition = self._manager.metadata.partition(replica.topic, replica.number)
         if partition is not None and self._manager.replicas.get(replica.where) is replica:
             where = replica.topic, replica.topic_id, replica.number
             self._manager.become_leader_or_follower(*where, partition.assignment, state, stat.version)

@@ -45,3 +45,26 @@ async def test_a_delayed_write_does_not_match_a_recreated_topic(cluster: Cluster
     is_recreated.set()
     await answered.wait()
     assert await cluster.state("t", 0) == recreated
+
+
+async def test_writes_for_an_outdated_assignment_fail_together(cluster: Cluster, monkeypatch) -> None:
+    await cluster.up(1)
+    await cluster.up(2)
+    await cluster.topic("t", (2,), (2,), (2,))
+    manager = cluster.brokers[2].broker.replicas
+    replicas, writer = [manager.replicas["t", number] for number in range(3)], manager.isr_writer
+    multi, multis, reloaded = writer._zk.multi, [], trio.Semaphore(0)
+
+    async def after_a_new_assignment(operations):
+        multis.append(operations)
+        value, _ = await cluster.zk.get(znodes.topic_path("t"))
+        await cluster.zk.set(znodes.topic_path("t"), value)
+        return await multi(operations)
+
+    monkeypatch.setattr(writer._zk, "multi", after_a_new_assignment)
+    monkeypatch.setattr(manager, "become_leader_or_follower", lambda *_: reloaded.release())
+    for replica in replicas:
+        writer.write(replica, IsrChange(replace(replica.partition.state, leader_epoch=99), replica.partition.version))
+    for _ in replicas:
+        await reloaded.acquire()
+    assert len(multis) == 1
