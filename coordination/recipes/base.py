@@ -3,12 +3,14 @@ client.
 """
 
 import math
+import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from operator import itemgetter
 from types import TracebackType
 from typing import NamedTuple, Self, TypeVar
 
@@ -37,6 +39,9 @@ from coordination.errors import (
 from coordination.exception_groups import first_leaf, leaves
 
 T = TypeVar("T")
+
+_NUMBERED = re.compile(rf".*[0-9]{{{paths.SEQUENCE_DIGITS}}}", re.DOTALL)
+_digits_of = itemgetter(slice(-paths.SEQUENCE_DIGITS, None))
 
 
 class _Entered(NamedTuple):
@@ -353,11 +358,10 @@ def absent(path: str) -> list[Operation]:
 
 def sequence_of(name: str) -> int | None:
     """Return the sequence number at the end of a znode name, or None if there is none."""
-    digits = name[-paths.SEQUENCE_DIGITS :]
-    return int(digits) if len(digits) == paths.SEQUENCE_DIGITS and digits.isascii() and digits.isdigit() else None
+    return int(_digits_of(name)) if _NUMBERED.fullmatch(name) else None
 
 
 def in_order(names: Iterable[str]) -> list[str]:
     """Return the names that have a sequence number, sorted by that number regardless of their prefixes."""
-    numbered = [(number, name) for name in names if (number := sequence_of(name)) is not None]
-    return [name for _, name in sorted(numbered)]
+    numbered = sorted(filter(_NUMBERED.fullmatch, names))  # the name decides between equal numbers
+    return sorted(numbered, key=_digits_of)
