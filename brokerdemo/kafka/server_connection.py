@@ -7,6 +7,7 @@ API or version close the connection.
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from brokerdemo.kafka.api import (
@@ -131,6 +132,8 @@ class ServedApis:
 
     def __init__(self, apis: Iterable[Api[Any, Any]]) -> None:
         self.by_key = {api.key: api for api in (*apis, API_VERSIONS)}
+        self.encoded_versions = lru_cache(16)(self._encode_versions)
+        """Returns the body of an ApiVersions response, which every connection asks for."""
 
     def versions(self, features: Features) -> list[ApiVersion]:
         """List the versions of each API."""
@@ -143,6 +146,24 @@ class ServedApis:
             for key, api in sorted(self.by_key.items())
             if features.lists(api)
         ]
+
+    def _encode_versions(self, features: Features, version: int, error: ErrorCode) -> bytes:
+        response = ApiVersionsResponse(
+            error_code=error,
+            api_keys=self.versions(features),
+            supported_features=[
+                SupportedFeatureKey(name=name, min_version=1, max_version=level)
+                for name, level in FEATURE_LEVELS_MAX.items()
+            ],
+            finalized_features_epoch=features.epoch,
+            finalized_features=[
+                FinalizedFeatureKey(name=name, min_version_level=level, max_version_level=level)
+                for name, level in features.levels.items()
+            ],
+        )
+        chunks: list[Any] = []
+        API_VERSIONS.write_response(version, response, chunks)
+        return b"".join(chunks)
 
 
 class ServerConnection:
@@ -202,18 +223,5 @@ class ServerConnection:
         return self._api_versions(request, ErrorCode.NONE)
 
     def _api_versions(self, request: Request, error: ErrorCode) -> Answer:
-        features = self._features()
-        response = ApiVersionsResponse(
-            error_code=error,
-            api_keys=self._served.versions(features),
-            supported_features=[
-                SupportedFeatureKey(name=name, min_version=1, max_version=level)
-                for name, level in FEATURE_LEVELS_MAX.items()
-            ],
-            finalized_features_epoch=features.epoch,
-            finalized_features=[
-                FinalizedFeatureKey(name=name, min_version_level=level, max_version_level=level)
-                for name, level in features.levels.items()
-            ],
-        )
-        return Answer(request.frame(response))
+        body = self._served.encoded_versions(self._features(), request.version, error)
+        return Answer(framed(RESPONSE_HEADERS[0].pack(request.correlation_id), [body], []))

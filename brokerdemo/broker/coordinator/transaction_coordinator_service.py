@@ -67,11 +67,12 @@ class ProducerIds:
         """Return an unused id. Raise a retriable `KafkaError` if the coordination service is unavailable."""
         if zk is None:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        async with self._one_at_a_time:
-            while not self._block:
-                await self._take_block(zk)
-            first, self._block = self._block[0], self._block[1:]
-            return first
+        while not self._block:
+            async with self._one_at_a_time:
+                if not self._block:
+                    await self._take_block(zk)
+        first, self._block = self._block[0], self._block[1:]
+        return first
 
     async def _take_block(self, zk: "coordination.Client") -> None:
         path = znodes.PRODUCER_IDS

@@ -73,6 +73,9 @@ REPLICA_COUNTS = {
     *(setting.name for setting in INTERNAL_REPLICATION_FACTORS.values()),
 }
 """The settings that are capped in effect. Health checks compare them with the number of brokers or replicas."""
+TOPIC_SETTINGS = [setting for setting in SETTINGS.all() if TOPIC in setting.scopes]
+GROUP_SETTINGS = [setting for setting in SETTINGS.all() if GROUP in setting.scopes]
+BROKER_SETTINGS = [setting for setting in SETTINGS.all() if setting.scopes not in ({TOPIC}, {GROUP})]
 UNSUPPORTED_RESOURCES: dict[int, str] = {
     ConfigResource.BROKER_LOGGER: "broker loggers are not supported; set log.level for the broker instead",
     ConfigResource.CLIENT_METRICS: "client metrics subscriptions (KIP-714) are not supported",
@@ -177,8 +180,7 @@ def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> lis
         replication_factor = min((len(partition.assignment.replicas) for partition in partitions), default=1)
         configs = describe_topic(apis.live.present, asked.resource_name, replication_factor, names or ())
     elif scope == GROUP:
-        of_groups = [setting for setting in SETTINGS.all() if GROUP in setting.scopes]
-        configs = [_describe(apis.live.present, setting, asked.resource_name) for setting in of_groups]
+        configs = [_describe(apis.live.present, setting, asked.resource_name) for setting in GROUP_SETTINGS]
     elif scope == CLUSTER:
         # Of the defaults for all brokers, Kafka lists those that were set.
         cluster = Settings(cluster=apis.live.present.cluster)
@@ -187,8 +189,8 @@ def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> lis
         size = _cluster_size(apis.metadata)
         configs = [
             _describe(apis.live.present, _capped(setting, size))
-            for setting in SETTINGS.all()
-            if setting.scopes not in ({TOPIC}, {GROUP}) and not is_removed(setting.name, apis.live.present)
+            for setting in BROKER_SETTINGS
+            if not is_removed(setting.name, apis.live.present)
         ]
     return [config for config in configs if (config.name in names if names else _is_listed(config))]
 
@@ -220,8 +222,8 @@ def describe_topic(
     """
     described = [
         _describe(settings, _capped(setting, replication_factor), topic)
-        for setting in SETTINGS.all()
-        if TOPIC in setting.scopes and not is_removed(setting.name, settings)
+        for setting in TOPIC_SETTINGS
+        if not is_removed(setting.name, settings)
     ]
     is_set = settings.find(REASSIGN_DELAY_MS, topic)[1] in (TOPIC, CLUSTER)
     listed = [config for config in described if _is_listed(config) or config.name in names]
