@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
+from itertools import count
 from time import time_ns
 
 import trio
@@ -31,9 +32,6 @@ class Timer:
         self.when_s = when_s
         self.callback: Callable[[], None] | None = callback
 
-    def __lt__(self, other: "Timer") -> bool:
-        return self.when_s < other.when_s
-
     def cancel(self) -> None:
         """Cancel the timer and release its callback, which may hold a reference to a request."""
         if self.callback is not None:
@@ -45,22 +43,23 @@ class Timers:
     """A heap of scheduled callbacks, run by a single task."""
 
     def __init__(self) -> None:
-        self._due: list[Timer] = []
+        self._due: list[tuple[float, int, Timer]] = []  # the time, and a number that breaks ties
+        self._numbers = count()
         self._cancelled = 0
         self._earlier = trio.Event()
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Timer:
         """Schedule `callback` for the time `when_s` on trio's clock."""
         timer = Timer(self, when_s, callback)
-        if not self._due or when_s < self._due[0].when_s:
+        if not self._due or when_s < self._due[0][0]:
             self._earlier.set()
-        heappush(self._due, timer)
+        heappush(self._due, (when_s, next(self._numbers), timer))
         return timer
 
     def cancelled(self) -> None:
         self._cancelled += 1
         if self._cancelled >= CANCELLED_MIN and 2 * self._cancelled > len(self._due):
-            self._due = [timer for timer in self._due if timer.callback is not None]
+            self._due = [(at_s, number, timer) for at_s, number, timer in self._due if timer.callback is not None]
             heapify(self._due)
             self._cancelled = 0
 
@@ -68,13 +67,13 @@ class Timers:
         """Call each callback when it is due, until cancelled."""
         while True:
             self._earlier = trio.Event()
-            with trio.move_on_at(self._due[0].when_s if self._due else float("inf")):
+            with trio.move_on_at(self._due[0][0] if self._due else float("inf")):
                 await self._earlier.wait()
                 continue
             now_s = trio.current_time()
             # Also drop the cancelled timers that come next, so that this task does not wake up for each of them.
-            while self._due and (self._due[0].when_s <= now_s or self._due[0].callback is None):
-                timer = heappop(self._due)
+            while self._due and (self._due[0][0] <= now_s or self._due[0][-1].callback is None):
+                *_, timer = heappop(self._due)
                 if timer.callback is None:
                     self._cancelled = max(0, self._cancelled - 1)
                 else:

@@ -6,7 +6,7 @@ byte, lowest first. Flexible message versions use unsigned varints, and records 
 
 from collections.abc import Iterator, Sized
 from struct import Struct
-from typing import cast
+from typing import Any
 
 from brokerdemo.kafka.errors import ProtocolError
 
@@ -127,20 +127,16 @@ def framed(header: bytes, chunks: list[Chunk], slices: list[int]) -> list[Chunk]
     followed.
     """
     size = SIZE.pack(len(header) + sum(map(len, chunks)))
-    chunks = [size, header, *chunks]
+    parts: list[Any] = [size, header, *chunks]
     frame: list[Chunk] = []
     begin = 0
     for position in slices:
         position += 2  # for the size and the header
-        frame += [_joined(chunks[begin:position]), chunks[position]]
+        frame += [b"".join(parts[begin:position]), parts[position]]
         begin = position + 1
-    if begin < len(chunks):
-        frame.append(_joined(chunks[begin:]))
+    if begin < len(parts):
+        frame.append(b"".join(parts[begin:]))
     return frame
-
-
-def _joined(chunks: list[Chunk]) -> bytes:
-    return b"".join(cast("list[bytes]", chunks))
 
 
 def read_unsigned_varint(data: memoryview, position: int) -> tuple[int, int]:

@@ -203,12 +203,19 @@ class ReaderSource(Source):
 
     def length(self, variable: str, character: str) -> None:
         """Emit code that reads a length prefix into `variable`; -1 means null."""
-        self._fixed.append(("B" if self.flexible else character, variable))
-        self.read_fixed()
         if self.flexible:
-            with self.block(f"if {variable} > 127:"):
-                self.line(f"{variable}, position = read_unsigned_varint(data, position - 1)")
+            self.varint(variable)
             self.line(f"{variable} -= 1")
+        else:
+            self._fixed.append((character, variable))
+            self.read_fixed()
+
+    def varint(self, variable: str) -> None:
+        """Emit code that reads an unsigned varint into `variable`, without a call if it has one byte."""
+        self._fixed.append(("B", variable))
+        self.read_fixed()
+        with self.block(f"if {variable} > 127:"):
+            self.line(f"{variable}, position = read_unsigned_varint(data, position - 1)")
 
     def read_fixed(self) -> None:
         if not self._fixed:
@@ -229,11 +236,12 @@ class ReaderSource(Source):
             if not known:
                 self.line("position = skip_tagged_fields(data, position - 1)")
                 return
-            self.line("tags, position = read_unsigned_varint(data, position - 1)")
+            with self.block("if tags > 127:"):
+                self.line("tags, position = read_unsigned_varint(data, position - 1)")
             end = f"end_{self._depth}"
             with self.block("for _ in range(tags):"):
-                self.line("tag, position = read_unsigned_varint(data, position)")
-                self.line("size, position = read_unsigned_varint(data, position)")
+                self.varint("tag")
+                self.varint("size")
                 self.line(f"{end} = position + size")
                 for name, field in known.items():
                     with self.block(f"if tag == {field.tag}:"):
@@ -405,7 +413,7 @@ class WriterSource(Source):
                     self.write_fixed()
                     self.line(f"append = {outer}")
                     self.line(f"{inner} = b''.join({inner})")
-                    self.line(f"append(unsigned_varint({field.tag}) + unsigned_varint(len({inner})) + {inner})")
+                    self.line(f"append({unsigned_varint(field.tag or 0)!r} + unsigned_varint(len({inner})) + {inner})")
 
     def tagged_field(self, source: str, field: Field) -> None:
         annotation, _ = without_none(field.type)

@@ -136,10 +136,8 @@ class ReplicaFetcher:
     def remove(self, replica: Replica) -> None:
         if self._replicas.pop(replica.key, None) is not None:
             self._rejected.pop(replica.key, None)
-            self._due.discard(replica.key)
             self._flushing.discard(replica.key)
-            self._throttled.discard(replica.key)
-            self._session.forget(replica.key)
+            self._leave_out(replica.key)
 
     def list_again(self, replica: Replica) -> None:
         """List a partition in the next request, if it is being fetched."""
@@ -316,15 +314,13 @@ class ReplicaFetcher:
         """Send an incremental fetch request for the due partitions. The session remembers the others."""
         self._due.update(self._throttled.take_turns(trio.current_time()))
         broker_epoch = self._manager.metadata.epochs.get(self.leader, -1)
-        for key in [key for key in self._due if self._replicas[key].partition.has_outdated_leader(broker_epoch)]:
-            self._due.remove(key)  # the leader would reject it until the next election, which adds it again
-            self._throttled.discard(key)
-            self._session.forget(key)
-        for key in [key for key in self._due if self._replicas[key].log.is_flush_due]:
-            self._due.remove(key)
-            self._flushing.add(key)
-            self._throttled.discard(key)
-            self._session.forget(key)
+        for key in tuple(self._due):
+            replica = self._replicas[key]
+            if replica.partition.has_outdated_leader(broker_epoch):
+                self._leave_out(key)  # the leader would reject it until the next election, which adds it again
+            elif replica.log.is_flush_due:
+                self._leave_out(key)
+                self._flushing.add(key)
         if self._socket is None or (self._session.is_empty and not self._due):
             return
         request = self._request()
@@ -342,6 +338,12 @@ class ReplicaFetcher:
         frame = self._connection.request(FETCH, request)
         if self._socket.send(frame) < len(frame):
             raise ConnectionResetError(f"broker {self.leader} is not reading requests")
+
+    def _leave_out(self, key: Key) -> None:
+        """Take a partition out of the session and of the next request."""
+        self._due.discard(key)
+        self._throttled.discard(key)
+        self._session.forget(key)
 
     def _limits_of(self, key: Key) -> Limits:
         return self._manager.limits_of(self._replicas[key], self._manager.broker_id)
@@ -382,7 +384,7 @@ class ReplicaFetcher:
             self._rejected.pop(key, None)
             if is_throttled:
                 self._pause(replica, data)
-            elif question(replica, asked.throttled_max_bytes) != asked:
+            elif not fits(replica, asked) or question(replica, asked.throttled_max_bytes) != asked:
                 self._due.add(key)
 
     def _pause(self, replica: Replica, data: PartitionData) -> None:

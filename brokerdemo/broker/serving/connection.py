@@ -37,7 +37,7 @@ from coordination.faults.sockets import TcpSocket, network
 UNANSWERED_MAX = 1000
 # Other tasks get a turn after this long. One read can bring hundreds of requests, each with a write to a slow disk.
 TURN_MAX_S = 0.05
-# Log slices up to this size are copied instead of sent with sendfile: one system call instead of three.
+# Chunks are joined up to this size, also log slices, so that a small response takes one send and no sendfile.
 COPIED_BYTES_MAX = 32 * 1024
 # The most that one sendfile call sends, so that other clients get their turn.
 SENDFILE_BYTES_MAX = 1 << 20
@@ -386,8 +386,9 @@ class Connection:
         unsent, self._active_s = self._unsent, monotonic()
         try:
             while unsent:
-                sent = self._send_some(unsent[0], len(unsent) > 1)
-                self._sent_bytes += sent
+                if len(unsent) > 1 and not self._sent_bytes:
+                    self._join_small_chunks()
+                self._sent_bytes += self._send_some(unsent[0], len(unsent) > 1)
                 if self._sent_bytes == len(unsent[0]):
                     unsent.popleft()
                     self._sent_bytes = 0
@@ -398,16 +399,25 @@ class Connection:
             self._blocked = True
             self.end(str(error) if isinstance(error, EOFError) else "")
 
+    def _join_small_chunks(self) -> None:
+        """Replace the first unsent chunks with one, as far as they fit into `COPIED_BYTES_MAX`."""
+        unsent, room_bytes = self._unsent, COPIED_BYTES_MAX
+        parts: list[Any] = []
+        while unsent and (size_bytes := len(chunk := unsent[0])) <= room_bytes:
+            data = chunk.read_bytes() if isinstance(chunk, LogSlice) else chunk
+            if len(data) < size_bytes:
+                break  # the log was truncated, which `_send_some` reports after the earlier responses
+            unsent.popleft()
+            parts.append(data)
+            room_bytes -= size_bytes
+        if parts:
+            unsent.appendleft(b"".join(parts))
+
     def _send_some(self, chunk: Chunk, more: bool) -> int:
         begin = self._sent_bytes
         if not isinstance(chunk, LogSlice):
             data = chunk if isinstance(chunk, bytes) and not begin else memoryview(chunk)[begin:]  # type: ignore[arg-type]
             return self._socket.send(data, _MORE if more else 0)
-        if chunk.length <= COPIED_BYTES_MAX and not begin:
-            data = chunk.read_bytes()
-            if len(data) == chunk.length:
-                self._unsent[0] = data
-                return self._socket.send(data, _MORE if more else 0)
         length = min(chunk.length - begin, SENDFILE_BYTES_MAX)
         sent = self._socket.send_file(chunk.fd, chunk.position + begin, length)
         if not sent:

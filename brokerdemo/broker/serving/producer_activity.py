@@ -18,6 +18,8 @@ ENTRIES_MAX = 10_000
 SLICES_MAX: Final = 4
 """The counts of each pair are kept in slices of a second, so that the supervisor can tell those from before a fault
 from those after it. Beyond this number, the oldest slices are merged."""
+UNCOUNTED_MAX: Final = 32
+"""Exchanges are counted this many at a time, which is cheaper, and delays only one request."""
 LATE_NS: Final = 100 * NS_PER_MS
 """A producer may have given up on a batch of this age. Finding that out costs a system call."""
 
@@ -66,7 +68,8 @@ class ProducerActivity:
 
     def begin(self, exchange: Exchange) -> None:
         """Note a request."""
-        self._count_sent()
+        if len(self._sent) >= UNCOUNTED_MAX:
+            self._count_sent()
         if not is_internal_client(exchange.client_id):
             self._unanswered.add(exchange)
             self._client_ids[exchange.connection] = exchange.client_id

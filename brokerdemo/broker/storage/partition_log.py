@@ -419,7 +419,7 @@ class PartitionLog:
         batch may be larger. Raise `KafkaError` with OFFSET_OUT_OF_RANGE if `offset` is outside the log.
         """
         log_end_offset = self._segments.end_offset
-        if not self.first_offset <= offset <= log_end_offset:
+        if not self._segments.start_offset <= offset <= log_end_offset:
             raise KafkaError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 f"{self.name} holds the offsets from {self.first_offset} to {log_end_offset}, not {offset}",
@@ -433,7 +433,7 @@ class PartitionLog:
 
     def last_stable_offset(self, high_watermark: int) -> int:
         """Return the offset before which all transactions have ended, capped at the high watermark."""
-        first_unstable = self.producers.first_unstable_offset(high_watermark)
+        first_unstable = self._producers.state.first_unstable_offset(high_watermark)
         if first_unstable is None:
             return high_watermark
         return min(high_watermark, max(self.log_start_offset, first_unstable))

@@ -64,7 +64,7 @@ class LogFile:
         return os.pread(self.fd, length, position)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class LogSlice:
     """A byte range of record batches in a file, for `sendfile`.
 

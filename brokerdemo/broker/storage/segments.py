@@ -30,11 +30,8 @@ class Segments:
     def __init__(self, segments: list[Segment]) -> None:
         self._segments = segments
         self.last = segments[-1]
+        self.start_offset = segments[0].base_offset
         self.end_offset = self.last.end_offset
-
-    @property
-    def start_offset(self) -> int:
-        return self._segments[0].base_offset
 
     @property
     def size_bytes(self) -> int:
@@ -132,6 +129,7 @@ class Segments:
         """Remove and return the inactive segments that end by `offset`. Their files stay on the disk."""
         count = max(0, bisect_right(self._segments, offset, key=lambda segment: segment.base_offset) - 1)
         removed, self._segments = self._segments[:count], self._segments[count:]
+        self.start_offset = self._segments[0].base_offset
         return removed
 
     def truncate(self, offset: int) -> None:

@@ -49,8 +49,8 @@ class FetchSession:
         self.waiting: WaitingFetch | None = None
         self.high_watermarks: dict[Key, int] = {}
         """The last high watermark sent for each partition. It is recorded only while followers serve consumers."""
-        # Partitions that may have new data. One that is fetched again moves to the end, so that none is starved.
-        self._news: dict[Key, None] = {}
+        self.marked: dict[Key, FetchPartition] = {}
+        """The partitions that may have new data. One that is fetched again moves to the end, so that none starves."""
 
     def apply(self, request: FetchRequest) -> None:
         """Update the session with the partitions that a request adds, changes or forgets."""
@@ -58,12 +58,12 @@ class FetchSession:
             for asked in topic.partitions:
                 key = (topic.topic_id, asked.partition)
                 self.partitions[key] = asked
-                self._news.pop(key, None)
-                self._news[key] = None
+                self.marked.pop(key, None)
+                self.marked[key] = asked
         for forgotten in request.forgotten_topics_data:
             for number in forgotten.partitions:
                 self.partitions.pop((forgotten.topic_id, number), None)
-                self._news.pop((forgotten.topic_id, number), None)
+                self.marked.pop((forgotten.topic_id, number), None)
                 self.high_watermarks.pop((forgotten.topic_id, number), None)
 
     def note_high_watermarks(self, response: FetchResponse) -> None:
@@ -75,15 +75,15 @@ class FetchSession:
     def mark(self, key: Key) -> None:
         """Mark a partition for inclusion in the next response, if it is in the session."""
         if key in self.partitions:
-            self._news[key] = None
+            self.marked[key] = self.partitions[key]
 
     def unmark(self, key: Key) -> None:
         """Leave a partition out of responses until it is marked again, because the follower is up to date."""
-        self._news.pop(key, None)
+        self.marked.pop(key, None)
 
     def news(self) -> list[FetchTopic]:
         """Return the follower's fetch positions for the marked partitions, grouped by topic."""
-        return _by_topic({key: self.partitions[key] for key in self._news})
+        return _by_topic(self.marked)
 
 
 def session_of(sessions: dict[int, FetchSession], request: FetchRequest) -> FetchSession:
@@ -135,13 +135,12 @@ class FetchSessionHandler:
         """Fill in `request` as the session's next request, with the changed partitions in `named`."""
         self._sent += 1
         self._epoch = next_epoch(self._epoch)
-        self._asked.update({key: (self._sent, asked) for key, asked in named.items()})
+        for key, asked in named.items():
+            self._asked[key] = self._sent, asked
         request.session_id, request.session_epoch = self._id, self._epoch
         request.topics = _by_topic(named)
-        request.forgotten_topics_data = [
-            ForgottenTopic(topic_id=topic_id, partitions=[number])
-            for topic_id, number in self._forgotten - named.keys()
-        ]
+        for topic_id, number in self._forgotten.difference(named):
+            request.forgotten_topics_data.append(ForgottenTopic(topic_id=topic_id, partitions=[number]))
         self._forgotten.clear()
 
     def answered(self, response: FetchResponse) -> Iterator[tuple[Key, FetchPartition, PartitionData]]:
@@ -168,7 +167,10 @@ def next_epoch(epoch: int) -> int:
 
 
 def _by_topic(partitions: Mapping[Key, FetchPartition]) -> list[FetchTopic]:
-    topics: dict[bytes, list[FetchPartition]] = {}
+    topics: dict[bytes, FetchTopic] = {}
     for (topic_id, _), asked in partitions.items():
-        topics.setdefault(topic_id, []).append(asked)
-    return [FetchTopic(topic_id=topic_id, partitions=found) for topic_id, found in topics.items()]
+        if topic_id in topics:
+            topics[topic_id].partitions.append(asked)
+        else:
+            topics[topic_id] = FetchTopic(topic_id=topic_id, partitions=[asked])
+    return list(topics.values())

@@ -53,11 +53,13 @@ class LeaderEpochs:
         Return (-1, -1) for an epoch above the latest one. For an epoch below the first one, the end offset is the start
         of the log's first epoch.
         """
-        if epoch == NO_EPOCH or epoch > self.latest:
+        latest = self.latest
+        if epoch == NO_EPOCH or epoch > latest:
             return NO_EPOCH, NO_OFFSET
+        if epoch == latest or not self.entries:
+            return epoch, log_end_offset
         place = bisect_right(self.entries, epoch, key=lambda entry: entry.epoch)
-        end_offset = self.entries[place].start_offset if place < len(self.entries) else log_end_offset
-        return (self.entries[place - 1].epoch if place else epoch), end_offset
+        return (self.entries[place - 1].epoch if place else epoch), self.entries[place].start_offset
 
     def truncate_to(self, end_offset: int) -> bool:
         """Remove the epochs that start at or after `end_offset`. Return True if there were any."""
@@ -82,15 +84,16 @@ class EpochEnd(NamedTuple):
     end_offset: int
 
 
-def diverging(last_fetched_epoch: int, fetch_offset: int, own: EpochEnd) -> EpochEnd | None:
+def diverging(last_fetched_epoch: int, fetch_offset: int, own: tuple[int, int]) -> EpochEnd | None:
     """Return the diverging epoch to send to a follower, or None if its log is a prefix of the leader's.
 
     `own` is the end of the largest epoch up to `last_fetched_epoch` in the leader's log. A follower with an empty log
     sends epoch -1 and never diverges.
     """
-    if last_fetched_epoch < 0 or (own.epoch == last_fetched_epoch and fetch_offset <= own.end_offset):
+    epoch, end_offset = own
+    if last_fetched_epoch < 0 or (epoch == last_fetched_epoch and fetch_offset <= end_offset):
         return None
-    return own
+    return EpochEnd(epoch, end_offset)
 
 
 def truncation_offset(leader: EpochEnd, own: EpochEnd, log_end_offset: int) -> int:

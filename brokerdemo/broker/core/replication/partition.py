@@ -390,11 +390,10 @@ class Partition:
             if member != self.broker_id:
                 remote = self._remotes.get(member)
                 lowest = min(lowest, remote.log_end_offset if remote is not None else UNKNOWN)
-        can_commit = self.can_commit
-        if can_commit and not self.state.elr:
-            self.high_watermark = max(self.high_watermark, lowest)
+        if lowest > self.high_watermark and self.can_commit and not self.state.elr:
+            self.high_watermark = lowest
         self._acknowledge(self.high_watermark)
-        if not can_commit:
+        if lowest > self.high_watermark and not self.can_commit:
             self._fail_for_small_isr(lowest)
 
     def _fail_for_small_isr(self, up_to_offset: int) -> None:

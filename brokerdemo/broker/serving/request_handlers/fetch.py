@@ -99,7 +99,8 @@ class _Fetch:
         self._magic = MESSAGE_SETS.get(request.version)
         self._pending = pending
         self._client_id = request.client_id or ""
-        self._follower = body.replica.replica_id
+        sender = body.replica
+        self._follower, self._broker_epoch = sender.replica_id, sender.replica_epoch
         self._followers_serve = apis.replica_manager.followers_serve
         self._rack = body.rack_id if self._followers_serve and self._follower < 0 else ""
         self._read_committed = body.isolation_level == READ_COMMITTED
@@ -114,6 +115,7 @@ class _Fetch:
         self._timer: Timer | None = None
 
     def run(self) -> None:
+        may_have_news = True
         if self._follower >= 0:
             self._pending.connection.mark_as_broker()
             try:
@@ -121,13 +123,15 @@ class _Fetch:
             except KafkaError as error:
                 self._pending.answer(FetchResponse(error_code=error.code, responses=[]))
                 return
-            self._advance_high_watermarks(self._session)
-        response = self._read()
+            may_have_news = self._advance_high_watermarks(self._session)
         body = self._body
         asks = body.topics if self._session is None else self._session.partitions
-        if self._urgent or self._found_bytes >= body.min_bytes or body.max_wait_ms <= 0 or not asks:
-            self._answer(response)
-            return
+        may_wait = body.min_bytes > 0 and body.max_wait_ms > 0 and bool(asks)
+        if may_have_news or not may_wait:
+            response = self._read()
+            if self._is_enough or not may_wait:
+                self._answer(response)
+                return
         if self._session is not None:
             self._session.waiting = self
         else:
@@ -146,8 +150,13 @@ class _Fetch:
     def answer_if_enough(self) -> None:
         if self._pending.frame is None:
             response = self._read()
-            if self._urgent or self._found_bytes >= self._body.min_bytes:
+            if self._is_enough:
                 self._finish(response)
+
+    @property
+    def _is_enough(self) -> bool:
+        """True if the response that was read last ends the wait."""
+        return self._urgent or self._found_bytes >= self._body.min_bytes
 
     def _end_wait(self) -> None:
         if self._pending.frame is None:
@@ -193,26 +202,40 @@ class _Fetch:
     def _replica(self, topic: FetchTopic, asked: FetchPartition) -> Replica | None:
         return self._apis.replica_manager.replicas.get((self._topic_name(topic) or "", asked.partition))
 
-    def _advance_high_watermarks(self, session: FetchSession) -> None:
-        """Record the follower's fetch offsets, which may advance high watermarks and acknowledge records."""
-        epoch = self._body.replica.replica_epoch
-        self._apis.replica_manager.heard_ms[self._follower] = monotonic_ms()
-        for topic in session.news():
-            for asked in topic.partitions:
-                replica = self._replica(topic, asked)
-                if replica is None or replica.partition.leader_error(asked.current_leader_epoch) is not ErrorCode.NONE:
-                    continue
-                if asked.log_start_offset != replica.follower_starts.get(self._follower):
-                    replica.follower_starts[self._follower] = asked.log_start_offset
-                    self._apis.metadata.notify()
-                if self._is_prefix(replica, asked):
-                    self._apis.replica_manager.follower_fetched(
-                        replica, self._follower, epoch, asked.fetch_offset, asked.topic_version
-                    )
+    def _advance_high_watermarks(self, session: FetchSession) -> bool:
+        """Record the follower's fetch offsets, which may advance high watermarks and acknowledge records.
+
+        Return True if there may be something to tell the follower: records, offsets or an error.
+        """
+        manager, metadata, follower = self._apis.replica_manager, self._apis.metadata, self._follower
+        manager.heard_ms[follower] = monotonic_ms()
+        prefixes = []
+        for (topic_id, number), asked in tuple(session.marked.items()):
+            replica = manager.replicas.get((metadata.names.get(topic_id, ""), number))
+            if replica is None or replica.partition.leader_error(asked.current_leader_epoch):
+                continue
+            if asked.log_start_offset != replica.follower_starts.get(follower):
+                replica.follower_starts[follower] = asked.log_start_offset
+                metadata.notify()
+            if self._is_prefix(replica, asked):
+                manager.follower_fetched(replica, follower, self._broker_epoch, asked.fetch_offset, asked.topic_version)
+                prefixes.append((replica, asked))
+        for replica, asked in prefixes:  # only now, because an acknowledgement may append to any log
+            if asked.fetch_offset != replica.log.log_end_offset or self._has_new_offsets(replica, asked):
+                return True
+        return len(prefixes) < len(session.marked)
+
+    def _has_new_offsets(self, replica: Replica, asked: FetchPartition) -> bool:
+        """Return True if a follower must hear of the log start offset or the high watermark without delay."""
+        if asked.log_start_offset < replica.log.log_start_offset <= asked.fetch_offset:
+            return True  # it deletes the same records
+        if self._session is None or not self._apis.replica_manager.pushes_high_watermarks:
+            return False
+        return self._session.high_watermarks.get(replica.key) != replica.partition.high_watermark
 
     def _diverging(self, replica: Replica, asked: FetchPartition) -> EpochEnd | None:
         log = replica.log
-        own = EpochEnd(*log.leader_epochs.end_offset_for(asked.last_fetched_epoch, log.log_end_offset))
+        own = log.leader_epochs.end_offset_for(asked.last_fetched_epoch, log.log_end_offset)
         return diverging(asked.last_fetched_epoch, asked.fetch_offset, own)
 
     def _is_prefix(self, replica: Replica, asked: FetchPartition) -> bool:
@@ -226,7 +249,7 @@ class _Fetch:
 
     def _must_discard(self, replica: Replica, asked: FetchPartition, *, is_diverging: bool) -> Discard | Wait | None:
         """Decide whether the follower must discard its log. Raise `KafkaError` if this log cannot be read."""
-        broker, broker_epoch = self._apis.metadata.brokers.get(self._follower), self._body.replica.replica_epoch
+        broker, broker_epoch = self._apis.metadata.brokers.get(self._follower), self._broker_epoch
         intact_since = broker.intact_since if broker is not None and broker.epoch == broker_epoch else None
         is_internal = replica.topic in INTERNAL_TOPICS
         request = FollowerFetch(self._follower, broker_epoch, asked, is_diverging, is_internal, intact_since)
@@ -252,14 +275,14 @@ class _Fetch:
             return self._reject(asked, self._apis.absence_error(topic, asked.partition), topic)
         partition, log = replica.partition, replica.log
         error = partition.leader_error(asked.current_leader_epoch)
-        if error is ErrorCode.NOT_LEADER_OR_FOLLOWER and self._rack and serves_as_follower(replica):
+        if self._rack and error is ErrorCode.NOT_LEADER_OR_FOLLOWER and serves_as_follower(replica):
             has_offset = log.log_start_offset <= asked.fetch_offset <= log.log_end_offset
             # With this replica's high watermark in the response, librdkafka would reset its position instead of asking
             # the leader, which may have the offset.
             error = ErrorCode.NONE if has_offset else ErrorCode.OFFSET_OUT_OF_RANGE
-        if error is ErrorCode.NONE and self._follower < 0 and not self._apis.may_serve():
+        if not error and self._follower < 0 and not self._apis.may_serve():
             error = ErrorCode.NOT_LEADER_OR_FOLLOWER
-        if error is not ErrorCode.NONE:
+        if error:
             return self._reject(asked, error, topic)
         data = PartitionData(
             partition_index=asked.partition,
@@ -341,16 +364,13 @@ class _Fetch:
         log, at_least_one = replica.log, not self._found_bytes
         if self._follower >= 0:
             end = log.log_end_offset
-            # Report a new log start offset promptly, so that the follower deletes the same records.
-            self._urgent |= asked.log_start_offset < log.log_start_offset <= asked.fetch_offset
-            if self._session is not None and self._apis.replica_manager.pushes_high_watermarks:
-                self._urgent |= self._session.high_watermarks.get(replica.key) != data.high_watermark
+            self._urgent |= self._has_new_offsets(replica, asked)
             # A follower of a coordinator's log takes an empty response as proof that it has the copies of the deleted
             # records, so the size limit must not cause one.
-            at_least_one |= asked.log_start_offset < log.log_start_offset and replica.topic in INTERNAL_TOPICS
+            at_least_one |= asked.log_start_offset < data.log_start_offset and replica.topic in INTERNAL_TOPICS
         else:
             end = data.last_stable_offset if self._read_committed else data.high_watermark
-            if asked.fetch_offset < log.log_start_offset:
+            if asked.fetch_offset < data.log_start_offset:
                 raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
         max_bytes = min(asked.partition_max_bytes, self._body.max_bytes - self._found_bytes)
         if self._magic is not None:
@@ -370,7 +390,7 @@ class _Fetch:
                 AbortedTransaction(producer_id=aborted.producer_id, first_offset=aborted.first_offset)
                 for aborted in log.aborted_transactions(asked.fetch_offset, end)
             ]
-        self._found_bytes += len(log_slice)
+        self._found_bytes += log_slice.length
 
     def _reject(self, asked: FetchPartition, error: ErrorCode, topic: str = "") -> PartitionData:
         self._urgent = True

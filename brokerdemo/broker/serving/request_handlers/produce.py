@@ -54,7 +54,7 @@ def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awai
     producer's batches would be rejected out of order. With `--like-kafka`, no request waits for an election.
     """
     others_wait = apis.produces.waits(pending.connection)
-    are_led = all(_is_led(apis, where) for where in _partitions(request.body))
+    are_led = all(map(partial(_is_led, apis), _partitions(request.body)))
     if not others_wait and are_led and not apis.verifier.has_doubts(request.body):
         return _Produce(apis, request, pending).run()
 
@@ -114,10 +114,10 @@ class _Produce:
 
     def run(self) -> Awaitable[None] | None:
         """Append the batches. If an awaitable is returned, the response depends on it, so run it in a task."""
-        self._apis.producer_activity.begin(self._exchange)
         for topic in self._body.topic_data:
             answers = [self._append(topic.name, data) for data in topic.partition_data]
             self._response.responses.append(TopicProduceResponse(name=topic.name, partition_responses=answers))
+        self._apis.producer_activity.begin(self._exchange)
         if self._waiting:
             self._timer = self._apis.timers.call_at(trio.current_time() + self._body.timeout_ms / 1000, self._time_out)
             # The records are in the log now, so do not keep them in memory while waiting.

@@ -5,7 +5,9 @@ import socket
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -26,8 +28,10 @@ class Sent:
     def __init__(self) -> None:
         self.size = 0
         self.waits = False
+        self.sends: list[bytes] = []
 
     def send(self, data: Any, flags: int = 0) -> int:
+        self.sends.append(bytes(data))
         if data:  # an empty piece changes nothing
             self.size, self.waits = self.size + len(data), bool(flags & socket.MSG_MORE)
         return len(data)
@@ -62,6 +66,22 @@ async def test_no_response_ends_with_msg_more(tmp_path: Path, nursery: trio.Nurs
             if leaves_late(api, version, response, nursery):
                 held.append((api.name, version))
     assert held == []
+
+
+@pytest.mark.parametrize(("stored", "expected"), [(b"records", [b"first<records>"]), (b"", [b"first<"])])
+async def test_small_responses_share_a_send_up_to_a_truncated_slice(
+    tmp_path: Path, nursery: trio.Nursery, stored: bytes, expected: list[bytes]
+) -> None:
+    (tmp_path / "log").write_bytes(stored)
+    records = LogSlice(LogFile(os.open(tmp_path / "log", os.O_RDONLY)), 0, len(b"records"))
+    sent, apis = cast("Any", Sent()), cast("Any", SimpleNamespace(channel=Mock(), client_notices=Mock()))
+    sent.send_file = lambda fd, position, length: len(os.pread(fd, length, position))
+    connection = Connection(sent, "127.0.0.1:1", apis, ServerConnection(SERVED), nursery)
+    first, second = connection._begin_response(None), connection._begin_response(None)
+    second.complete([b"<", records, b">"])
+    first.complete([b"first"])
+    assert sent.sends == expected
+    assert apis.client_notices.connection_closed.called == (not stored)
 
 
 def leaves_late(api: Api[Any, Any], version: int, response: Any, nursery: trio.Nursery) -> bool:
