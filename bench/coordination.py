@@ -10,7 +10,8 @@ that other load on the machine affects both. The table shows the medians of all 
 
 On two cores the load generator competes with the server. A line in which the generator was busy for over 90 % of the
 time is marked `*`, because the server could do more. `ceiling` is the result of a server that sends canned replies.
-The last columns are each server's CPU time per operation, which other load affects least.
+For writes, it first appends the requests to a file and calls fdatasync. The last columns are each server's CPU time per
+operation, which other load affects least.
 """
 
 import argparse
@@ -170,8 +171,8 @@ def measure(plan: Plan, *, with_peer: bool, say: Callable[[str], None]) -> dict[
                     cell.add(server.name, rate.per_second)
                     cell.busy.append(rate.generator_busy)
                     cell.cpu_us.setdefault(server.name, []).append(used_s * 1e6 / (rate.per_second * plan.seconds))
-            if workload is load.reads:
-                with load.null_server(workload()) as port:
+            if workload in (load.reads, load.writes):
+                with load.null_server(workload(), is_durable=workload is load.writes) as port:
                     cell.add("ceiling", load.run(port, workload(), clients, window, plan.seconds).per_second)
             add([cell])
         if plan.includes("latency"):
@@ -220,11 +221,13 @@ def _latencies(servers: list[Contender], plan: Plan) -> list[Cell]:
     for name, workload in (("get", load.reads()), ("set", load.writes())):
         half = Cell(f"latency {name} p50", "us", "<= 1" if name == "get" else "", higher_is_better=False)
         tail = Cell(f"latency {name} p99", "us", "", higher_is_better=False)
-        for _ in range(plan.rounds):
-            for server in servers:
-                took = load.latencies_us(server.port, workload, plan.latency_calls)
-                half.add(server.name, load.percentile(took, 50))
-                tail.add(server.name, load.percentile(took, 99))
+        with load.null_server(workload, is_durable=name == "set") as null_port:
+            ports = {server.name: server.port for server in servers} | {"ceiling": null_port}
+            for _ in range(plan.rounds):
+                for server, port in ports.items():
+                    took = load.latencies_us(port, workload, plan.latency_calls)
+                    half.add(server, load.percentile(took, 50))
+                    tail.add(server, load.percentile(took, 99))
         cells += [half, tail]
     return cells
 

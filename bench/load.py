@@ -11,6 +11,7 @@ import select
 import socket
 import statistics
 import struct
+import tempfile
 import time
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
@@ -24,13 +25,14 @@ from coordination.testing.raw_client import RawClient, create
 from coordination.wire.opcodes import EPHEMERAL, EVENT_DATA_CHANGED
 from coordination.wire.records import STAT_BYTES, ConnectResponse
 from coordination.wire.replies import decode_header, event, frame, reply
-from coordination.wire.requests import CloseSession, Delete, GetData, Ping, SetData, encode
+from coordination.wire.requests import CloseSession, Delete, GetData, Ping, SetData, Sync, encode
 
 REPLY_HEADER_BYTES = 4 + 16
 NODE_EXISTS = -110
 SESSION_TIMEOUT_MS = 30_000
 ANSWER_TIMEOUT_S = 30.0
 IDLE_TIMEOUT_MS = 4000
+NULL_LOG_BYTES = 64 << 20
 
 
 class Failed(Exception):
@@ -82,6 +84,10 @@ def reads(value_bytes: int = 100) -> Workload:
 def writes(value_bytes: int = 100) -> Workload:
     request = SetData(1, _path("set"), b"s" * value_bytes, -1)
     return Workload("set", (encode(request),), (REPLY_HEADER_BYTES + STAT_BYTES,))
+
+
+def syncs() -> Workload:
+    return Workload("sync", (encode(Sync(1, "/")),), (REPLY_HEADER_BYTES + 4 + len("/"),))
 
 
 def mixed(value_bytes: int = 100, reads_per_write: int = 9) -> Workload:
@@ -303,12 +309,13 @@ def wakeups_per_ping(port: int, pid: int, pings: int, sessions: int = 7) -> floa
     return count / pings
 
 
-def null_server(workload: Workload) -> AbstractContextManager[int]:
+def null_server(workload: Workload, *, is_durable: bool = False) -> AbstractContextManager[int]:
     """Run a process that answers each request with a canned reply, and yield its port.
 
-    The rate against this server is the limit of the load generator and the sockets.
+    The rate against this server is the limit of the load generator and the sockets. With `is_durable`, it is also that
+    of the disk: the server first appends the requests that have arrived to a preallocated file, and calls fdatasync.
     """
-    return _server_process(partial(_answer_blindly, workload=workload))
+    return _server_process(partial(_answer_blindly, workload=workload, is_durable=is_durable))
 
 
 def null_fan_out_server() -> AbstractContextManager[int]:
@@ -329,7 +336,11 @@ def _server_process(serve: Callable[[socket.socket], None]) -> Iterator[int]:
         process.join()
 
 
-def _answer_blindly(listener: socket.socket, workload: Workload) -> None:
+def _answer_blindly(listener: socket.socket, workload: Workload, is_durable: bool) -> None:
+    log, log_path = tempfile.mkstemp(prefix="bench-")
+    os.unlink(log_path)
+    if is_durable:
+        os.posix_fallocate(log, 0, NULL_LOG_BYTES)
     poll = select.epoll()
     poll.register(listener, select.EPOLLIN)
     socks: dict[int, socket.socket] = {}
@@ -340,6 +351,7 @@ def _answer_blindly(listener: socket.socket, workload: Workload) -> None:
     reply_bytes = workload.reply_bytes[0]
     view = memoryview(frame(bytes(reply_bytes - 4)) * 4096)
     while True:
+        unsynced: list[tuple[socket.socket, int]] = []
         for fd, _ in poll.poll():
             if fd == listener.fileno():
                 sock, _ = listener.accept()
@@ -358,8 +370,15 @@ def _answer_blindly(listener: socket.socket, workload: Workload) -> None:
                 whole, counts[fd] = divmod(counts[fd] + len(data), request_bytes)
                 if len(data) == close_bytes:
                     socks[fd].sendall(reply(1, 0))
+                elif whole and is_durable:
+                    unsynced.append((socks[fd], whole))
                 elif whole:
                     socks[fd].sendall(view[: whole * reply_bytes])
+        if unsynced:
+            os.write(log, workload.requests[0] * sum(count for _, count in unsynced))
+            os.fdatasync(log)
+            for sock, count in unsynced:
+                sock.sendall(view[: count * reply_bytes])
 
 
 def _notify_blindly(listener: socket.socket) -> None:

@@ -121,11 +121,13 @@ def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--runs", type=int, default=5, help="moves of each kind (default: 5)")
     parser.add_argument("--tiny", action="store_true", help="minimal sizes, as a smoke test")
+    parser.add_argument("--only", choices=[case.topic for case in CASES], help="move only these partitions")
     parser.add_argument("--no-peer", action="store_true", help="do not measure Apache Kafka")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
     options = parser.parse_args(argv)
     no_peer_because = "not asked for" if options.no_peer else apache.why_unavailable()
     cases, settle_s = (TINY_CASES, 0.0) if options.tiny else (CASES, SETTLE_S)
+    cases = tuple(case for case in cases if options.only in (None, case.topic))
     with ExitStack() as stack:
         clusters = {"ours": stack.enter_context(running(BROKERS, session_timeout_ms=SESSION_TIMEOUT_MS)).bootstrap()}
         if not no_peer_because:

@@ -141,12 +141,15 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--quick", action="store_true", help="fewer and shorter rounds")
     parser.add_argument("--tiny", action="store_true", help="minimal sizes, as a smoke test")
     parser.add_argument("--json", action="store_true")
+    parser.add_argument("--only", default="", metavar="PREFIX", help="only the lines that begin with it, such as lock")
     options = parser.parse_args(argv)
     rounds = 1 if options.tiny else 3 if options.quick else 7
     sizes = (2, 3, 5) if options.tiny else (10, 100, 200) if options.quick else (10, 500, 1000)
     results = []
     with serve() as server:
         for name, unit, contenders in lines(*sizes):
+            if not name.startswith(options.only):
+                continue
             values: dict[str, list[float]] = {who: [] for who in contenders}
             for _ in range(rounds):
                 for who, measure in contenders.items():

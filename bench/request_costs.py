@@ -12,6 +12,9 @@ load on the machine affects all. The table shows medians. The rounds that warm u
 
 A second table has the CPU time of the same requests, and of five that name all topics, while a broker is dead or
 fenced (`requests_in_failures.py`).
+
+The last lines have two lower bounds: the round trip to a Python process that sends canned responses, and that of a bare
+`sync` with the full cluster's coordination server. A request that needs a `sync` takes at least their sum.
 """
 
 import argparse
@@ -26,17 +29,17 @@ from contextlib import ExitStack
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from bench import requests_in_failures
+from bench import load, requests_in_failures
 from bench.every_request import PARTITIONS, TIMEOUT_MS, Client
 from bench.failover import Cluster
 from bench.kafka_peer import JVM, with_kraft
-from bench.load import load_average
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 from coordination.testing import apache
 
 SETTINGS = {"group.initial.rebalance.delay.ms": "0"}
 RECORDS = 10
+ROUND_TRIPS = 2000
 PAUSE_S = 0.05
 """The time in which a cluster finishes the work that follows its responses, before the next measurement."""
 
@@ -100,9 +103,20 @@ def table(clients: Mapping[str, Client]) -> Iterator[str]:
         yield f"| {request} | {' | '.join(f'{figure:.2f}' for figure in figures)} |"
 
 
-def start_ours(name: str, stack: ExitStack) -> Client:
+def lower_bounds(cluster: Cluster) -> list[str]:
+    """Return the lines with the times that no work of a broker can lower."""
+    coordination_port = int(cluster.status()["coordination"]["connect"].rpartition(":")[2])
+    with load.null_server(load.syncs()) as null_port:
+        ports = {"a server that does nothing": null_port, "a bare sync": coordination_port}
+        medians_us = {
+            name: statistics.median(load.latencies_us(port, load.syncs(), ROUND_TRIPS)) for name, port in ports.items()
+        }
+    return [f"{name}: {us / 1000:.2f} ms" for name, us in medians_us.items()]
+
+
+def start_ours(name: str, stack: ExitStack) -> Cluster:
     options = UpOptions(name=f"bench-{name}-{os.getpid()}", brokers=3, base_port=0, settings=(*SETTINGS.items(),))
-    return Client(Cluster(stack.enter_context(fresh_cluster(options))).bootstrap(), stack)
+    return Cluster(stack.enter_context(fresh_cluster(options)))
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -110,9 +124,11 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--quick", action="store_true", help="leave out Apache Kafka")
     parser.add_argument("--topics", type=int, default=300, help="the other topics and groups of a full cluster")
     parser.add_argument("--rounds", type=int, default=21)
+    parser.add_argument("--healthy", action="store_true", help="leave out the second table")
     options = parser.parse_args(arguments)
     with ExitStack() as stack:
-        clients = {name: start_ours(name, stack) for name in ("new", "full")}
+        clusters = {name: start_ours(name, stack) for name in ("new", "full")}
+        clients = {name: Client(cluster.bootstrap(), stack) for name, cluster in clusters.items()}
         clients["full"].fill(options.topics)
         if not options.quick and not apache.why_unavailable():
             kafka = stack.enter_context(with_kraft(jvm=JVM, settings=SETTINGS))
@@ -121,9 +137,12 @@ def main(arguments: Sequence[str]) -> int:
             measure([clients["Kafka"]], options.rounds, repeats=200)
         for rounds in 1, options.rounds:
             measure([*clients.values()], rounds)
+        bounds = lower_bounds(clusters["full"])
     print(*table(clients), "", sep="\n")
-    print(*requests_in_failures.table(send_all_requests, options.topics, min(options.rounds, 3)), sep="\n")
-    print(f"\nload average: {load_average():.1f}")
+    if not options.healthy:
+        print(*requests_in_failures.table(send_all_requests, options.topics, min(options.rounds, 3)), "", sep="\n")
+    print(*bounds, sep="\n")
+    print(f"load average: {load.load_average():.1f}")
     return 0
 
 

@@ -50,8 +50,8 @@ def test_coordination(capsys: pytest.CaptureFixture[str]) -> None:
         assert cells[name]["medians"]["ours"] > 0
         assert cells[name]["ratio"] is None
     assert cells["start to first create"]["medians"]["ours"] > 0
-    assert cells["read 1 x 16"]["medians"]["ceiling"] > 0
-    assert cells["fan-out to 5"]["medians"]["ceiling"] > 0
+    for name in ("read 1 x 16", "write 1 x 1", "latency set p50", "fan-out to 5"):
+        assert cells[name]["medians"]["ceiling"] > 0
 
 
 @pytest.mark.long
