@@ -6,7 +6,8 @@ The scenario is that of the README. A single run is the whole `scenario run`. A 
 run to the end of the next. CPU time is that of the whole machine, so keep the machine idle.
 
 The floor is a program with one typer command that does nothing. It runs just before each command, and a command's
-ratio to it is the median of those pairs. `kill`, `restart` and `down` also wait for the cluster.
+ratio to it is the median of those pairs. `kill`, `restart` and `down` also wait for the cluster, so a second ratio
+compares the CPU time of the command's own process.
 
 With `--against`, the `.venv` of another checkout takes turns with this one, and each figure gets its median ratio.
 """
@@ -14,6 +15,7 @@ With `--against`, the `.venv` of another checkout takes turns with this one, and
 import argparse
 import operator
 import os
+import resource
 import statistics
 import subprocess
 import sys
@@ -52,14 +54,17 @@ CHANGES = ("kill 2", "restart 2", "config set reassign.delay.ms=9000")
 class Times(NamedTuple):
     wall_ms: float
     cpu_ms: float
+    own_cpu_ms: float
+    """Of the programs that this process has waited for, which does not include a running cluster."""
 
     @classmethod
     def now(cls) -> "Times":
-        busy = psutil.cpu_times()
-        return cls(time.monotonic() * 1000, (busy.user + busy.nice + busy.system) * 1000)
+        machine, children = psutil.cpu_times(), resource.getrusage(resource.RUSAGE_CHILDREN)
+        busy_s, own_s = machine.user + machine.nice + machine.system, children.ru_utime + children.ru_stime
+        return cls(time.monotonic() * 1000, busy_s * 1000, own_s * 1000)
 
     def since(self, earlier: "Times") -> "Times":
-        return Times(self.wall_ms - earlier.wall_ms, self.cpu_ms - earlier.cpu_ms)
+        return Times(*map(operator.sub, self, earlier))
 
 
 class Checkout:
@@ -68,8 +73,8 @@ class Checkout:
     def __init__(self, binaries: Path, directory: Path) -> None:
         self._binaries, self._directory = binaries, directory
         self.ms: dict[str, list[float]] = defaultdict(list)
-        self.floors: dict[str, list[float]] = defaultdict(list)
-        """The times of each command, as multiples of the floor."""
+        self._floors: dict[str, list[tuple[float, float]]] = defaultdict(list)
+        """The wall times and the CPU times of each command, as multiples of the floor's."""
         (directory / "failover.py").write_text(SCENARIO)
 
     def _output(self, program: str, *arguments: str) -> Iterator[str]:
@@ -103,11 +108,16 @@ class Checkout:
             self._note("repeated run", end.since(previous))
 
     def measure_command(self, line: str) -> None:
-        floor_ms = self._time("python", "-c", FLOOR).wall_ms
-        command_ms = self.brokerdemo(line).wall_ms
-        self.ms["floor"].append(floor_ms)
-        self.ms[line].append(command_ms)
-        self.floors[line].append(command_ms / floor_ms)
+        floor, command = self._time("python", "-c", FLOOR), self.brokerdemo(line)
+        self.ms["floor"].append(floor.wall_ms)
+        self.ms[line].append(command.wall_ms)
+        self._floors[line].append((command.wall_ms / floor.wall_ms, command.own_cpu_ms / floor.own_cpu_ms))
+
+    def against_floor(self, name: str) -> str:
+        if name not in self._floors:
+            return ""
+        wall, cpu = map(statistics.median, zip(*self._floors[name], strict=True))
+        return f"{wall:.2f} x floor, CPU {cpu:.2f}"
 
     @contextmanager
     def cluster(self) -> Iterator[None]:
@@ -125,8 +135,7 @@ class Checkout:
 
 def rows(ours: Checkout, others: Sequence[Checkout]) -> Iterator[str]:
     for name, values in ours.ms.items():
-        row = f"{name:<34}{spread(values):>20} ms"
-        row += f"  {statistics.median(ours.floors[name]):.2f} x floor" if name in ours.floors else " " * 14
+        row = f"{name:<34}{spread(values):>20} ms  {ours.against_floor(name):<22}"
         for other in others:
             ratio = statistics.median(map(operator.truediv, values, other.ms[name]))
             row += f"  {ratio:.2f} x {spread(other.ms[name])} ms"

@@ -16,6 +16,7 @@ from bench import (
     reassignment,
     recipes,
     scale,
+    startup,
     storage,
     throughput,
 )
@@ -153,3 +154,9 @@ def test_percentile(values: list[float], percent: float, expected: float) -> Non
 def test_dashboard(capsys: pytest.CaptureFixture[str]) -> None:
     assert dashboard.main(["--tiny"]) == 0
     assert "with a page" in capsys.readouterr().out
+
+
+@pytest.mark.long
+def test_startup(capsys: pytest.CaptureFixture[str]) -> None:
+    assert startup.main(["--rounds", "1"]) == 0
+    assert {"single", "repeated", "floor", "status"} <= set(capsys.readouterr().out.split())

@@ -109,13 +109,13 @@ def open_cluster(
     The argument `patience_ms` is the spec's `min_timeout_ms` by default. `needs`, `on_report` and `journal_file` apply
     to an external cluster; see `supervised`. Raises ClusterError.
     """
-    # These are imported late, because listing scenarios needs only their specs.
-    from brokerdemo.cluster.external import supervisor
-    from brokerdemo.testing.harness.control import fresh_cluster
+    from brokerdemo.testing.harness.control import fresh_cluster  # listing scenarios needs only their specs
 
     name, arguments = spec.options.name, {"patience_ms": spec.min_timeout_ms, **arguments}
     with ExitStack() as stack:
         if spec.external:
+            from brokerdemo.cluster.external import supervisor  # slow to import
+
             needs = needs or supervisor.Needs()
             supervised = supervisor.supervised(spec.external, needs, name, spec.options.seed, on_report, journal_file)
             place, arguments["client_settings"] = stack.enter_context(supervised), spec.external.client_settings
