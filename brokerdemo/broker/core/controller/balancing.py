@@ -11,12 +11,13 @@ loads first, and the number of copies second. The placement is optimal when no n
 the arcs, so with racks the result is a good local optimum.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from heapq import heappop, heappush
+from itertools import chain
 
-ENOUGH_PASSES = 16  # of Bellman-Ford, after which a large cluster takes the first cycle that has formed
+SMALL_GRAPH_NODES = 16  # in a larger graph, Bellman-Ford stops at the first cycle that has formed
 
 
 @dataclass(slots=True)
@@ -93,19 +94,13 @@ class _Search:
         self._other_loads = {broker: more_than_copies * (other_loads or {}).get(broker, 0) for broker in racks}
         self._weight = more_than_copies + 2 * max(self._other_loads.values(), default=0)
         # For each source and target, a heap of (copies, index of a partition). Stale entries are dropped lazily.
-        self._offers: dict[tuple[int, int], list[tuple[int, int]]] = {
-            (source, target): [] for source in self._loads for target in self._loads if source != target
-        }
+        self._offers: dict[int, dict[int, list[tuple[int, int]]]] = {}
 
     def run(self) -> list[set[int]]:
         for partition in self._partitions:
             self._place_greedily(partition)
         if not self._is_plainly_optimal():
-            for partition in self._partitions:
-                self._offer_moves(partition)
-            while cycle := _negative_cycle([*self._loads, None], self._arcs()):
-                if not self._apply(cycle):
-                    break
+            self._cancel_cycles()
         return [partition.brokers for partition in self._partitions]
 
     def _is_plainly_optimal(self) -> bool:
@@ -143,28 +138,44 @@ class _Search:
 
     # --- chains of moves
 
+    def _cancel_cycles(self) -> None:
+        self._offers = {source: {target: [] for target in self._loads} for source in self._loads}
+        for partition in self._partitions:
+            self._offer_moves(partition)
+        moves = {source: self._cheapest_moves(source) for source in self._loads}
+        while cycle := _negative_cycle([*self._loads, None], [*self._load_arcs(), *chain(*moves.values())]):
+            if not self._apply(cycle):
+                break
+            # Only a broker that holds or has held one of these partitions has other moves now.
+            touched = {broker for arc in cycle if arc.partition for broker in (arc.source, *arc.partition.brokers)}
+            moves |= {source: self._cheapest_moves(source) for source in moves if source in touched}
+
     def _offer_moves(self, partition: _Partition) -> None:
+        """Offer each move of a partition, even one that its racks forbid. `_cheapest_moves` drops those."""
         demand = partition.demand
+        targets = demand.allowed - partition.brokers
         for source in partition.brokers - demand.kept:
-            for target in demand.allowed - partition.brokers:
-                if self._may_move(partition, source, target):
-                    copies = (target not in demand.current) - (source not in demand.current)
-                    heappush(self._offers[source, target], (copies, partition.index))
+            offers, saved = self._offers[source], source not in demand.current
+            to_current, to_other = (0 - saved, partition.index), (1 - saved, partition.index)
+            for target in targets:
+                heappush(offers[target], to_current if target in demand.current else to_other)
 
     def _may_move(self, partition: _Partition, source: int, target: int) -> bool:
         """Return True if the partition is on `source` and not on `target`, and the move keeps its rack spread."""
         if source not in partition.brokers or target in partition.brokers:
             return False
-        return keeps_rack_spread(partition.brokers, source, target, self._racks)
+        return not self._has_racks or keeps_rack_spread(partition.brokers, source, target, self._racks)
 
-    def _arcs(self) -> list[_Arc]:
-        """Return the arcs for the loads, and the cheapest move between each two brokers."""
-        arcs = []
+    def _load_arcs(self) -> Iterator[_Arc]:
         for broker, load in self._loads.items():
-            arcs.append(_Arc(broker, None, self._cost_of_adding(broker)))
+            yield _Arc(broker, None, self._cost_of_adding(broker))
             if load:
-                arcs.append(_Arc(None, broker, self._cost_of_removing(broker)))
-        for (source, target), offers in self._offers.items():
+                yield _Arc(None, broker, self._cost_of_removing(broker))
+
+    def _cheapest_moves(self, source: int) -> list[_Arc]:
+        """Return the cheapest move from a broker to each other one."""
+        arcs = []
+        for target, offers in self._offers[source].items():
             while offers:
                 copies, index = offers[0]
                 if self._may_move(partition := self._partitions[index], source, target):
@@ -230,7 +241,8 @@ def _negative_cycle(nodes: Sequence[int | None], arcs: Sequence[_Arc]) -> list[_
                 arc_to[arc.target] = last_relaxed = arc
         if last_relaxed is None:
             return []
-        if passes >= min(len(nodes), ENOUGH_PASSES) and (cycle := _cycle_behind(last_relaxed.target, arc_to)):
+        may_stop = passes == len(nodes) or len(nodes) > SMALL_GRAPH_NODES
+        if may_stop and (cycle := _cycle_behind(last_relaxed.target, arc_to)):
             return cycle
     raise AssertionError("an arc that is relaxed in the last pass lies behind a cycle")
 

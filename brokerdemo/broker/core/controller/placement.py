@@ -138,7 +138,7 @@ class _Draft:
         return Demand(len(self.positions) - len(kept), live, kept, current=self.movable)
 
     def needs_copy(self, replicas: tuple[int, ...]) -> bool:
-        return any(broker not in self.positions for broker in replicas)
+        return replicas != self.positions and any(broker not in self.positions for broker in replicas)
 
     def is_changed_by(self, replicas: tuple[int, ...]) -> bool:
         """Return whether `replicas` has a new broker or leader. Another order of the followers is not worth a move."""
@@ -220,7 +220,11 @@ def _vacate_brokers(
 ) -> dict[PartitionKey, Positions]:
     """Return all partitions, with a vacancy for each replica on a `gone` broker that a live broker can take."""
     assert gone.isdisjoint(racks), "a broker that is gone is not live"
-    return {key: vacate(replicas, gone, at_most=len(racks.keys() - replicas)) for key, replicas in assignments.items()}
+    vacated: dict[PartitionKey, Positions] = {key: tuple(replicas) for key, replicas in assignments.items()}
+    for key, replicas in assignments.items():
+        if not gone.isdisjoint(replicas):
+            vacated[key] = vacate(replicas, gone, at_most=len(racks.keys() - replicas))
+    return vacated
 
 
 def _plan(drafts: Mapping[PartitionKey, _Draft], racks: Mapping[int, str]) -> MovePlan:

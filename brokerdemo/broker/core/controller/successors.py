@@ -23,6 +23,7 @@ from brokerdemo.broker.core.controller.balancing import keeps_rack_spread
 SUCCESSOR = slice(1, 2)
 FURTHER_FOLLOWERS = slice(2, None)
 PRIORITY = 1 << 24  # more than any count, so that a goal with this weight outranks the next one
+OWN_PAIR = (PRIORITY + 1) * PRIORITY  # what a partition of the search adds to `_Search._crowding`
 
 
 class Loads:
@@ -90,8 +91,9 @@ def spread_followers(
     partitions: dict[Layout, list[int]] = defaultdict(list)
     for index, layout in enumerate(layouts):
         partitions[layout].append(index)
+    of_settled = Loads(settled)
     for places in (SUCCESSOR, FURTHER_FOLLOWERS):
-        _Search(partitions, racks, settled, others or Loads(), places).run()
+        _Search(partitions, racks, of_settled, others or Loads(), places).run()
     placed = {index: layout.replicas for layout, indexes in partitions.items() for index in indexes}
     return [placed[index] for index in range(len(layouts))]
 
@@ -123,7 +125,7 @@ class _Search:
         self,
         partitions: dict[Layout, list[int]],
         racks: Mapping[int, str],
-        settled: Sequence[tuple[int, ...]],
+        settled: Loads,
         others: Loads,
         places: slice,
     ) -> None:
@@ -133,19 +135,29 @@ class _Search:
         self._others = others
         self._places = places
         self._takes_detours = False
-        self._own = Loads(layout.replicas for layout, indexes in partitions.items() for _ in indexes)
-        self._own.add(settled)
-        self._own_pairs = self._own.successions if places == SUCCESSOR else self._own.copies
-        self._other_pairs = others.successions if places == SUCCESSOR else others.copies
-        # In a tie, the successor is the broker that leads fewer. No existing partition changes for so little.
-        breaks_ties = places == SUCCESSOR and not any(layout.before for layout in partitions)
-        self._leaders = self._own.leaders + others.leaders if breaks_ties else Counter()
+        changing = Loads(layout.replicas for layout, indexes in partitions.items() for _ in indexes)
+        self._replicas = changing.replicas + settled.replicas
+        self._crowding = self._crowding_of(changing, settled)
         # The layouts by follower and then by leader. Under None are those with that follower behind the `places`.
         self._layouts: dict[int, dict[int | None, dict[Layout, None]]] = defaultdict(lambda: defaultdict(dict))
         self._receivers = {b for layout in partitions for b in layout.replicas if b not in layout.before}
         for layout in partitions:
             for group in self._groups_of(layout):
                 group[layout] = None
+
+    def _crowding_of(self, changing: Loads, settled: Loads) -> dict[int, dict[int, int]]:
+        """Rank for each leader how often each other broker has a place: first in these partitions, then in all."""
+        is_of_successors = self._places == SUCCESSOR
+        # In a tie, the successor is the broker that leads fewer. No existing partition changes for so little.
+        breaks_ties = is_of_successors and not any(layout.before for layout in self._partitions)
+        led = changing.leaders + settled.leaders + self._others.leaders if breaks_ties else Counter()
+        leaders = {leader for layout in self._partitions for leader in layout.replicas[:1]}
+        crowding = {leader: {b: led.get(b, 0) for b in self._brokers if b != leader} for leader in leaders}
+        for loads, weight in ((changing, OWN_PAIR), (settled, OWN_PAIR), (self._others, PRIORITY)):
+            for (leader, broker), count in (loads.successions if is_of_successors else loads.copies).items():
+                if broker in crowding.get(leader, ()):
+                    crowding[leader][broker] += weight * count
+        return crowding
 
     def run(self) -> None:
         self._descend()
@@ -160,15 +172,16 @@ class _Search:
             has_improved = False
             pairs = [(leader, b) for b in self._brokers for leader in self._layouts.get(b, ()) if leader is not None]
             for leader, source in pairs:
-                for target in self._brokers:
-                    while target != leader and self._improve(leader, source, target):
+                crowding = self._crowding[leader]
+                if crowding[source] - min(crowding.values()) <= OWN_PAIR:
+                    continue  # no target gains anything
+                for target in crowding:
+                    while crowding[source] - crowding[target] > OWN_PAIR and self._improve(leader, source, target):
                         has_improved = True
 
     def _improve(self, leader: int, source: int, target: int) -> bool:
-        """Give `target` the place of `source` in one partition of `leader`, if that is possible and a gain."""
+        """Give `target` the place of `source` in one partition of `leader`, which is a gain. Return whether it can."""
         gain = self._gain(leader, source, target)
-        if gain <= 0:
-            return False
         # A step that adds a copy needs a counterpart that saves one, which takes a new replica off `target`.
         tried_copies = set() if target in self._receivers else {1}
         for layout in reversed(self._layouts[source][leader]):
@@ -190,7 +203,7 @@ class _Search:
 
     def _ways_back(self, layout: Layout, source: int, target: int, gain: int) -> Iterator[tuple[Step, ...]]:
         """Yield the steps that restore the balance after a replica has moved to `target`, and leave some `gain`."""
-        surplus = self._own.replicas[source] - self._own.replicas[target]
+        surplus = self._replicas[source] - self._replicas[target]
         if surplus > 0 and surplus + self._others.replicas[source] > self._others.replicas[target]:
             yield ()
         for counterpart in self._counterparts(target, source, least_gain=1 - gain):
@@ -211,9 +224,7 @@ class _Search:
 
     def _gain(self, leader: int, source: int, target: int) -> int:
         """Return how much the sum of the squared counts falls: first among these partitions, and then among all."""
-        own = self._own_pairs.get((leader, source), 0) - self._own_pairs.get((leader, target), 0) - 1
-        total = own + self._other_pairs.get((leader, source), 0) - self._other_pairs.get((leader, target), 0)
-        return (own * PRIORITY + total) * PRIORITY + self._leaders[source] - self._leaders[target]
+        return self._crowding[leader][source] - self._crowding[leader][target] - OWN_PAIR
 
     def _may_move(self, layout: Layout, source: int, target: int) -> bool:
         if source in layout.kept or target in layout.replicas:
@@ -233,11 +244,11 @@ class _Search:
             for group in self._groups_of(layout):
                 del group[layout]
         if source in layout.replicas[self._places]:
-            self._own_pairs[layout.replicas[0], source] -= 1
-            self._own_pairs[layout.replicas[0], target] += 1
+            self._crowding[layout.replicas[0]][source] -= OWN_PAIR
+            self._crowding[layout.replicas[0]][target] += OWN_PAIR
         if target not in layout.replicas:
-            self._own.replicas[source] -= 1
-            self._own.replicas[target] += 1
+            self._replicas[source] -= 1
+            self._replicas[target] += 1
 
     def _groups_of(self, layout: Layout) -> Iterator[dict[Layout, None]]:
         in_places = layout.replicas[self._places]

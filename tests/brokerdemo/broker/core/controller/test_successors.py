@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from brokerdemo.broker.core.controller.placement import Loads, assign_new_topic, rebalance, replace_brokers
 from tests.brokerdemo.histories import examples
+from tests.work import calls_in
 
 Partitions = Collection[tuple[int, ...]]
 Racks = Mapping[int, str]
@@ -164,6 +165,18 @@ def test_a_large_cluster_is_balanced_after_each_kind_of_plan() -> None:
     for placed, brokers in ((before, 40), (replaced, 39), (joined, 41)):
         assert spread((broker for replicas in placed.values() for broker in replicas), racks_of(brokers)) <= 1
         assert spread((replicas[0] for replicas in placed.values()), racks_of(brokers)) <= 1
+
+
+def test_the_work_for_a_plan_grows_no_faster_than_the_number_of_brokers() -> None:
+    def calls_with(brokers: int) -> list[int]:
+        before = topic(150, 3, racks_of(brokers))
+        return [
+            calls_in(topic, 150, 3, racks_of(brokers)),
+            calls_in(replace_brokers, before, racks_of(brokers - 1), {brokers}),
+            calls_in(rebalance, before, racks_of(brokers + 1)),
+        ]
+
+    assert max(large / small for small, large in zip(calls_with(20), calls_with(60), strict=True)) < 3
 
 
 def test_a_balanced_cluster_with_uneven_successors_is_left_alone() -> None:
