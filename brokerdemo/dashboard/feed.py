@@ -1,8 +1,9 @@
 """Follows a running cluster, and sends each open page its changes. It polls only while a page is open."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -40,9 +41,11 @@ class Viewer:
     """The pending updates for one open page.
 
     Only the latest value of each key is kept, so a page that reads slowly gets fewer messages but never a stale state.
+    `before_message` may add to a message just before it is sent.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, before_message: Callable[[], None]) -> None:
+        self._before_message = before_message
         self._pending: dict[str, Any] = {}
         self._wake = trio.Event()
 
@@ -64,6 +67,7 @@ class Viewer:
         with trio.move_on_after(HEARTBEAT_S):
             await self._wake.wait()
             await trio.sleep(COALESCE_S)
+        self._before_message()
         self._wake = trio.Event()
         message, self._pending = self._pending, {}
         return {"now_ms": time.monotonic_ns() / 1e6, **message}
@@ -86,7 +90,7 @@ class Feed:
     def viewer(self) -> Iterator[Viewer]:
         """Register a `Viewer` for an open page during a `with` block. Its first message has the complete state."""
         self._send({})  # so that later differences apply to the new page too
-        viewer = Viewer()
+        viewer = Viewer(before_message=partial(self._send, {}))
         viewer.notify(values=self._values())
         self._viewers.add(viewer)
         self._has_viewers.set()
@@ -157,7 +161,10 @@ class Feed:
                     # The steps of a restart are shorter than the time between two polls of the status.
                     if any(key.startswith(("cluster", "restart ")) for key in changes):
                         changes |= self.view.summary(time.monotonic_ns())
-                    self._send(changes, causes={key: event["event"] for key in changes if key.startswith("znode ")})
+                    # The summaries of a large incident take long, so they are derived once for each message.
+                    if changes or self.view.recording.has_new_summaries:
+                        causes = {key: event["event"] for key in changes if key.startswith("znode ")}
+                        self._notify(changes=changes, causes=causes)
 
     async def _poll_status(self) -> None:
         """Poll the supervisor's status while any page is open, and send the headline.

@@ -8,6 +8,7 @@ remote        the ids of the brokers on other hosts
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from math import inf
 from typing import Final
 
 from brokerdemo.cluster.replies import SampleReply, Status
@@ -22,6 +23,7 @@ from brokerdemo.dashboard.sample_values import TRUNCATION_SHOWN_NS, Letters, Sam
 from brokerdemo.dashboard.traffic import Dated, Traffic
 from brokerdemo.observe.incident import listed_changes
 from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.changes import Observed
 from brokerdemo.observe.statements.wording import say
 
 TITLE_FOR_NS: Final = 6 * NS_PER_S
@@ -37,6 +39,8 @@ class LiveView:
     def __init__(self, events: Iterable[JSON] = ()) -> None:
         self._letters = Letters()
         self.recording = Recording(events, self._letters)
+        self._listed: tuple[tuple[int, int], list[Dated]] = (0, 0), []
+        """The last result of `_changes`, after the `seq` and the number of history entries that it was derived from."""
         self.forget_polled()
 
     def forget_polled(self) -> None:
@@ -88,14 +92,22 @@ class LiveView:
         restarted = {absence.broker for absence in self.recording.model.stop(restart.stop).absences}
         return restart if restarted == set(restart.brokers) else None
 
-    def _changes(self, since_ns: int) -> Iterator[Dated]:
-        """Yield the faults, and the changes of users' partitions."""
-        for t_ns, change, _ in listed_changes(self.recording.model, since_ns):
-            match change:
-                case t.LeaderChanged() | t.ReplicaChanged() | t.Truncated() if not is_internal(change.subjects[0]):
-                    yield t_ns, change
-                case t.FaultBegan() | t.StopBegan() | t.FaultHealed() | t.ProcessChanged(step=t.ProcessStep.RESUMED):
-                    yield t_ns, change
+    def _changes(self, since_ns: int) -> list[Dated]:
+        """Return the changes since this time. They are derived again only after an event, or when some have aged."""
+        history = self.recording.model.history_between(since_ns, inf)
+        if (source := (self.recording.last_seq, len(history))) != self._listed[0]:
+            self._listed = source, [*_of_users(listed_changes(history, self.recording.model.state))]
+        return self._listed[1]
+
+
+def _of_users(changes: Iterable[Observed]) -> Iterator[Dated]:
+    """Yield the faults, and the changes of users' partitions."""
+    for t_ns, change, _ in changes:
+        match change:
+            case t.LeaderChanged() | t.ReplicaChanged() | t.Truncated() if not is_internal(change.subjects[0]):
+                yield t_ns, change
+            case t.FaultBegan() | t.StopBegan() | t.FaultHealed() | t.ProcessChanged(step=t.ProcessStep.RESUMED):
+                yield t_ns, change
 
 
 def _news(recent: Sequence[Dated], now_ns: int) -> Iterator[t.Statement]:

@@ -29,6 +29,7 @@ from brokerdemo.observe.fault_report import MemberReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.stop import Stop
+from brokerdemo.observe.model.users import IncidentFacts
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 
@@ -122,11 +123,15 @@ class Record:
         awaited = [fault for fault in faults if fault.detected_by or not kind_of(fault.injected).affects_link_or_disk]
         return all(fault.settled for fault in awaited or faults)
 
-    def reports(self, now_ns: int = 0, producers: Mapping[str, ProducerSample] | None = None) -> list[MemberReport]:
+    def reports(
+        self, now_ns: int = 0, producers: Mapping[str, ProducerSample] | None = None, facts: IncidentFacts | None = None
+    ) -> list[MemberReport]:
         """Return the members' reports as of the latest event, or of a later live sample at `now_ns`."""
         model, now_ns = self._model, max(now_ns, self._model.now_ns)
         reports: list[MemberReport] = [
-            model.report(member, now_ns) if isinstance(member, Fault) else model.stop_report(member, now_ns)
+            model.report(member, now_ns, facts)
+            if isinstance(member, Fault)
+            else model.stop_report(member, now_ns, facts)
             for member in self.members
         ]
         for users in answers.users_of(reports):

@@ -24,6 +24,7 @@ from brokerdemo.dashboard.summaries import incident_summary, row_of
 from brokerdemo.observe.fault_kinds import is_znode_deletion
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.users import IncidentFacts
 from brokerdemo.observe.statements.conditions import grouped
 
 RECORDS_MAX: Final = 200
@@ -105,6 +106,11 @@ class Recording:
             self._polled_ns, self._polled = now_ns, producers
             self._outdated.update(self._open)
 
+    @property
+    def has_new_summaries(self) -> bool:
+        """True if `summaries` has to derive some again."""
+        return bool(self._outdated)
+
     def summaries(self) -> Values:
         """Return the rows and the incidents. They are derived on demand, and are the same object until one changes."""
         if not self._outdated:
@@ -116,7 +122,8 @@ class Recording:
                 keys = [f"incident {first.id}", *(f"fault {record.first.id}" for record in records)]
                 self._summaries |= {key: known[key] for key in keys}
                 continue
-            commands = {record: record.reports(self._polled_ns, self._polled) for record in records}
+            facts = IncidentFacts(first.incident, self.model.state)
+            commands = {record: record.reports(self._polled_ns, self._polled, facts) for record in records}
             losses = self.model.state.losses.latest
             found = (lost for t_ns, lost in losses if first.t0_ns <= t_ns < first.incident.next_ns)
             self._summaries[f"incident {first.id}"] = incident_summary(commands, found)

@@ -9,10 +9,12 @@ from brokerdemo.observe.fault_report import IncidentReport, Row
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.history import time_of
+from brokerdemo.observe.model.history import Entry, time_of
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.reassignment import reassignments_of
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Absence, Stop
+from brokerdemo.observe.model.users import IncidentFacts
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import BURST_NS, Observed, dated_in, merged_in, observed_in
 from brokerdemo.observe.statements.summary import new_coordinators, summary_of
@@ -41,9 +43,10 @@ def incident_of(
     if omitted := len(incident) - len(members):
         note = f"({omitted} more faults and stops of this incident are left out: give `timeline` the id of one)"
         changes.append({"t_ns": int(min(end_ns, model.now_ns)), "fault": "", "text": note})
+    facts = IncidentFacts(incident, model.state)
     report: IncidentReport = {
-        "reports": [model.report(member, now_ns) for member in members if isinstance(member, Fault)],
-        "stops": [model.stop_report(member, now_ns) for member in members if isinstance(member, Stop)],
+        "reports": [model.report(member, now_ns, facts) for member in members if isinstance(member, Fault)],
+        "stops": [model.stop_report(member, now_ns, facts) for member in members if isinstance(member, Stop)],
         "changes": changes,
         "is_complete": len(model.history) != model.history.maxlen or time_of(model.history[0]) < first.t0_ns,
     }
@@ -103,9 +106,9 @@ def all_changes(model: ClusterModel, begin_ns: int, end_ns: float = inf) -> list
     return list(filter(_is_listed, merged_in([*dated, *new_coordinators(dated, state)], history, state)))
 
 
-def listed_changes(model: ClusterModel, begin_ns: int) -> list[Observed]:
-    """Return the changes since `begin_ns` that the live page lists: each step, but few of internal topics."""
-    return list(filter(_is_listed, observed_in(model.history_between(begin_ns, inf), model.state)))
+def listed_changes(history: Sequence[Entry], state: State) -> list[Observed]:
+    """Return the changes in these entries that the live page lists: each step, but few of internal topics."""
+    return list(filter(_is_listed, observed_in(history, state)))
 
 
 def rows_of(model: ClusterModel, changes: list[Observed], first: Member | None = None) -> list[Row]:

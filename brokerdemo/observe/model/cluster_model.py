@@ -33,6 +33,7 @@ from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.model.updates.transition import undo
+from brokerdemo.observe.model.users import IncidentFacts
 
 FAULTS_MAX: Final = 1_000
 STOPS_MAX: Final = 100
@@ -405,19 +406,24 @@ class ClusterModel:
         """Return the stop with this id, or else what `fault` returns."""
         return self.stops.get(name) or self.fault(name)
 
-    def stop_report(self, stop: Stop, now_ns: int | None = None) -> StopReport:
+    def stop_report(self, stop: Stop, now_ns: int | None = None, facts: IncidentFacts | None = None) -> StopReport:
         """Return a stop's report, as `report` does for a fault."""
         now_ns = self.now_ns if now_ns is None else now_ns
-        return stop_report_of(stop, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns)
+        facts = facts or IncidentFacts(stop.incident, self.state)
+        return stop_report_of(stop, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns, facts)
 
     def new_fault_ids(self, count: int) -> list[str]:
         """Return the ids for the faults of the next command."""
         return [f"f{self.fault_count + number}" for number in range(1, count + 1)]
 
-    def report(self, fault: Fault, now_ns: int | None = None) -> FaultReport:
-        """Return a fault's report. Ongoing waits are measured up to `now_ns`, by default the latest event's time."""
+    def report(self, fault: Fault, now_ns: int | None = None, facts: IncidentFacts | None = None) -> FaultReport:
+        """Return a fault's report. Ongoing waits are measured up to `now_ns`, by default the latest event's time.
+
+        Pass `facts` to share them among the reports of several members of one incident.
+        """
         now_ns = self.now_ns if now_ns is None else now_ns
-        report = report_of(fault, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns)
+        facts = facts or IncidentFacts(fault.incident, self.state)
+        report = report_of(fault, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns, facts)
         if (stop := self.last_stop) and stop.t0_ns > fault.t0_ns:
             report["last_stop"] = stop.id
         return report

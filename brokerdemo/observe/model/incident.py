@@ -54,6 +54,11 @@ class Member(ABC):
         return self.over_ns
 
     @property
+    def reported_until_ns(self) -> float:
+        """When the report of a later member takes over."""
+        return max(self.next_ns, self.over_ns)
+
+    @property
     def shared_over_ns(self) -> float:
         """When it and the members that overlap with it were over. A later outage or wait has another cause."""
         return max(member.over_ns for member in self.incident if member.incident_ns <= self.t0_ns)

@@ -10,9 +10,9 @@ Only the prober can show the effect of a slow link or a slow disk.
 
 from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import Enum, auto
-from itertools import takewhile
+from math import inf
 from typing import Final, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
@@ -161,6 +161,12 @@ class Interval:
         self.ns_by_cause[self.cause] = self.ns_by_cause.get(self.cause, 0) + added_ns
         self.ended_ns += added_ns
 
+    def as_of(self, now_ns: int) -> "Interval":
+        """Return a copy of an ongoing outage that lasts until now."""
+        copy = Interval(self.key, self.began_ns, self.ended_ns, self.cause, dict(self.ns_by_cause))
+        copy.extend(now_ns)
+        return copy
+
     @property
     def ms(self) -> float:
         return round((self.ended_ns - self.began_ns) / NS_PER_MS, 3)
@@ -260,15 +266,19 @@ class Outages:
         """Return the outages that are not over. A partition is listed twice if both witnesses report one."""
         return [*self._shown.values(), *self._stalled.values()]
 
-    def shown_since(self, t_ns: float, now_ns: int) -> list[Interval]:
-        """Return the outages that had not ended by `t_ns`, without the prober's stalls: writes may succeed then."""
+    def shown_since(self, t_ns: float, now_ns: int, until_ns: float = inf) -> list[Interval]:
+        """Return the outages that had not ended by `t_ns`, and began before `until_ns`.
+
+        The prober's stalls are left out, because writes may succeed then.
+        """
         # `ended` is in the order in which events arrived, so the search goes on for `LATE_NS` beyond that time.
-        recent = takewhile(lambda outage: outage.ended_ns > t_ns - LATE_NS, reversed(self.ended))
-        shown = [outage for outage in recent if outage.ended_ns > t_ns and outage.cause is not Cause.STALLED]
-        for ongoing in self._shown.values():
-            shown.append(replace(ongoing, ns_by_cause=dict(ongoing.ns_by_cause)))
-            shown[-1].extend(now_ns)
-        return shown
+        shown, too_early_ns = [], t_ns - LATE_NS
+        for outage in reversed(self.ended):
+            if outage.ended_ns <= too_early_ns:
+                break
+            if outage.began_ns < until_ns and outage.ended_ns > t_ns and outage.cause is not Cause.STALLED:
+                shown.append(outage)
+        return shown + [outage.as_of(now_ns) for outage in self._shown.values() if outage.began_ns < until_ns]
 
     def causes(self) -> dict[TopicPartition, Cause]:
         """Return the cause of each ongoing outage."""

@@ -26,7 +26,7 @@ from brokerdemo.observe.model.recovery import later_outages
 from brokerdemo.observe.model.stages import has_handed_over
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
-from brokerdemo.observe.model.users import moved_coordinators, users_report
+from brokerdemo.observe.model.users import IncidentFacts, moved_coordinators, users_report
 from brokerdemo.observe.statements import wording
 from brokerdemo.observe.statements.measurements import notes_of
 
@@ -68,7 +68,7 @@ def outages_json(state: State, causes: Mapping[TopicPartition, Cause], now_ns: i
 
 
 def report_of(
-    fault: Fault, state: State, outages: Outages, ongoing: Callable[[], list[Outage]], now_ns: int
+    fault: Fault, state: State, outages: Outages, ongoing: Callable[[], list[Outage]], now_ns: int, facts: IncidentFacts
 ) -> FaultReport:
     """Return a fault's report as of `now_ns`. `ongoing` returns the cluster's ongoing outages."""
     injected, failover = fault.injected, fault.failover
@@ -123,7 +123,8 @@ def report_of(
     if has_failover and (coordinators := moved_coordinators(fault)):
         report["coordinators"] = coordinators
     if state.has_user_topics:
-        report["users"] = users_report(fault, state, outages.shown_since(fault.t0_ns, now_ns))
+        shown = outages.shown_since(fault.t0_ns, now_ns, fault.reported_until_ns)
+        report["users"] = users_report(fault, state, shown, facts)
     if fault.has_moments:
         report["moments"] = _moments(fault, outages, ongoing, now_ns)
     if fault.next_faults:
@@ -141,10 +142,10 @@ def report_of(
 
 
 def stop_report_of(
-    stop: Stop, state: State, outages: Outages, ongoing: Callable[[], list[Outage]], now_ns: int
+    stop: Stop, state: State, outages: Outages, ongoing: Callable[[], list[Outage]], now_ns: int, facts: IncidentFacts
 ) -> StopReport:
     """Return a stop's report as of `now_ns`. `ongoing` returns the cluster's ongoing outages."""
-    shown = outages.shown_since(stop.t0_ns, now_ns)
+    shown = outages.shown_since(stop.t0_ns, now_ns, stop.reported_until_ns)
     spans = [span for span in outages.since(stop.t0_ns) if span.began_ns < stop.over_ns]
     is_out = bool(spans) and spans[-1] is outages.ongoing_span
     report: StopReport = {
@@ -165,7 +166,7 @@ def stop_report_of(
             "outages": ongoing() if is_out else [],
         }
     if state.has_user_topics:
-        report["users"] = users_report(stop, state, shown)
+        report["users"] = users_report(stop, state, shown, facts)
     return report
 
 

@@ -1,17 +1,19 @@
 """What a fault or a stop has meant for users' partitions and clients. It is derived for a report, not per event."""
 
+from bisect import bisect_right
 from collections.abc import Sequence
+from itertools import accumulate
 from math import inf
 from typing import Final
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import Lost
 from brokerdemo.common.events import in_display_order, is_internal
-from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.internal_topics import OFFSETS_TOPIC, OWN_TOPICS
 from brokerdemo.common.samples import Gap, as_ended, is_final
 from brokerdemo.observe.fault_report import GroupOutage, MovedCoordinator, PartitionOutage, UsersReport
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.incident import Member
+from brokerdemo.observe.model.incident import Incident, Member
 from brokerdemo.observe.model.outages import BRIEF_NS, LATE_NS, Cause, Interval
 from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.model.state import State
@@ -20,14 +22,35 @@ _WITH_LEADER: Final = (Cause.TOO_FEW_IN_SYNC, Cause.FOLLOWER_CUT, Cause.FOLLOWER
 """The causes of an outage in which the leader serves its clients. As a coordinator, it only cannot store anything."""
 
 
-def users_report(member: Member, state: State, shown: Sequence[Interval]) -> UsersReport:
-    """Return the field `users` of a report, given the outages since the fault or the stop began."""
-    incident, over_ns = member.incident, member.shared_over_ns
-    until_ns = max(member.next_ns, member.over_ns)  # then the report of a later member takes over
+class IncidentFacts:
+    """What the reports of an incident's members have in common at one moment. It takes a pass over all members."""
+
+    def __init__(self, incident: Incident, state: State) -> None:
+        self.recovered_ns = incident.recovered_ns
+        self.hides_waits = any(member.hides_waits for member in incident)
+        self.user_partitions = sum(key.topic not in OWN_TOPICS for key in state.partitions)
+        self._next_ns = incident.next_ns
+        self._began_ns = sorted(member.t0_ns for member in incident if not member.is_sequel)
+        ordered = sorted(incident, key=lambda member: member.incident_ns)
+        self._incident_ns = [member.incident_ns for member in ordered]
+        self._over_ns = list(accumulate((member.over_ns for member in ordered), max))
+
+    def shared_over_ns(self, member: Member) -> float:
+        """Return `Member.shared_over_ns`."""
+        return self._over_ns[bisect_right(self._incident_ns, member.t0_ns) - 1]
+
+    def next_ns(self, after_ns: float) -> float:
+        """Return when the first member after this time began that is no sequel, or else the next incident."""
+        index = bisect_right(self._began_ns, after_ns)
+        return min([self._next_ns, *self._began_ns[index : index + 1]])
+
+
+def users_report(member: Member, state: State, shown: Sequence[Interval], facts: IncidentFacts) -> UsersReport:
+    """Return the field `users` of a report, given the outages from the member's beginning to `reported_until_ns`."""
+    over_ns, until_ns = facts.shared_over_ns(member), member.reported_until_ns
     # What happens within `LATE_NS` of the end still belongs to this member, unless another has begun by then.
-    later_ns = (other.t0_ns for other in incident if other.t0_ns > over_ns and not other.is_sequel)
-    next_ns, recovered_ns = min([incident.next_ns, *later_ns]), max(incident.recovered_ns, member.recovered_ns)
-    outages = [outage for outage in shown if outage.began_ns < until_ns and not _is_later_handover(outage, member)]
+    next_ns, recovered_ns = facts.next_ns(over_ns), max(facts.recovered_ns, member.recovered_ns)
+    outages = [outage for outage in shown if not _is_later_handover(outage, member)]
     outages.sort(key=lambda outage: (outage.is_ongoing, outage.ms))  # the last one of each partition is reported
     end_ns = min(over_ns + LATE_NS, next_ns)
     during = [outage for outage in outages if outage.began_ns <= end_ns]
@@ -42,7 +65,7 @@ def users_report(member: Member, state: State, shown: Sequence[Interval]) -> Use
     if until_ns < inf:  # the samples are about its successor now
         silences = {name: as_ended(silence) for name, silence in silences.items()}
     return {
-        "partitions": sum(key.topic not in OWN_TOPICS for key in state.partitions),
+        "partitions": facts.user_partitions,
         "counts_acks": member.counts_acks,
         "is_over": recovered_ns < inf,
         "lost": lost,
@@ -50,7 +73,7 @@ def users_report(member: Member, state: State, shown: Sequence[Interval]) -> Use
         "outages": _of_users(during, member),
         "outages_after": _of_users([outage for outage in outages if outage.began_ns > end_ns], member),
         "gaps": dict(sorted(gaps.items())),
-        "may_hide_waits": any(member.hides_waits for member in incident),
+        "may_hide_waits": facts.hides_waits,
         "silences": dict(sorted(silences.items())),
         "groups": _of_groups(during, state, member),
         "written": in_display_order(member.written),
@@ -100,7 +123,8 @@ def _of_users(outages: Sequence[Interval], member: Member) -> dict[str, Partitio
 def _of_groups(outages: Sequence[Interval], state: State, member: Member) -> dict[str, GroupOutage]:
     """Return the last of these outages for each group, with its longest time without a coordinator in any."""
     worst: dict[str, GroupOutage] = {}
-    groups = state.groups_by_partition(member.group_ids)
+    outages = [outage for outage in outages if outage.key.topic == OFFSETS_TOPIC]
+    groups = state.groups_by_partition(member.group_ids) if outages else {}
     impacts = member.impact.groups if isinstance(member, Fault) else {}
     for outage in outages:
         for group in groups.get(outage.key, ()):
