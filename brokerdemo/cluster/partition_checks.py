@@ -56,6 +56,7 @@ class PartitionChecks:
         self._prober = prober
         self._lock = trio.Lock()
         self._changed = trio.Event()
+        self._changed_s = -math.inf
         self._fault_seq = 0
         self._reported: PartitionsChecked | None = None
 
@@ -64,6 +65,7 @@ class PartitionChecks:
             self._fault_seq = event["seq"]
         if update.changes or event["event"] in _OF_FAULTS or event["event"] in _WITHOUT_CHANGES:
             self._changed.set()
+            self._changed_s = trio.current_time()
 
     async def run(self) -> None:
         """Check the partitions after each change, and when a fault has had the time to act, until cancelled."""
@@ -81,21 +83,32 @@ class PartitionChecks:
 
     async def _wait_for_quiet(self) -> None:
         """Delay a check. In a large cluster, where a read would slow a failover down, wait until the changes end."""
-        pause_s = self._reader.reread_pause_s
+        pause_s, deadline = self._reader.reread_pause_s, trio.current_time() + TAKE_OVER_WITHIN_S
         await trio.sleep(DELAY_S + pause_s)
         with trio.move_on_after(QUIET_WITHIN_PAUSES * pause_s):
             while pause_s and self._changed.is_set():
                 self._changed = trio.Event()
                 await trio.sleep(QUIET_PAUSES * pause_s)
+        with trio.move_on_at(deadline):
+            await self._wait_while_failing_over()
+
+    async def _wait_while_failing_over(self) -> None:
+        """Wait for as long as there is an outage and changes keep coming. A read would take the brokers' CPU time."""
+        quiet_s = DELAY_S + QUIET_PAUSES * self._reader.reread_pause_s
+        while not self._model.outages.is_writable and trio.current_time() < self._changed_s + quiet_s:
+            with trio.move_on_at(self._changed_s + quiet_s):
+                await self._log.wait_change()
 
     async def check_now(self) -> bool | None:
         """Bring the reports of all faults up to date, and return the result of the last `_check`.
 
-        Wait briefly for leaders that are just taking over, also for those that a check reveals.
+        Wait briefly for a failover that advances, and for leaders that are just taking over, also for those that a
+        check reveals.
         """
         deadline = trio.current_time() + TAKE_OVER_WITHIN_S
         while True:
             with trio.move_on_at(deadline):
+                await self._wait_while_failing_over()
                 while self._model.outages.awaits_takeover:
                     await self._log.wait_change()
             is_fresh = await self._check()
