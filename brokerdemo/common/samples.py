@@ -4,11 +4,17 @@ These change with every record, so brokers emit no events about them. The superv
 while a page is open, and around each fault for its replay. A partition is written `topic/number`.
 """
 
+from collections.abc import Iterable, Sequence
 from typing import Final, Literal, NotRequired, TypeAlias, TypedDict
+
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.moments import STALL_NS
+from brokerdemo.common.topic_partition import TopicPartition
 
 LogSample: TypeAlias = tuple[int, int, int, list[tuple[int, int]]]
 """A replica's log start offset, log end offset and high watermark, and its latest `[leader epoch, start offset]`."""
 EPOCHS_MAX: Final = 6
+NAMED_PARTITIONS_MAX: Final = 50
 
 
 class BrokerLogs(TypedDict):
@@ -73,6 +79,20 @@ class Gap(TypedDict):
     """True if this wait has ended, but the producer has yet to write again to a partition that was out."""
     others: NotRequired[list[str]]
     """Up to 50 other partitions in which a record has waited for more than a second during this fault."""
+
+
+def longest_with_others(gaps: Sequence[Gap]) -> Gap:
+    """Return the longest of a producer's waits. It names every other partition that had one of more than a second."""
+    longest = max(gaps, key=lambda gap: gap["ms"])
+    stalled = {gap["partition"] for gap in gaps if gap["ms"] * NS_PER_MS > STALL_NS}
+    # A gap has `others` if it is itself a result of this function, as when the gaps of several faults are merged.
+    others = stalled.union(*(gap.get("others", ()) for gap in gaps)) - {longest["partition"]}
+    return {**longest, "others": first_partitions(others)} if others else longest
+
+
+def first_partitions(partitions: Iterable[str]) -> list[str]:
+    """Return as many partitions as a sample may name, in the order of topic and number."""
+    return sorted(partitions, key=TopicPartition.parse)[:NAMED_PARTITIONS_MAX]
 
 
 def is_final(gap: Gap) -> bool:

@@ -7,7 +7,6 @@ not apply says why.
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from brokerdemo.broker import znodes
 from brokerdemo.common.events import in_display_order, is_internal, partition_name
 from brokerdemo.common.moments import WRITABLE
 from brokerdemo.common.plurals import plural, some
@@ -16,6 +15,8 @@ from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.statements.measurements import awaits_failover
 from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
 
+# These repeat `znodes`, which is too slow to import for `brokerdemo kill`.
+MASTER, WORKERS = "/master", "/workers"
 _DETECTED: Final = {
     "certificate": "{znode} is gone: the process exited",
     "session_timeout": "{znode} is gone: session timeout",
@@ -68,7 +69,7 @@ def has_chart(fault: FaultReport) -> bool:
     """Return True for the failover of one broker that has not waited for a repair, and that no later fault overlaps."""
     # The stages are those of one broker's replacement. A deletion of `/master` replaces no broker.
     # A coordination server is a target with a name, and `injected_with` means that one command hit several processes.
-    if not isinstance(fault.get("target"), int) or "injected_with" in fault or fault.get("znode") == znodes.MASTER:
+    if not isinstance(fault.get("target"), int) or "injected_with" in fault or fault.get("znode") == MASTER:
         return False
     # The bars would include the effects of the next fault. Example: broker 1 is paused, and before its session has
     # expired, the links of broker 3 are slowed down.
@@ -174,15 +175,15 @@ def _controller(fault: FaultReport) -> tuple[str, bool]:
     if fault.get("external"):  # Kafka's API does not show the controller epoch
         return f"node {now['id']}{' stays' if now == before else ''}", times["controller"] != times["detected"]
     if now == before:
-        return f"broker {now['id']} still holds {znodes.MASTER}", False
-    created = f"broker {now['id']} has created {znodes.MASTER} (epoch {now['epoch']})"
+        return f"broker {now['id']} still holds {MASTER}", False
+    created = f"broker {now['id']} has created {MASTER} (epoch {now['epoch']})"
     return created, times["controller"] != times["detected"]
 
 
 def _how_detected(fault: FaultReport) -> str:
     """Return the text for the stage `detected`."""
     by, timeout_ms = fault.get("detected_by") or "", fault.get("session_timeout_ms")
-    znode = f"{znodes.WORKERS}/{fault['target']}"
+    znode = f"{WORKERS}/{fault['target']}"
     # After a real power cut, no kernel is left to confirm the exit, and the session would have to expire.
     if by == "certificate" and fault.get("damage") == POWER_CUT:
         return f"{znode} is gone at once (simulated)"

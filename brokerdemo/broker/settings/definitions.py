@@ -9,7 +9,6 @@ Kafka counterpart: KafkaConfig and LogConfig.
 from typing import Any
 
 from brokerdemo.broker.core.controller.model import NEVER, ControllerSettings
-from brokerdemo.broker.core.coordinator.group.assignors import ASSIGNORS
 from brokerdemo.broker.core.replication.partition import ReplicationSettings
 from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from brokerdemo.broker.settings.model import (
@@ -256,6 +255,8 @@ def _rebalance_protocols(text: str) -> str:
 
 def _assignors(text: str) -> str:
     """Parse a list of assignors. Kafka 3 needs the names of their classes, and Kafka 4 accepts them."""
+    from brokerdemo.broker.core.coordinator.group.assignors import ASSIGNORS  # too slow to import for `config set`
+
     by_class = {f"org.apache.kafka.coordinator.group.assignor.{name.title()}Assignor": name for name in ASSIGNORS}
     names = [one_of(*ASSIGNORS)(by_class.get(word, word)) for word in map(str.strip, text.split(","))]
     return ",".join(dict.fromkeys(names))

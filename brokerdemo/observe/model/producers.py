@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.moments import STALL_NS
 from brokerdemo.common.samples import (
+    NAMED_PARTITIONS_MAX,
     Acked,
     Delays,
     Gap,
@@ -22,8 +23,9 @@ from brokerdemo.common.samples import (
     Unanswered,
     Wait,
     Writes,
+    first_partitions,
+    longest_with_others,
 )
-from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.disruptions import Disruptions
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Member
@@ -36,7 +38,6 @@ RETURNS_WITHIN_NS: Final = 60 * NS_PER_S
 """For how long after the recovery a silence keeps the longest wait from being final."""
 FORGET_AFTER_NS: Final = 300 * NS_PER_S
 PRODUCERS_MAX: Final = 100
-NAMED_PARTITIONS_MAX: Final = 50
 
 
 @dataclass(slots=True)
@@ -141,7 +142,7 @@ class Producers:
                 errors=dict(producer.errors),
                 longest_gap=None,
                 acks=producer.acks,
-                partitions=_first(producer.acked_ns),
+                partitions=first_partitions(producer.acked_ns),
             )
             waits = {write["partition"]: write["wait"] for write in unanswered if write["client_id"] == name}
             for during in measured:
@@ -221,7 +222,7 @@ def _add_delays(
     sample.setdefault("delays", {})[member.id] = delays
     if isinstance(member, Fault):
         sample["longest_gap"] = delays["wait"]
-    if stalled := _first(partition for partition, ns in silent.items() if ns > STALL_NS):
+    if stalled := first_partitions(partition for partition, ns in silent.items() if ns > STALL_NS):
         sample["ongoing_gaps"] = {partition: _ms(silent[partition]) for partition in stalled}
 
 
@@ -239,20 +240,6 @@ def _silence(lengths_ns: Counter[str], state: SilenceState, longest: _Longest) -
     if not (names := [name for name, ns in lengths_ns.most_common(NAMED_PARTITIONS_MAX) if ns > STALL_NS]):
         return None
     return Silence(ms=_ms(lengths_ns[names[0]]), partitions=names, state=state, has_tried=longest.has_tried)
-
-
-def longest_with_others(gaps: Sequence[Gap]) -> Gap:
-    """Return the longest of a producer's waits. It names every other partition that had one of more than a second."""
-    longest = max(gaps, key=lambda gap: gap["ms"])
-    stalled = {gap["partition"] for gap in gaps if gap["ms"] * NS_PER_MS > STALL_NS}
-    # A gap has `others` if it is itself a result of this function, as when the gaps of several faults are merged.
-    others = stalled.union(*(gap.get("others", ()) for gap in gaps)) - {longest["partition"]}
-    return {**longest, "others": _first(others)} if others else longest
-
-
-def _first(partitions: Iterable[str]) -> list[str]:
-    """Return as many partitions as a sample may name, in the order of topic and number."""
-    return sorted(partitions, key=TopicPartition.parse)[:NAMED_PARTITIONS_MAX]
 
 
 def _ms(ns: int) -> float:

@@ -10,12 +10,11 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import Lost
 from brokerdemo.common.events import in_display_order, is_internal
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC, OWN_TOPICS
-from brokerdemo.common.samples import Gap, as_ended, is_final
+from brokerdemo.common.samples import Gap, as_ended, is_final, longest_with_others
 from brokerdemo.observe.fault_report import GroupOutage, MovedCoordinator, PartitionOutage, UsersReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Incident, Member
 from brokerdemo.observe.model.outages import BRIEF_NS, LATE_NS, Cause, Interval
-from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.model.state import State
 
 _WITH_LEADER: Final = (Cause.TOO_FEW_IN_SYNC, Cause.FOLLOWER_CUT, Cause.FOLLOWER_SILENT)

@@ -11,9 +11,8 @@ from typing import Final
 
 from brokerdemo.common.event_types import Lost
 from brokerdemo.common.events import in_display_order
-from brokerdemo.common.samples import Gap, Silence, as_ended, is_final
+from brokerdemo.common.samples import Gap, Silence, as_ended, is_final, longest_with_others
 from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, UsersReport
-from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
