@@ -173,7 +173,7 @@ def command_steps(brokers: Brokers, directory: Path) -> Iterator[Step]:
             yield line, partial(run, line)
     yield "", lambda: (directory / "plan").write_text(run("reassign plan"))
     yield "reassign apply", partial(run, f"reassign apply {directory / 'plan'}")
-    yield "add", partial(run, "add")
+    yield "add", partial(run, "add --yes")
     yield "remove --drain", lambda: run(f"remove {max(brokers.brokers)} --drain")
 
 
