@@ -265,7 +265,7 @@ def _since(cluster: Recorded, request: Request, default: int) -> int:
 
 
 async def events(cluster: Recorded, request: Request) -> EventsReply:
-    follow = request.flag("follow")
+    follow, names = request.flag("follow"), request.items("names")
     log = cluster.log
     # Without `since`, `follow` starts at the next event, and a plain request returns only the current `seq`.
     since = _since(cluster, request, log.last_seq)
@@ -273,7 +273,8 @@ async def events(cluster: Recorded, request: Request) -> EventsReply:
     follower, until_seq = log.follow(since), inf if follow else last_seq
     while since < until_seq:
         records = await follower.next_batch(until_seq)
-        await request.send(b"".join(b'{"event":%b}\n' % record.line for record in records))
+        if wanted := [record for record in records if not names or record.event["event"] in names]:
+            await request.send(b"".join(b'{"event":%b}\n' % record.line for record in wanted))
         since = records[-1].event["seq"]
     return {"last_seq": last_seq, "first_seq": log.first_seq}
 

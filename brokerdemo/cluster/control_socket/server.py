@@ -126,6 +126,9 @@ class Request:
     def mapping(self, name: str, *, required: bool = False) -> dict[str, Any]:
         return dict(self._read(name, (dict,), _REQUIRED if required else {}, "a JSON object"))
 
+    def items(self, name: str) -> list[Any]:
+        return list(self._read(name, (list,), [], "a JSON array"))
+
     def get(self, name: str) -> Any:
         """Return an argument without validating it, or None if it is missing."""
         return self._arguments.get(name)

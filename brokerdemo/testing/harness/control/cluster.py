@@ -436,7 +436,8 @@ class Cluster(ClusterObserver):
         self.awaited[fault.id] = None
         try:
             over = await self._waiter.event(
-                lambda event: event.get("event") == "fault_recovered" and event.get("fault") == fault.id,
+                lambda event: event.get("fault") == fault.id,
+                names=["fault_recovered"],
                 since=fault.seq,
                 within_ms=within_ms,
                 waited_for=f"{fault.kind} of {fault.target} to be over",
@@ -448,6 +449,7 @@ class Cluster(ClusterObserver):
                         (event.get("event") == "records_checked" and event.get("fault") == fault.id)
                         or (event.get("event") == "process_exited" and event.get("process") == "prober")
                     ),
+                    names=["records_checked", "process_exited"],
                     since=over["seq"],
                     within_ms=max(within_ms, self._timeout_ms(WITHIN)),  # a short `within` is meant for the recovery
                     waited_for="the records to be read back",

@@ -248,7 +248,11 @@ class ClusterObserver:
         wanted = " ".join([name, *(f"{key}={value}" for key, value in fields.items())])
         since = self._since if since is None else since
         return await self._waiter.event(
-            lambda event: matches(event, pattern), since=since, within_ms=self._timeout_ms(within), waited_for=wanted
+            lambda event: matches(event, pattern),
+            names=[name],
+            since=since,
+            within_ms=self._timeout_ms(within),
+            waited_for=wanted,
         )
 
     async def events(self, *, since: int | None = None) -> list[Event]:

@@ -6,7 +6,8 @@ things outside the cluster. Every wait has a timeout, whose error describes the 
 
 import inspect
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Any, TypeVar, TypeVarTuple
 
@@ -15,6 +16,7 @@ import trio
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.common.durations import format_ms
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.visible_text import displayed, visible_lines
 from brokerdemo.kafka.client import real_time
 from brokerdemo.observe import event_line, waterfall
@@ -28,6 +30,7 @@ Condition = Callable[[View], object] | Callable[[], object]
 Look = Callable[[], Awaitable[list[str]]]
 """Returns the conditions that are not met yet."""
 
+LATEST_WITHIN_S = 2.0
 EVENTS_SHOWN = 10
 ASK_AGAIN_S = 0.1
 """The polling interval for conditions while no event arrives."""
@@ -157,6 +160,7 @@ class Waiter:
         self,
         matches: Callable[[Event], bool],
         *,
+        names: Sequence[str],
         since: int,
         within_ms: float,
         waited_for: str,
@@ -164,24 +168,32 @@ class Waiter:
     ) -> Event:
         """Wait for the first matching event after sequence number `since`, and return it.
 
-        Raise NotInTime on timeout.
+        Only events with these `names` are received, because the others would take CPU time from a failover. Raise
+        NotInTime on timeout.
         """
-        seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
+        began = since
         with trio.move_on_after(within_ms / 1000) as timeout:
             while not (obstacles and await obstacles.is_futile(timeout.deadline)):
                 with trio.move_on_after(OBSTACLES_EVERY_S if obstacles else inf):
-                    async with self._client.request(verbs.events(follow=True, since=since)) as answers:
+                    async with self._client.request(verbs.events(follow=True, since=since, names=names)) as answers:
                         async for answer in answers:
                             event: Event | None = answer.get("event")
                             if event is None:
                                 continue
-                            seen.append(event)
                             if matches(event):
                                 return event
                             # Only now: a cancellation can still discard the `return`, and the event must come again.
                             since = event.get("seq", since)
                     break  # the cluster has stopped
-        raise (obstacles.error if obstacles else NotInTime)(waited_for, within_ms, list(seen))
+        raise (obstacles.error if obstacles else NotInTime)(waited_for, within_ms, await self._latest(began))
+
+    async def _latest(self, since: int) -> list[Event]:
+        """Return the last events after `since` for a message; none if the cluster has stopped or hangs."""
+        seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
+        with trio.move_on_after(LATEST_WITHIN_S), suppress(ClusterError):
+            since = max(since, await self.last_seq() - EVENTS_SHOWN)
+            await self._client.call(verbs.events(since=since), lambda answer: seen.append(answer["event"]))
+        return list(seen)
 
     async def view(self, look: Look, *, since: int, within_ms: float, obstacles: Obstacles | None = None) -> None:
         """Wait until `look` returns no unmet conditions. It is called at the start, after new events, and periodically.

@@ -118,4 +118,6 @@ async def test_a_wait_does_not_lose_an_event_that_arrives_as_it_looks_for_obstac
         return ""
 
     waiter, obstacles = Waiter(SimpleNamespace(request=request)), Obstacles(find, grace_ms=10_000)
-    assert await waiter.event(lambda event: True, since=0, within_ms=5_000, waited_for="it", obstacles=obstacles)
+    assert await waiter.event(
+        lambda event: True, names=[], since=0, within_ms=5_000, waited_for="it", obstacles=obstacles
+    )
