@@ -17,8 +17,8 @@ async def kill_master(cluster: Cluster) -> None:
 
     Every broker tries to create the ephemeral znode /master, and watches it if it exists. When the dead controller's
     session is closed, the znode is deleted and all brokers try again; one succeeds. The same multi increments
-    /master_epoch, so every later write of the old controller is rejected. The new controller reloads the whole state,
-    because it cannot know how far the old one got.
+    /master_epoch, so every later write of the old controller is rejected. The new controller elects leaders from what
+    its broker has been watching, and then reloads the whole state, because it cannot know how far the old one got.
 
     Watch for: the epoch rises by one, although every broker took part in the election.
     """

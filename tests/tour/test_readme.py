@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.common.errors import Code
+from brokerdemo.scenario import Code
 from tests.docs.pages import PAGES, ROOT, blocks
 
 pytestmark = pytest.mark.tour

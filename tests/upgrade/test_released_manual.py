@@ -1,6 +1,7 @@
 """A program that follows the manual of the latest release keeps working, except for the `BREAKS`.
 
-stored/manual.tar.xz has that manual, and the tests that ran its examples. `stored_data.py` writes it.
+stored/manual.tar.xz has that manual, and the tests that ran its examples. `stored_data.py` writes it. It lacks
+the test of `certify`, whose services committed too early and now fail. Today's test runs the released examples.
 """
 
 import ast
@@ -29,9 +30,6 @@ BREAKS = {
     "threshold_judged": "`threshold_judged`",
 }
 """Each name or test of an example that is broken on purpose, and the words with which the changelog gives its step."""
-REPAIRED = "tests/brokerdemo/testing/certify/test_examples.py"
-"""The released version of this test has services that commit too early, which `certify` now fails. Today's services
-run with the released examples instead."""
 
 with tarfile.open(STORED / "manual.tar.xz") as archive:
     RELEASED = {file.name: archive.extractfile(file).read().decode() for file in archive if file.name.endswith(".md")}
@@ -112,7 +110,6 @@ def test_its_examples_pass(examples: str, tmp_path: Path):
     for file in ("pyproject.toml", "Makefile"):
         shutil.copy(ROOT / file, tmp_path)
     unpack("manual", tmp_path)
-    shutil.copy(ROOT / REPAIRED, tmp_path / REPAIRED)
     command = [sys.executable, "-m", "pytest", "-q", "-rf", "-m", "not peers", examples]
     done = subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     failed = set(re.findall(r"^FAILED (\S+)", done.stdout, re.MULTILINE))

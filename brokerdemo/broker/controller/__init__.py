@@ -8,7 +8,7 @@ The reasons for the design:
 * Brokers watch znodes; the controller sends no requests. A per-broker znode listing all of the broker's partitions
   would cost an extra write per change, and would be limited to 1 MiB. It could not replace the watches either: leaders
   and people also write partition states, and every broker needs all of them to answer Metadata requests. To keep that
-  cheap, a large topic gets one recursive watch, and its states are read in batches.
+  cheap, one recursive watch covers all topics, and the states are read in batches.
 * A partition's state records the broker epoch of each ISR member (`broker_epochs`, which are czxids). A restart is
   therefore detected even if it happened while there was no controller.
 * Leader elections are written first, in their own `multi`. New topics, replica moves and deletions follow in separate

@@ -340,7 +340,7 @@ class ControllerLoop:
         return len(plan.multis)
 
     async def _write(self, multi: Multi, context: ControllerContext) -> bool:
-        """Write one multi. Brokers learn of the new partition states through their own watches (`metadata_watch`).
+        """Write one multi. Brokers learn of the new partition states through their own watches (`state_watch`).
 
         Return False if it was rejected or its outcome is unknown. The rest of the plan must then be discarded.
         """

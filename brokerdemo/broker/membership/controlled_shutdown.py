@@ -41,12 +41,17 @@ async def hand_over(zk: "coordination.Client | None", replicas: ReplicaManager) 
                 return
             if replicas.metadata.takes_shortcuts:
                 # A client that only sees its connection close may take a second to look for the new leader.
-                await trio.sleep(TELL_CLIENTS_S)
+                await replicas.metadata.until(partial(_all_are_stopping, replicas, stopping), TELL_CLIENTS_S)
             else:
                 timeout.deadline += SHUTDOWN_DELAY_S
                 await trio.sleep(SHUTDOWN_DELAY_S)
         except coordination.CoordinationError as error:
             replicas.channel.log("info", "hand_over_given_up", reason=str(error))
+
+
+def _all_are_stopping(replicas: ReplicaManager, stopping: set[int | None]) -> bool:
+    """Return True if no broker is left to which a client could be redirected."""
+    return replicas.metadata.brokers.keys() <= stopping
 
 
 def _leads_alone(replicas: ReplicaManager, stopping: set[int | None]) -> bool:
