@@ -168,7 +168,7 @@ class ControllerLoop:
             await self._fence.until_lifted()
             await metadata.until(lambda: self._cached_view() is not None, METADATA_WITHIN_S)
             view = self._cached_view()
-            if view is None:
+            if view is None or self._broker_id not in view.brokers:
                 return
             context.adopt(view)
             if not await self._write_elections(controller, context):
@@ -211,8 +211,9 @@ class ControllerLoop:
 
         async def update_workers() -> None:
             listed = set(znodes.parse_ids(names or ()))
-            if changes.is_caught_up and listed <= context.view.brokers.keys():
-                context.keep_workers(listed)  # brokers have only left, so their elections need no further read
+            have_only_others_left = self._broker_id in listed and listed <= context.view.brokers.keys()
+            if have_only_others_left and changes.is_caught_up:
+                context.keep_workers(listed)  # the elections need no further read
             else:
                 await context.read_workers()
 
