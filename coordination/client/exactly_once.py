@@ -100,7 +100,9 @@ async def exactly_once(
         KeeperError: The error of the operation that the server rejected.
         SessionExpiredError: The session ended. The operations may or may not have been applied.
     """
-    await zk.wait_for(ConnectionState.CONNECTED)
+    await trio.lowlevel.checkpoint_if_cancelled()
+    if zk.state is not ConnectionState.CONNECTED:
+        await zk.wait_for(ConnectionState.CONNECTED)
     counter = await _take_counter(zk)
     is_cancelled = False  # whether the caller was cancelled
 

@@ -47,6 +47,7 @@ from kazoo.protocol.states import KeeperState
 from coordination import errors
 from coordination.auth import sasl
 from coordination.client.kazoo_sockets import BufferedSocket, EncryptedSocket, WakeupSocket
+from coordination.client.operations import EncodedRequest
 from coordination.client.watches import WatchTable
 from coordination.faults.sockets import network
 from coordination.secret import Secret
@@ -123,6 +124,7 @@ class KazooHandler:
         self.last_failure = ""  # why the last connection attempt failed
         self.has_requests: Callable[[], bool] = lambda: False  # replaced by `KazooConnection`
         self.send_ping: Callable[[], None] = lambda: None  # likewise
+        self.send_at_once: Callable[[], bool] = lambda: False  # likewise
         self.is_program_hung: Callable[[], bool] = lambda: False
         self._tls = tls
         self._overdue_since_s: float | None = None  # when this thread noticed that the read timeout had passed
@@ -167,7 +169,7 @@ class KazooHandler:
         return thread
 
     def create_socket_pair(self) -> tuple[WakeupSocket, WakeupSocket]:
-        both_ends = WakeupSocket(self.has_requests)
+        both_ends = WakeupSocket(self.has_requests, self.send_at_once)
         return both_ends, both_ends
 
     def create_connection(
@@ -206,17 +208,17 @@ class KazooHandler:
             raise
 
     def select(
-        self, rlist: Sequence[Any], wlist: Sequence[Any], _xlist: Sequence[Any], timeout: float | None = None
+        self, rlist: Sequence[Any], _wlist: Sequence[Any], _xlist: Sequence[Any], timeout: float | None = None
     ) -> tuple[list[Any], list[Any], list[Any]]:
         """Emulate `select.select` for this handler's two sockets, and enforce the session's read timeout.
 
         In the middle of a frame, kazoo waits only for the server. In its main loop it also waits for new requests.
         """
-        if wlist:
-            return [], list(wlist), []  # BufferedSocket accepts any amount
         server = rlist[0]
         if len(rlist) == 1:
-            if not server.pending() and not self._poll(server, None, self._bounded(timeout, False)):
+            if server.was_polled:
+                self._waiting_since_s = time.monotonic()
+            elif not server.pending() and not self._poll(server, None, self._bounded(timeout, False)):
                 self._raise_if_finished()
                 return [], [], []
             return [server], [], []
@@ -286,7 +288,8 @@ class KazooHandler:
                 wait_s = 0.0
         self._waiting_since_s = time.monotonic()
         fds = {fd for fd, _ in poller.poll(wait_s * 1000)}
-        ready: list[Any] = [server] if server.fileno() in fds else []
+        server.was_polled = server.fileno() in fds
+        ready: list[Any] = [server] if server.was_polled else []
         if requests is not None:
             requests.has_waited(requests.fileno() in fds)
             if requests.pending():
@@ -311,6 +314,11 @@ class KazooHandler:
 
     def _note_received(self) -> None:
         self._received_s = self._waiting_since_s
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no request or ping is in flight, and the connection thread is not about to leave this server."""
+        return not self._unanswered_since_s and time.monotonic() < self._read_deadline_s()
 
     def note_request(self) -> None:
         """Record that a request or a ping is about to be sent."""
@@ -373,6 +381,7 @@ class KazooConnection(ConnectionHandler):
         super().__init__(client, client._conn_retry.copy(), logger=KazooLogger(), sasl_options=sasl)
         self._kazoo_handler = handler
         handler.has_requests = self._has_requests
+        handler.send_at_once = self._send_at_once
         handler.send_ping = lambda: self._send_ping(handler.session_timeout_s)
         self._callbacks = callbacks
         self._watches = watches
@@ -440,6 +449,28 @@ class KazooConnection(ConnectionHandler):
     def _submit(self, request: Any, timeout: float, xid: int | None = None) -> None:
         self._kazoo_handler.note_request()
         super()._submit(request, timeout, xid)
+
+    def _read(self, length: int, timeout: float) -> Any:
+        assert self._socket is not None
+        is_buffered = 0 < length <= self._socket.pending()
+        return self._socket.recv(length) if is_buffered else super()._read(length, timeout)
+
+    def _write(self, msg: bytes, timeout: float) -> None:
+        assert self._socket is not None
+        self._socket.send(msg)  # it buffers any amount
+
+    @trio.lowlevel.enable_ki_protection
+    def _send_at_once(self) -> bool:
+        """Send the next request in the caller's thread. Return False if work is left for the connection thread.
+
+        A request that follows another one is left to that thread, which sends many with one system call.
+        """
+        handler, queue = self._kazoo_handler, self.client._queue
+        if not handler.is_idle or not self._has_requests() or not isinstance(queue[0][0], EncodedRequest):
+            return False
+        self._send_request(handler.session_timeout_s, handler.session_timeout_s)
+        assert self._socket is not None
+        return bool(self._socket.try_flush()) and not queue
 
     def _read_header(self, timeout: float) -> Any:
         header, buffer, offset = super()._read_header(timeout)

@@ -9,6 +9,7 @@ These sockets need fewer:
 * Reads fetch more than kazoo asks for, so one call receives many replies.
 * Waking the thread takes a system call only while it is blocked. No wake-up is lost, because the thread checks for
   requests once more after announcing that it will block.
+* While the thread is blocked and no request is in flight, a caller sends its request itself, without waking it.
 
 With 2,000 concurrent reads, the client reaches 1.8 to 2.6 times kazoo's own rate; without these buffers, 1.1 times.
 """
@@ -43,6 +44,8 @@ class BufferedSocket(TcpSocket):
         self._at = 0
         self._write_buffer = bytearray()
         self._closing = threading.Lock()
+        self.was_polled = False
+        """True from a poll that has found this socket readable until the next read."""
 
     def pending(self) -> int:
         """Return the number of unread bytes in the buffer. kazoo checks this before it blocks, as for an SSL socket."""
@@ -53,6 +56,7 @@ class BufferedSocket(TcpSocket):
 
     def recv(self, bufsize: int, flags: int = 0) -> bytes:
         if self._at == len(self._read_buffer):
+            self.was_polled = False
             received = super().recv(READ_AHEAD_BYTES, flags)
             if received:
                 self._heard()
@@ -80,6 +84,12 @@ class BufferedSocket(TcpSocket):
     @property
     def must_flush(self) -> bool:
         return len(self._write_buffer) >= WRITE_BEHIND_BYTES
+
+    def try_flush(self) -> bool:
+        """Send the buffered data without blocking. Return False if some is left for `flush`, which reports errors."""
+        with suppress(OSError):
+            del self._write_buffer[: super().send(self._write_buffer)]
+        return not self._write_buffer
 
     def flush(self, timeout_s: float) -> None:
         """Send the buffered data. Raise OSError if the connection is broken or accepts no data for `timeout_s`."""
@@ -135,6 +145,9 @@ class EncryptedSocket(BufferedSocket):
                 raise ConnectionResetError("the server ended the TLS handshake")
             self._tls.receive_data(received)
 
+    def try_flush(self) -> bool:
+        return False  # the buffer cannot hold both plain and encrypted bytes
+
     def flush(self, timeout_s: float) -> None:
         if self._write_buffer:
             self._tls.encrypt(self._write_buffer)
@@ -157,19 +170,27 @@ class WakeupSocket:
 
     kazoo writes one byte per request and reads one per request sent, but leaves the bytes behind when it empties its
     queue after a lost connection. This class keeps no such count, so it cannot disagree with the queue.
+
+    `send_at_once` tries to send the queued request in the calling thread. The connection thread is then blocked, and
+    cannot continue before it has returned.
     """
 
-    def __init__(self, has_requests: Callable[[], bool]) -> None:
+    def __init__(self, has_requests: Callable[[], bool], send_at_once: Callable[[], bool]) -> None:
         self.pending = has_requests
+        self._send_at_once = send_at_once
         self._waiting = False
+        self._lock = threading.Lock()
         self._read, self._write = socket.socketpair()
         self._read.setblocking(False)
         self._write.setblocking(False)
 
     def send(self, data: bytes) -> int:
-        """Wake the connection thread if it is blocked. Safe to call from any thread."""
-        if self._waiting:
-            self._waiting = False
+        """Have the queued request sent, also if the connection thread is blocked. Safe to call from any thread."""
+        with self._lock:
+            must_wake = self._waiting and not self._send_at_once()
+            if must_wake:
+                self._waiting = False
+        if must_wake:
             with suppress(BlockingIOError):  # full, so the thread wakes up anyway
                 self._write.send(data)
         return len(data)
@@ -179,14 +200,13 @@ class WakeupSocket:
 
     def about_to_wait(self) -> bool:
         """Announce that the connection thread is about to block. Return False if a request is already waiting."""
-        self._waiting = True
-        if self.pending():
-            self._waiting = False
-            return False
-        return True
+        with self._lock:
+            self._waiting = not self.pending()
+            return self._waiting
 
     def has_waited(self, readable: bool) -> None:
-        self._waiting = False
+        with self._lock:
+            self._waiting = False
         if readable:
             with suppress(BlockingIOError):
                 self._read.recv(4096)

@@ -74,12 +74,36 @@ async def test_pings_resume_after_a_lost_connection_has_emptied_the_queue(monkey
         has_dropped = True
         raise kazoo_handler.ConnectionDropped
 
+    monkeypatch.setattr(kazoo_handler.KazooHandler, "is_idle", False)  # so that the request is queued
     async with serving(wait_for_a_ping) as hosts, coordination.connect(hosts, close_timeout_ms=10) as zk:
         monkeypatch.setattr(kazoo_handler.KazooConnection, "_submit", drop_before_sending)
         with pytest.raises(coordination.ConnectionLossError):
             await zk.set("/queued", b"")
         with trio.fail_after(10):
             await pinged.wait()
+
+
+@pytest.mark.parametrize("size_bytes", [0, 8 << 20], ids=["small", "larger than the socket's buffer"])
+async def test_a_lone_request_is_begun_by_its_caller(monkeypatch: pytest.MonkeyPatch, size_bytes: int) -> None:
+    senders, submit = [], kazoo_handler.KazooConnection._submit
+
+    async def reply_to_each(stream: trio.SocketStream) -> None:
+        await grant(stream, 60_000)
+        async with aclosing(requests_on(stream)) as requests:
+            async for xid, _ in requests:
+                await stream.send_all(reply(xid, body=bytes(68)))
+
+    def note_sender(*arguments: object) -> None:
+        senders.append(threading.current_thread())
+        submit(*arguments)
+
+    monkeypatch.setattr(kazoo_handler.KazooConnection, "_submit", note_sender)
+    async with serving(reply_to_each) as hosts, coordination.connect(hosts, close_timeout_ms=10) as zk:
+        for _ in range(100):  # the connection thread may not have begun to wait yet
+            await zk.set("/a", bytes(size_bytes))
+            if threading.current_thread() in senders:
+                break
+    assert threading.current_thread() in senders
 
 
 @pytest.mark.parametrize("traffic", ["requests", "watch events"])
