@@ -50,9 +50,9 @@ if hasattr(select, "epoll"):
         def remove(self, fd: int) -> None:
             self._epoll.unregister(fd)
 
-        def ready(self, wait_s: float = 0) -> ReadySockets:
-            """Return the sockets that are ready. While there is none, block the thread for up to `wait_s`."""
-            return self._epoll.poll(wait_s, READY_MAX)
+        def ready(self) -> ReadySockets:
+            """Return the sockets that are ready now, without waiting."""
+            return self._epoll.poll(0, READY_MAX)
 
         def close(self) -> None:
             self._epoll.close()
@@ -77,8 +77,8 @@ else:  # pragma: no cover - macOS and BSD
             if fd in self.get_map():
                 self.unregister(fd)
 
-        def ready(self, wait_s: float = 0) -> ReadySockets:
-            return [(key.fd, mask) for key, mask in self.select(wait_s)]  # no limit here
+        def ready(self) -> ReadySockets:
+            return [(key.fd, mask) for key, mask in self.select(0)]  # no limit here
 
     READABLE, WRITABLE = selectors.EVENT_READ, selectors.EVENT_WRITE
 

@@ -8,8 +8,6 @@ Each turn of the loop takes the same steps, in the order that etcd's raft librar
 
 * The reply to a write, and every visible effect of it, comes only from `Pipeline.committed`.
 * The loop yields to other trio tasks at least every TURNS_MS.
-* While requests follow each other closely, the loop waits for the next one itself, because a round through trio's
-  scheduler costs as much as a request. That delays other tasks by at most twice LINGER_S.
 * All sockets with unread requests are read before a session expires, so suspending the server does not expire the
   sessions of live clients.
 * Reading from clients pauses while more than `outstanding_max` txns are in flight, or more than QUEUED_BYTES_MAX are
@@ -36,7 +34,6 @@ from coordination.wire.server_connection import FourLetterWord
 
 QUEUED_BYTES_MAX = 64 << 20
 TURNS_MS = 20
-LINGER_S = 0.001
 FOUR_LETTER_WORDS_MS = 5
 """The time budget for four letter words in one turn of the loop. The last reply may overrun it."""
 
@@ -125,12 +122,11 @@ class ServerLoop:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._keep_time)
                 while True:
-                    yielded_s = time.monotonic()
                     if self._has_work:
                         await trio.lowlevel.checkpoint()
                     else:
                         await trio.lowlevel.wait_readable(poller.fileno())
-                    self._take_turns(lingers=time.monotonic() - yielded_s < LINGER_S and not self._takes_snapshot)
+                    self._take_turns()
         finally:
             self._port.close()
 
@@ -139,21 +135,16 @@ class ServerLoop:
         """True if there is work to do even though no socket is ready."""
         return bool(self._port.fair_queue or self._words or self._pipeline.is_ready or self._replication.is_ready)
 
-    @property
-    def _takes_snapshot(self) -> bool:
-        """True while another task needs thousands of steps, each of which lingering would delay."""
-        return self._snapshotter is not None and self._snapshotter.is_busy
-
     def wake(self) -> None:
         """Run the loop now, for an event that the poller cannot see."""
         self._take_turns()
 
-    def _take_turns(self, *, lingers: bool = False) -> bool:
+    def _take_turns(self) -> bool:
         """Run turns until no work is left (return True), or until it is time to yield to other tasks (return False)."""
         poll, counters = self._port.poller.ready, self._pipeline.counters
-        first_began, wait_s = time.monotonic(), 0.0
-        while (ready := poll(wait_s)) or self._has_work:
-            began, reads_before = time.monotonic(), counters.reads
+        first_began = began = time.monotonic()
+        while (ready := poll()) or self._has_work:
+            reads_before = counters.reads
             sent = self._turn(ready)
             now = time.monotonic()
             took_ms = int((now - began) * 1000)
@@ -162,7 +153,7 @@ class ServerLoop:
             if now - first_began > TURNS_MS / 1000:
                 self._set_timer()
                 return False
-            wait_s = LINGER_S if lingers and now - first_began < LINGER_S and not self._has_work else 0.0
+            began = now
         self._set_timer()
         return True
 
@@ -231,7 +222,9 @@ class ServerLoop:
     def _set_timer(self) -> None:
         """Wake `_keep_time` at the next deadline."""
         deadline = self._next_deadline()
-        self._timer.deadline = float("inf") if deadline is None else deadline / 1000
+        deadline_s = float("inf") if deadline is None else deadline / 1000
+        if deadline_s != self._timer.deadline:  # it rarely changes, and setting it is slow
+            self._timer.deadline = deadline_s
 
     async def _keep_time(self) -> None:
         """Wait for each deadline, then expire sessions and handle connection and replication timeouts."""

@@ -290,11 +290,6 @@ class Snapshotter:
         half = self._snap_log_bytes // 2
         self._due_bytes = self._store.log.appended_bytes + half + random.randrange(half + 1) if half else None
 
-    @property
-    def is_busy(self) -> bool:
-        """True while a snapshot is written or old ones are purged."""
-        return self._taking.locked()
-
     def start_if_due(self) -> None:
         if self._paused:
             return

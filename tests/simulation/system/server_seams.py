@@ -84,7 +84,7 @@ class Poller(Socket):
     def remove(self, fd: int) -> None:
         del self._masks[fd]
 
-    def ready(self, _wait_s: float = 0) -> list[tuple[int, int]]:
+    def ready(self) -> list[tuple[int, int]]:
         """Return the ready sockets in a random order. Fail the history if the server spins, which stops the clock."""
         self._polled_s, self._polls = kernel.now, self._polls + 1 if self._polled_s == kernel.now else 0
         if self._polls > POLLS_AT_ONCE_MAX:
