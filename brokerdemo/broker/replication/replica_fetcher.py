@@ -51,10 +51,10 @@ CONNECT_TIMEOUT_S = 2.0  # doubles after each timeout, up to RESPONSE_TIMEOUT_S,
 RESPONSE_TIMEOUT_S = 30.0  # replica.socket.timeout.ms
 # A broken connection usually means that the leader has died. Attempts to reconnect would only slow its failover down.
 RECONNECT_FIRST_S = 0.05
-# A new leader rejects fetches for a few milliseconds, until it has seen its own election.
+# A leader rejects the fetches for a new replica for a few milliseconds, until it has opened its own.
 RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.5
-# Extra backoff per rejected partition: a leader needs longer to see thousands of elections, and retries slow it down.
+# Extra backoff per rejected partition: a leader needs longer to open thousands of replicas, and retries slow it down.
 RETRY_EACH_S = 0.0005
 # With more rejected partitions than this, retries are collected into a few large requests instead of many small ones.
 MANY_REJECTED = 100

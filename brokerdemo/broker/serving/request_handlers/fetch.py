@@ -7,6 +7,9 @@ A fetch that finds fewer than `min_bytes` waits until there is enough data, its 
 arrives on its connection. Followers use incremental fetch sessions (`core/replication/fetch_session.py`).
 Consumers are declined a session, which every client accepts, so each of their requests lists all partitions.
 
+After an election, a follower may name a leader epoch that this broker has yet to read. Its session then leaves the
+partition out of responses until this broker has caught up, which is sooner than the follower would retry.
+
 A follower that is out of sync may be throttled (`core/replication/throttle.py`).
 
 With `replica.selector.class`, a consumer that names its rack may also read from a follower, up to that follower's own
@@ -111,6 +114,7 @@ class _Fetch:
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._session: FetchSession | None = None  # only for a follower
         self._up_to_date: list[Key] = []  # partitions in which this response fully updates or pauses the follower
+        self._awaits_epoch = False  # whether a partition was left out, because this broker lacks its leader epoch
         self._watched: list[Replica] = []  # only for a consumer
         self._timer: Timer | None = None
 
@@ -123,6 +127,7 @@ class _Fetch:
             except KafkaError as error:
                 self._pending.answer(FetchResponse(error_code=error.code, responses=[]))
                 return
+            self._apis.replica_manager.heard_ms[self._follower] = monotonic_ms()
             may_have_news = self._advance_high_watermarks(self._session)
         body = self._body
         asks = body.topics if self._session is None else self._session.partitions
@@ -148,6 +153,7 @@ class _Fetch:
         self._timer = self._apis.timers.call_at(trio.current_time() + wait_ms / 1000, self._end_wait)
 
     def answer_if_enough(self) -> None:
+        self._record_left_out()
         if self._pending.frame is None:
             response = self._read()
             if self._is_enough:
@@ -158,7 +164,15 @@ class _Fetch:
         """True if the response that was read last ends the wait."""
         return self._urgent or self._found_bytes >= self._body.min_bytes
 
+    def _record_left_out(self) -> None:
+        """Treat a waiting request whose partitions were left out as if it arrived now, unless its session has ended."""
+        if self._awaits_epoch and self._pending.frame is None:
+            self._awaits_epoch = False
+            if self._session is not None and self._session is self._apis.replica_manager.sessions.get(self._follower):
+                self._advance_high_watermarks(self._session)
+
     def _end_wait(self) -> None:
+        self._record_left_out()
         if self._pending.frame is None:
             self._finish(self._read())
 
@@ -208,7 +222,6 @@ class _Fetch:
         Return True if there may be something to tell the follower: records, offsets or an error.
         """
         manager, metadata, follower = self._apis.replica_manager, self._apis.metadata, self._follower
-        manager.heard_ms[follower] = monotonic_ms()
         prefixes = []
         for (topic_id, number), asked in tuple(session.marked.items()):
             replica = manager.replicas.get((metadata.names.get(topic_id, ""), number))
@@ -263,11 +276,13 @@ class _Fetch:
         topics = []
         for topic in self._body.topics if self._session is None else self._session.news():
             name = self._topic_name(topic)
-            partitions = [self._read_partition(name, asked) for asked in topic.partitions]
-            topics.append(FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=partitions))
+            partitions = [data for asked in topic.partitions if (data := self._read_partition(name, asked))]
+            if partitions or self._session is None:
+                topics.append(FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=partitions))
         return FetchResponse(responses=topics, node_endpoints=list(self._endpoints.values()))
 
-    def _read_partition(self, topic: str | None, asked: FetchPartition) -> PartitionData:
+    def _read_partition(self, topic: str | None, asked: FetchPartition) -> PartitionData | None:
+        """Return the partition's part of the response, or None if it is left out."""
         if topic is None:
             return self._reject(asked, ErrorCode.UNKNOWN_TOPIC_ID)
         replica = self._apis.replica_manager.replicas.get((topic, asked.partition))
@@ -283,6 +298,9 @@ class _Fetch:
         if not error and self._follower < 0 and not self._apis.may_serve():
             error = ErrorCode.NOT_LEADER_OR_FOLLOWER
         if error:
+            if error is ErrorCode.UNKNOWN_LEADER_EPOCH and self._session is not None and self._session.id:
+                self._awaits_epoch = True
+                return None
             return self._reject(asked, error, topic)
         data = PartitionData(
             partition_index=asked.partition,

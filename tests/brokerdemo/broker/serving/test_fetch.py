@@ -104,6 +104,32 @@ async def test_a_waiting_follower_learns_at_once_that_its_leader_epoch_has_ended
     assert [(p.partition_index, p.error_code) for p in topic.partitions] == [(1, ErrorCode.FENCED_LEADER_EPOCH)]
 
 
+async def test_a_follower_that_knows_a_later_epoch_waits_for_its_leader(apis: Any) -> None:
+    append(apis, 0)
+    append(apis, 1)
+    follower, manager = Follower(apis), apis.replica_manager
+    assert follower.learns(follower.asks({0: 1, 1: 0}, leader_epoch=4, last_fetched_epoch=3)) == {}
+    reply = follower.asks({}, max_wait_ms=60_000)
+
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), state(leader_epoch=4), 1)
+    await wait_all_tasks_blocked()
+    assert (manager.replicas["t", 0].partition.high_watermark, reply.answers) == (1, [])
+
+    manager.become_leader_or_follower("t", TOPIC_ID, 1, ReplicaAssignment((1, 2)), state(leader_epoch=4), 1)
+    await wait_all_tasks_blocked()
+    assert follower.learns(reply) == {0: (1, False), 1: (0, True)}
+
+
+async def test_a_fetch_that_waits_for_a_leader_epoch_ends_with_its_session(apis: Any) -> None:
+    append(apis, 0)
+    manager = apis.replica_manager
+    reply = Follower(apis).asks({0: 1}, max_wait_ms=60_000, leader_epoch=4, last_fetched_epoch=3)
+    Follower(apis)
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), state(leader_epoch=4), 1)
+    reply.end_wait()
+    assert manager.replicas["t", 0].partition.high_watermark == 0
+
+
 async def test_a_follower_joins_the_isr_without_listing_the_partition_again(apis: Any) -> None:
     """The follower's only fetch of the partition came before the leader knew that its broker is alive."""
     written: list[PartitionState] = []
