@@ -9,7 +9,7 @@ Transactions are `TRANSACTION_PAUSE_S` apart, so that none waits for the markers
 
 Both clusters have three brokers. They run all the time and are measured in turn, so that other load on the machine
 affects both. A round yields the median of its latencies, and the table shows the median of the rounds. The rounds that
-warm up the JVMs do not count.
+warm up the JVMs do not count. The last columns are the CPU time per write of each cluster's brokers, and of the client.
 """
 
 import argparse
@@ -19,6 +19,7 @@ import sys
 import time
 from contextlib import ExitStack
 from itertools import product
+from typing import NamedTuple
 
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -28,13 +29,21 @@ from bench.flush import latency_ms
 from bench.kafka_client import READ_TIMEOUT_S
 from bench.kafka_peer import kafka
 from bench.load import load_average, spread
-from bench.throughput import BROKERS, RECORD
+from bench.throughput import BROKERS, RECORD, Contender, client_cpu_s
 from coordination.testing import apache
 
 TOPIC = "latency"
 RECORDS_PER_TRANSACTION = 10
 """A round writes this many single records for each of its transactions, which take longer."""
 TRANSACTION_PAUSE_S = 0.02
+
+
+class Round(NamedTuple):
+    """The median latency of a round's writes, and the CPU time per write."""
+
+    latency_ms: float
+    brokers_cpu_ms: float
+    client_cpu_ms: float
 
 
 def transaction_ms(bootstrap: str, topic: str, transactions: int) -> float:
@@ -53,19 +62,22 @@ def transaction_ms(bootstrap: str, topic: str, transactions: int) -> float:
 
 
 def measure(
-    bootstraps: dict[str, str], warm_ups: int, rounds: int, transactions: int
-) -> dict[str, dict[str, list[float]]]:
-    """Return each round's latency in ms for each kind of write, by the name of the cluster."""
-    for bootstrap in bootstraps.values():
-        admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+    clusters: list[Contender], warm_ups: int, rounds: int, transactions: int
+) -> dict[str, dict[str, list[Round]]]:
+    """Return the rounds of each kind of write, by the name of the cluster."""
+    for cluster in clusters:
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
         admin.create_topics([NewTopic(TOPIC, 1, BROKERS)])[TOPIC].result()
     writes = {
         "one record": (latency_ms, transactions * RECORDS_PER_TRANSACTION),
         "a transaction": (transaction_ms, transactions),
     }
-    measured: dict[str, dict[str, list[float]]] = {kind: {name: [] for name in bootstraps} for kind in writes}
-    for _, (kind, (write, count)), name in product(range(warm_ups + rounds), writes.items(), bootstraps):
-        measured[kind][name].append(write(bootstraps[name], TOPIC, count))
+    measured: dict[str, dict[str, list[Round]]] = {kind: {each.name: [] for each in clusters} for kind in writes}
+    for _, (kind, (write, count)), cluster in product(range(warm_ups + rounds), writes.items(), clusters):
+        brokers_s, client_s = cluster.cpu_s(), client_cpu_s()
+        took_ms = write(cluster.bootstrap, TOPIC, count)
+        brokers_s, client_s = cluster.cpu_s() - brokers_s, client_cpu_s() - client_s
+        measured[kind][cluster.name].append(Round(took_ms, brokers_s / count * 1000, client_s / count * 1000))
     return {
         kind: {name: values[warm_ups:] for name, values in by_cluster.items()} for kind, by_cluster in measured.items()
     }
@@ -80,10 +92,14 @@ def main(argv: list[str] | None = None) -> int:
     warm_ups, rounds, transactions = (0, 1, 3) if options.tiny else (1, 3, 15) if options.quick else (8, 5, 100)
     reason = "not asked for" if options.tiny else apache.why_unavailable()
     with ExitStack() as stack:
-        bootstraps = {"ours": stack.enter_context(running(BROKERS)).bootstrap()}
+        clusters = [Contender.of(stack.enter_context(running(BROKERS)))]
         if reason is None:
-            bootstraps["kafka"], _ = stack.enter_context(kafka(BROKERS))
-        measured = measure(bootstraps, warm_ups, rounds, transactions)
+            clusters.append(Contender("kafka", *stack.enter_context(kafka(BROKERS))))
+        results = measure(clusters, warm_ups, rounds, transactions)
+    measured = {
+        kind: {name: [each.latency_ms for each in found] for name, found in by_cluster.items()}
+        for kind, by_cluster in results.items()
+    }
     medians = {kind: {name: statistics.median(ms) for name, ms in times.items()} for kind, times in measured.items()}
     if options.json:
         lines = [{"name": kind, "n": rounds, "latency_ms": ms} for kind, ms in medians.items()]
@@ -92,10 +108,14 @@ def main(argv: list[str] | None = None) -> int:
     if reason:
         print(f"without Apache Kafka: {reason}")
     print(f"load average {load_average():.2f}, medians of {rounds} rounds")
-    print(f"{'ms':<16}{'ours':>24}{'Kafka':>24}{'ratio':>8}")
+    peer, peer_cpu = ("", "") if reason else (f"{'Kafka':>24}{'ratio':>8}", f"{'Kafka':>8}")
+    print(f"{'ms':<16}{'ours':>24}{peer}{'cpu':>8}{peer_cpu}{'client':>8}")
     for kind, ms in medians.items():
         ratio = f"{ms['ours'] / ms['kafka']:>8.2f}" if "kafka" in ms else ""
-        print(f"{kind:<16}", *(f"{spread(values, 2):>24}" for values in measured[kind].values()), ratio, sep="")
+        latencies = "".join(f"{spread(values, 2):>24}" for values in measured[kind].values())
+        cpu_ms = [statistics.median(each.brokers_cpu_ms for each in found) for found in results[kind].values()]
+        cpu_ms.append(statistics.median(each.client_cpu_ms for each in results[kind]["ours"]))
+        print(f"{kind:<16}{latencies}{ratio}", *(f"{used_ms:>8.2f}" for used_ms in cpu_ms), sep="")
     return 0
 
 

@@ -16,8 +16,9 @@ Both clusters have three brokers. They run all the time and are measured in turn
 affects both. The table shows the medians of all rounds, and the ratio ours / theirs. The rounds that warm up the
 brokers' JVMs do not count: they continue until the rates no longer rise.
 
-Clients and brokers share the cores. The last columns are the CPU time per record of all brokers, and of the client
-when it uses our cluster. A client that needs much more CPU time than the brokers is the limit of its row.
+Clients and brokers share the cores. The next columns are the CPU time per record of all brokers, and of the client when
+it uses our cluster. The last two are the cores that the client keeps busy with each cluster. A client that needs much
+more CPU time than the brokers, and a whole core, is the limit of its row.
 """
 
 import argparse
@@ -29,17 +30,17 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import product
-from typing import Any
+from typing import Any, Self
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from bench.failover import running
+from bench.failover import Cluster, running
 from bench.kafka_client import READ_TIMEOUT_S, FailedSend
 from bench.kafka_peer import class_path, kafka
 from bench.load import cpu_s, load_average
@@ -71,6 +72,10 @@ class Contender:
     bootstrap: str
     pids: list[int]
 
+    @classmethod
+    def of(cls, ours: Cluster) -> Self:
+        return cls("ours", ours.bootstrap(), [int(broker["pid"]) for broker in ours.status()["brokers"]])
+
     def cpu_s(self) -> float:
         return sum(map(cpu_s, self.pids))
 
@@ -84,14 +89,18 @@ class Line:
     rates: dict[str, list[float]] = field(default_factory=dict)
     cpu_us: dict[str, list[float]] = field(default_factory=dict)
     client_cpu_us: dict[str, list[float]] = field(default_factory=dict)
+    client_cores: dict[str, list[float]] = field(default_factory=dict)
 
     def measure(self, cluster: Contender, records: int, client: Callable[[], float | None]) -> None:
         """Call `client`, which writes or reads `records` records. It may return the seconds that count."""
         cpu, client_cpu, begin = cluster.cpu_s(), client_cpu_s(), time.perf_counter()
-        took_s = client() or time.perf_counter() - begin
+        counted_s = client()
+        whole_s, client_used_s = time.perf_counter() - begin, client_cpu_s() - client_cpu
+        took_s = counted_s or whole_s
         self.rates.setdefault(cluster.name, []).append(records * self.record_bytes / took_s / 1e6)
         self.cpu_us.setdefault(cluster.name, []).append((cluster.cpu_s() - cpu) / records * 1e6)
-        self.client_cpu_us.setdefault(cluster.name, []).append((client_cpu_s() - client_cpu) / records * 1e6)
+        self.client_cpu_us.setdefault(cluster.name, []).append(client_used_s / records * 1e6)
+        self.client_cores.setdefault(cluster.name, []).append(client_used_s / whole_s)
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -102,6 +111,7 @@ class Line:
             "values": self.rates,
             "cpu_us": {name: statistics.median(values) for name, values in self.cpu_us.items()},
             "client_cpu_us": {name: statistics.median(values) for name, values in self.client_cpu_us.items()},
+            "client_cores": {name: statistics.median(values) for name, values in self.client_cores.items()},
         }
 
     def __str__(self) -> str:
@@ -113,7 +123,8 @@ class Line:
             their_cpu = f"{cpu['kafka']:.2f}"
         ours = f"{self.name:<28}{rates['ours']:>8.0f}"
         client = found["client_cpu_us"]["ours"]
-        return f"{ours}{theirs:>8}{ratio:>8}{found['n']:>5}{cpu['ours']:>10.2f}{their_cpu:>8}{client:>8.2f}"
+        cores = "".join(f"{busy:>8.2f}" for busy in found["client_cores"].values())
+        return f"{ours}{theirs:>8}{ratio:>8}{found['n']:>5}{cpu['ours']:>10.2f}{their_cpu:>8}{client:>8.2f}{cores}"
 
 
 def client_cpu_s() -> float:
@@ -225,11 +236,11 @@ def warm_up(cluster: Contender, prefix: str, factor: int, records: int, record_b
             return
 
 
-def measure(clusters: list[Contender], rounds: int, records: int) -> Iterator[Line]:
-    """Yield all lines. The clusters take turns."""
+def measure(clusters: list[Contender], rounds: int, records: int, cases: Iterable[tuple[int, int]]) -> Iterator[Line]:
+    """Yield the lines of each case, which is a record size and a replication factor. The clusters take turns."""
     with_kafka = len(clusters) > 1
     readers = [READ, READ_WITH_DEFAULTS, *([PERF_TEST] if with_kafka else []), FETCH_ONLY]
-    for record_bytes, factor in product((RECORD_BYTES, SMALL_RECORD_BYTES), (1, BROKERS)):
+    for record_bytes, factor in cases:
         replicas = "1 replica" if factor == 1 else f"{factor} replicas"
         size = "" if record_bytes == RECORD_BYTES else f", {record_bytes} B"
         lines = [Line(name, record_bytes) for name in (f"write, {replicas}{size}", *readers)]
@@ -246,14 +257,14 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--quick", action="store_true", help="one short round")
     parser.add_argument("--tiny", action="store_true", help="only shows that it runs, without Apache Kafka")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
+    parser.add_argument("--record-bytes", type=int, nargs="+", default=[RECORD_BYTES, SMALL_RECORD_BYTES])
+    parser.add_argument("--replicas", type=int, nargs="+", default=[1, BROKERS], choices=range(1, BROKERS + 1))
     options = parser.parse_args(argv)
     rounds, records = (1, 1000) if options.tiny else (1, 250_000) if options.quick else (3, 500_000)
     reason = "not asked for" if options.tiny else apache.why_unavailable()
     lines = []
     with ExitStack() as stack:
-        ours = stack.enter_context(running(BROKERS))
-        pids = [int(broker["pid"]) for broker in ours.status()["brokers"]]
-        clusters = [Contender("ours", ours.bootstrap(), pids)]
+        clusters = [Contender.of(stack.enter_context(running(BROKERS)))]
         if reason is None:
             clusters.append(Contender("kafka", *stack.enter_context(kafka(BROKERS))))
         elif not options.json:
@@ -261,8 +272,8 @@ def main(argv: list[str] | None = None) -> int:
         if not options.json:
             print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers")
             rates = f"{'MB/s, 1 KiB unless named':<28}{'ours':>8}{'Kafka':>8}{'ratio':>8}{'n':>5}"
-            print(f"{rates}{'cpu us':>10}{'Kafka':>8}{'client':>8}")
-        for line in measure(clusters, rounds, records):
+            print(f"{rates}{'cpu us':>10}{'Kafka':>8}{'client':>8}{'cores':>8}{'Kafka':>8}")
+        for line in measure(clusters, rounds, records, product(options.record_bytes, options.replicas)):
             lines.append(line)
             if not options.json:
                 print(line, flush=True)
