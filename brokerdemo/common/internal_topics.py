@@ -1,5 +1,6 @@
 """The topics that brokerdemo itself writes. All others are user topics, even if their names begin with `__`."""
 
+from functools import lru_cache
 from typing import Final
 
 OFFSETS_TOPIC: Final = "__consumer_offsets"
@@ -13,6 +14,7 @@ DRILL_GROUP: Final = "brokerdemo-drill"
 """The id and the protocol type of the group that is the lock for drills on an external cluster."""
 
 
+@lru_cache(256)  # a request needs it several times, and a long id costs as much as the rest of the request
 def partition_of(name: str, partitions: int) -> int:
     """Return the partition for a group or transactional id. Like Kafka, this uses Java's `String.hashCode`."""
     code = 0
