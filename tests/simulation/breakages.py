@@ -169,7 +169,7 @@ BREAKAGES = {
     "looks-up-topics-within-a-deadline": Breakage(
         "brokerdemo.broker.metadata.metadata_cache",
         {
-            "unchanged = set(filter(self._is_caught_up, names))": "unchanged = set()",
+            "unchanged = set(filter(self._metadata.is_caught_up, names))": "unchanged = set()",
             "await side_by_side([partial(read, name) for name in names - unchanged])": (
                 "with trio.fail_after(0.5): [await read(name) for name in names]"
             ),
