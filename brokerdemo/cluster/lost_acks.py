@@ -33,6 +33,8 @@ from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import PartitionChange, Process
 
 _OF_LOGS = names_of(LeaderStarted | LogTruncated | RecordsGivenUp)
+_EntryId = tuple[int | None, int]
+"""A broker, and the number of an entry in its table. The records that a partition has inherited have no broker."""
 
 
 class Cut(NamedTuple):
@@ -54,10 +56,23 @@ class _History:
     cuts: list[Cut] = field(default_factory=list)
     log_starts: dict[int, int] = field(default_factory=dict)
     """The leader's latest log start offset, by leader epoch."""
-    reported: dict[tuple[int | None, int], range] = field(default_factory=dict)
-    """The offsets that were reported as lost, by the broker and the number of its entry."""
+    reported: dict[_EntryId, range] = field(default_factory=dict)
+    """The offsets that were reported as lost."""
     aborted: set[int] = field(default_factory=set)
     """The first offsets of the transactions whose commit was reported as lost."""
+
+
+def _kept_ends(entries: Mapping[_EntryId, AckedOffsets], cuts: list[Cut]) -> dict[_EntryId, int]:
+    """Return up to which offset the cuts have left each entry's records. Both grow in number with every failover."""
+    earlier_cuts = sorted(cuts, key=lambda cut: cut.leader_epoch)
+    lowest: dict[int | None, int] = {}  # the offsets of the cuts after the present entry's epoch, by their broker
+    kept_ends = {}
+    for (broker, number), acked in sorted(entries.items(), key=lambda item: -item[1].leader_epoch):
+        while earlier_cuts and earlier_cuts[-1].leader_epoch > acked.leader_epoch:
+            cut = earlier_cuts.pop()
+            lowest[cut.broker] = min(cut.offset, lowest.get(cut.broker, cut.offset))
+        kept_ends[broker, number] = min(lowest.get(None, acked.end), lowest.get(broker, acked.end))
+    return kept_ends
 
 
 class LostAcks:
@@ -170,11 +185,10 @@ class LostAcks:
         return list(self._newly_lost(key))
 
     def _newly_lost(self, key: TopicPartition) -> Iterator[Lost]:
-        history = self._histories[key]
-        for (broker, number), acked in self._acknowledged(key):
-            cuts = (cut for cut in history.cuts if cut.leader_epoch > acked.leader_epoch)
-            kept_end = min((cut.offset for cut in cuts if cut.broker in (None, broker)), default=acked.end)
-            if not (lost := range(max(kept_end, acked.first), acked.end)):
+        history, entries = self._histories[key], dict(self._acknowledged(key))
+        kept_ends = _kept_ends(entries, history.cuts) if entries else {}
+        for (broker, number), acked in entries.items():
+            if not (lost := range(max(kept_ends[broker, number], acked.first), acked.end)):
                 continue
             # A later cut extends a loss downwards, and a stale leader extends it upwards.
             known = history.reported.get((broker, number), range(lost.stop, lost.stop))
@@ -215,7 +229,7 @@ class LostAcks:
                 yield lost(part, ["all" if run.acks == ACKS_ALL else "1"], is_exact=True)
                 next_offset = part.stop
 
-    def _acknowledged(self, key: TopicPartition) -> Iterator[tuple[tuple[int | None, int], AckedOffsets]]:
+    def _acknowledged(self, key: TopicPartition) -> Iterator[tuple[_EntryId, AckedOffsets]]:
         """Yield the entries of a partition, without those of a deleted topic of the same name."""
         history = self._histories[key]
         if history.inherited:

@@ -9,6 +9,7 @@ from brokerdemo.broker.ack_table import AckTables, AckTableWriter, commits_of
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.lost_acks import LostAcks
 from tests.brokerdemo.observe.recorded import Log
+from tests.work import calls_in
 
 ALL = -1
 WHERE = {"topic": "t", "partition": 0}
@@ -208,3 +209,16 @@ def test_a_full_table_is_not_complete(start, monkeypatch):
     cluster.ack(1, 2, 2, 3)
     assert not cluster.tables.are_complete
     assert len(cluster.tables.by_broker[1]) == 2
+
+
+def test_the_work_for_a_new_leader_grows_no_faster_than_the_number_of_earlier_ones(start):
+    def calls_after(failovers):
+        cluster = start()
+        for epoch in range(1, failovers):
+            cluster.lead(1 + epoch % 3, epoch, 10 * epoch)
+            cluster.ack(1 + epoch % 3, epoch, 10 * epoch, 10 * epoch + 10)
+        calls = calls_in(cluster.lead, 1, failovers, 10 * failovers - 1)
+        assert cluster.lost() == [(10 * failovers - 1, 10 * failovers - 1, True, "1")]
+        return calls
+
+    assert calls_after(100) < 10 * calls_after(10)
