@@ -1,7 +1,8 @@
 """The settings of a cluster and its topics, as far as its events show them."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from copy import copy
+from typing import Any, Final, Self
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.events import UNCLEAN_ELECTIONS, UNSAFE
@@ -17,7 +18,7 @@ DEFAULT_MIN_ISR: Final = 2
 
 
 class Settings:
-    """The settings that were written and those that brokers have applied. A shallow copy changes independently."""
+    """The settings that were written and those that brokers have applied."""
 
     def __init__(self) -> None:
         self.applied: dict[str, Mapping[str, Any]] = {}
@@ -27,6 +28,12 @@ class Settings:
         self._unsafe: str | None = None
         self._default_min_isr = DEFAULT_MIN_ISR
         self._transactions_min_isr: int | None = None
+
+    def copy(self) -> Self:
+        """Return settings that change independently of these."""
+        other = copy(self)
+        other.applied, other.written = dict(self.applied), dict(self.written)
+        return other
 
     @property
     def warnings(self) -> list[str]:
@@ -60,15 +67,16 @@ class Settings:
         self._unsafe = event.get("unsafe")
 
     def note_written(self, event: ev.ConfigWritten) -> None:
-        self.written = self.written | {event["znode"]: _merged(self.written.get(event["znode"], {}), event["settings"])}
+        self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
 
     def note_applied(self, event: ev.ConfigApplied) -> bool:
         """Record the settings that a broker has applied, and return True if they differ from the known ones."""
         if not isinstance(changed := event.get("changed"), Mapping):
             return False
         before = self.applied.get(event["znode"], {})
-        after = _merged(before, changed)
-        self.applied = _merged(self.applied, {event["znode"]: after or None})
+        after = self.applied[event["znode"]] = _merged(before, changed)
+        if not after:
+            del self.applied[event["znode"]]
         return after != before
 
 

@@ -70,7 +70,7 @@ class State:
         other = copy(self)
         vars(other).update({name: copy(value) for name, value in vars(self).items() if isinstance(value, dict)})
         other.losses = self.losses.copy()
-        other.settings = copy(self.settings)
+        other.settings = self.settings.copy()
         return other
 
     def broker(self, broker: int) -> Broker:
