@@ -3,6 +3,9 @@
 A `ClusterState` is not an atomic snapshot, because its znodes are read with separate requests. It is used for status
 output and for resolving targets, never for decisions about partitions. Znodes that cannot be parsed are listed in
 `problems`.
+
+The other views of a cluster are a broker's `MetadataCache`, which answers clients; the `ControllerView`, with the znode
+versions that the controller's writes check; and the `View` of scenarios and tests, which wraps the JSON of `status`.
 """
 
 import time

@@ -271,7 +271,8 @@ class ReadWriteLock:
         async with ReadWriteLock(zk, "/catalog").read():
             ...
 
-    Requests are granted in order of arrival, so a waiting writer blocks readers that arrive after it.
+    Requests are granted in order of arrival, so a waiting writer blocks readers that arrive after it. A `Lock` or an
+    `Election` on the same path counts as a writer.
 
     Args:
         zk: The client.

@@ -13,7 +13,7 @@ and one send per connection. Many writes thus share one sync (group commit), and
 * The last reply reaches the client before the connection closes (`LingeringClose`).
 * The server stops reading from a client that has more than WAITING_MAX requests queued behind its own write.
 
-ZooKeeper counterparts: NIOServerCnxnFactory and NIOServerCnxn.
+ZooKeeper counterparts: NIOServerCnxnFactory, its SelectorThread, and NIOServerCnxn.
 """
 
 import os

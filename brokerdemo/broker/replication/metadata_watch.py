@@ -7,8 +7,8 @@ intermediate one is harmless.
 `state_watch.py` reads the partitions' states. A broker that becomes the controller elects the first leaders from what
 these watches have read (`controller_view`), instead of reading it again.
 
-Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataRequest. Kafka's controller pushes this
-state to the brokers; here they read it themselves.
+Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest, handleStopReplicaRequest and handleUpdateMetadataRequest.
+Kafka's controller pushes this state to the brokers; here they read it themselves.
 """
 
 from collections.abc import Awaitable, Callable
