@@ -57,6 +57,9 @@ METADATA_WITHIN_S = 0.01
 # How long a new controller leaves the CPU to the leaders that it has elected, before it reads everything.
 TAKE_OVER_S = 0.03
 
+Decide = Callable[[ControllerView, int], Plan]
+"""`Controller.step` or `Controller.elect`."""
+
 
 class ControllerLoop:
     """Runs for controller during one session, and acts as the controller whenever this broker is elected."""
@@ -132,11 +135,11 @@ class ControllerLoop:
         await self._elect_from_metadata(controller, context)
         if not self._deposed:
             await context.read_everything()
-            await self._write_elections(controller, context)
+            await self._write_first_plans(controller.step, context)
         if self._deposed:
             return
         async with trio.open_nursery() as nursery:
-            # The elections have not waited for the watches. Each watch starts by delivering the current state, so no
+            # The first plans have not waited for the watches. Each watch starts by delivering the current state, so no
             # change is missed.
             nursery.start_soon(self._watch_master)
             nursery.start_soon(self._watch_workers, nursery, context)
@@ -157,7 +160,7 @@ class ControllerLoop:
                     nursery.cancel_scope.cancel()
                     return
                 lost.keep(controller.replacement.lost_since_ms.keys())
-                deadline_ms = controller.next_deadline()
+                deadline_ms = controller.next_deadline() if self._is_registered(context) else None
                 with trio.move_on_at(float("inf") if deadline_ms is None else deadline_ms / 1000):
                     await self._changed.wait()
 
@@ -168,18 +171,18 @@ class ControllerLoop:
             await self._fence.until_lifted()
             await metadata.until(lambda: self._cached_view() is not None, METADATA_WITHIN_S)
             view = self._cached_view()
-            if view is None or self._broker_id not in view.brokers:
+            if view is None:
                 return
             context.adopt(view)
-            if not await self._write_elections(controller, context):
+            if not await self._write_first_plans(controller.elect, context):
                 return
             if not await metadata.until(lambda: metadata.epochs != context.view.live, TAKE_OVER_S):
                 return
 
-    async def _write_elections(self, controller: Controller, context: ControllerContext) -> bool:
-        """Elect leaders before the watches are set. Return True if there were elections, and all are written."""
+    async def _write_first_plans(self, decide: Decide, context: ControllerContext) -> bool:
+        """Write plans without watches, until no election is left. Return False if a plan is empty or fails."""
         while True:
-            plan = controller.elect(*self._view_and_time(context))
+            plan = self._plan(decide, context)
             written = await self._write_plan(plan, context)
             if not written or written < len(plan.multis):
                 return False
@@ -190,11 +193,17 @@ class ControllerLoop:
             self._unread[context.read_workers] = None
             await self._read_changes(context)
 
-    def _view_and_time(self, context: ControllerContext) -> tuple[ControllerView, int]:
+    def _is_registered(self, context: ControllerContext) -> bool:
+        """Return False if this broker's own registration is gone. It is then about to fence itself, and to resign."""
+        return self._broker_id in context.view.brokers
+
+    def _plan(self, decide: Decide, context: ControllerContext) -> Plan:
+        if not self._is_registered(context):
+            return Plan()
         view = replace(context.view, settings=controller_settings(self._live.present))
         # Round instead of truncating: at a deadline of 33.154 s the clock may read 33153.9999 ms, and a simulated
         # clock would then never reach the deadline.
-        return view, round(trio.current_time() * 1000)
+        return decide(view, round(trio.current_time() * 1000))
 
     def _read_soon(self, read: Callable[[], Awaitable[None]]) -> None:
         """Queue `read` for the main loop, which runs it and then plans again."""
@@ -211,9 +220,8 @@ class ControllerLoop:
 
         async def update_workers() -> None:
             listed = set(znodes.parse_ids(names or ()))
-            have_only_others_left = self._broker_id in listed and listed <= context.view.brokers.keys()
-            if have_only_others_left and changes.is_caught_up:
-                context.keep_workers(listed)  # the elections need no further read
+            if changes.is_caught_up and listed <= context.view.brokers.keys():
+                context.keep_workers(listed)  # brokers have only left, so their elections need no further read
             else:
                 await context.read_workers()
 
@@ -308,7 +316,7 @@ class ControllerLoop:
         """Plan and write until nothing is left to do. Return False if this controller has been deposed."""
         rejections = 0
         while True:
-            plan = controller.step(*self._view_and_time(context))
+            plan = self._plan(controller.step, context)
             written = await self._write_plan(plan, context)
             if self._deposed or not plan.multis:
                 return not self._deposed

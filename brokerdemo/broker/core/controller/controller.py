@@ -172,7 +172,7 @@ class Controller:
         writes = self._writes(view, topics, reassignment.moves, now_ms)
         if writes.steps:
             facts.append(self._planned(writes.steps, reassignment.moves))
-        return Plan(tuple(facts), self._multis(view, topics, writes, shares))
+        return Plan(tuple(facts), self._multis(view, topics, writes, shares), writes.elections.has_more)
 
     def elect(self, view: ControllerView, now_ms: int) -> Plan:
         """Return the part of `step` that a failover waits for. It needs only the brokers and topics of the view."""
@@ -183,7 +183,7 @@ class Controller:
         if elected.steps:
             facts.append(self._planned(elected.steps, Moves()))
         multis = self._fenced(view, elected.urgent) + self._fenced(view, elected.others)
-        return Plan(tuple(facts), multis, has_more_elections=elected.has_more)
+        return Plan(tuple(facts), multis, elected.has_more)
 
     def _writes(self, view: ControllerView, topics: Topics, moves: Moves, now_ms: int) -> _Writes:
         """Return the steps that elect leaders, create topics, start and finish replica moves, and delete topics."""
