@@ -144,7 +144,7 @@ def dashboard_steps(brokers: Brokers) -> Iterator[Step]:
 
 
 READING = (
-    *("status", "status --json", "zk ls /workers", "config get", "events", "timeline", "logs 1", "doctor"),
+    *("status", "status --json", "zk ls /workers", "config get", "events", "timeline", "logs 1"),
     *("topics list", f"topics describe {SMALL}", f"topics describe {TOPIC}", f"produce {SMALL}", f"consume {SMALL} -e"),
     *("groups list", "groups describe g0", "groups reset-offsets g0 --to beginning"),
     *("reassign plan", "reassign status", "reassign cancel", "elect"),
