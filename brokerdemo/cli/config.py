@@ -242,10 +242,6 @@ def _write(
 ) -> None:
     within_ms = opt.duration_ms(within, "--within")
     reply = ask(verbs.config_set(scope=scope, settings=dict(wanted), within_ms=within_ms), bootstrap, client_config)
-    reply["settings"] = {
-        **reply["settings"],
-        **_shown({name: text for name, text in reply["settings"].items() if text}),
-    }
     if as_json:
         screen.emit(reply, schema="brokerdemo.config_set/1")
         return

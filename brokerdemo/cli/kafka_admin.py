@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from brokerdemo.broker.settings.assignments import as_changes, as_texts
+from brokerdemo.broker.settings.assignments import as_changes, as_texts, shown_changes
 from brokerdemo.cli import kafka_client, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.waiting import Timeout, wait_until
@@ -235,7 +235,7 @@ async def _config_set(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, 
     scope, settings = _scope_of(args), as_changes(args["settings"])
     delays_ms = await admin.change_settings(scope, settings)
     applied = [{"broker": broker, "delay_ms": ms} for broker, ms in sorted(delays_ms.items())]
-    reply = {"scope": scope, "znode": scope, "settings": settings, "applied": applied, "rejected": []}
+    reply = {"scope": scope, "znode": scope, "settings": shown_changes(settings), "applied": applied, "rejected": []}
     # Kafka stores a broker setting that it does not know without a complaint, and never applies it.
     own = await admin.own_settings(scope)
     if hidden := [key for key, value in own.items() if value is None and key in settings]:

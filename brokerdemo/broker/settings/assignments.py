@@ -80,6 +80,11 @@ def shown_settings(settings: Mapping[str, Any]) -> dict[str, str]:
     return shown
 
 
+def shown_changes(changes: Mapping[str, str | None]) -> dict[str, str | None]:
+    """Do the work of `shown_settings` for changes, in which None removes a setting."""
+    return {**changes, **shown_settings({name: text for name, text in changes.items() if text})}
+
+
 class Selection(NamedTuple):
     """The result of `select`."""
 

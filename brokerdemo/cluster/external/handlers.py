@@ -8,6 +8,7 @@ from typing import Any
 
 import trio
 
+from brokerdemo.broker.settings.assignments import shown_changes
 from brokerdemo.cluster import event_log, targets
 from brokerdemo.cluster.control_socket.server import Handler, Request
 from brokerdemo.cluster.control_socket.verbs import VERBS
@@ -254,7 +255,7 @@ async def config_get(cluster: ExternalCluster, request: Request) -> JSON:
 
 async def config_set(cluster: ExternalCluster, request: Request) -> JSON:
     scope, settings = request.text("scope"), request.mapping("settings", required=True)
-    reply = {"scope": scope, "znode": scope, "settings": settings, "applied": [], "rejected": []}
+    reply = {"scope": scope, "znode": scope, "settings": shown_changes(settings), "applied": [], "rejected": []}
     if only_ours := await cluster.resources.apply_settings(scope, settings):
         reply["warning"] = warning = f"this cluster has no such setting: {some(only_ours)} (not applied)"
         cluster.warnings.add(warning)

@@ -101,3 +101,10 @@ async def test_a_group_that_is_no_consumer_group_has_a_coordinator_and_is_named(
     assert (await kafka.admin.coordinator("billing"), await kafka.admin.coordinator("other")) == (2, None)
     with pytest.raises(KafkaError, match=f"billing is a {kind} group"):
         await kafka.admin.group("billing")
+
+
+async def test_the_reply_of_config_set_has_no_secret(kafka, autojump_clock):
+    settings = {"ssl.key.password": "hunter2", "log.retention.ms": "1000"}
+    reply = await kafka_admin._config_set(kafka.admin, {"scope": "cluster", "settings": settings})
+    assert "hunter2" not in str(reply)
+    assert reply["settings"]["log.retention.ms"] == "1000"
