@@ -233,7 +233,8 @@ class Broker:
                 f"broker {self._id} cannot start: {error.filename or data_dir}: {error.strerror}",
             )
         ports = {name: listener.port_of(bound) for name, bound in sockets.items()}  # port 0 lets the system choose
-        port, secure_port = ports.pop(PLAINTEXT), ports.pop(start.secure_listener, 0)
+        port = ports.pop(PLAINTEXT)
+        secure_port = ports.pop(start.secure_listener, 0)
         start = self._start = replace(start, port=port, secure_port=secure_port, listener_ports=ports)
         self._live = LiveSettings(start_values(start), self._id)
         self._worker = Worker(*start.advertised()[PLAINTEXT], start.rack, self._owner, self._incarnation, secure_port)

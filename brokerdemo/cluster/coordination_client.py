@@ -273,7 +273,8 @@ class RemoteBrokers:
         watch. `stored` are the brokers in this host's stored data, whose old registrations may outlast a crash.
         """
         self._stored = stored
-        zk, log = await client.session(), self._brokers.log
+        zk = await client.session()
+        log = self._brokers.log
         while True:
             since = log.last_seq
             try:

@@ -125,7 +125,9 @@ class PartitionChecks:
             _state, is_fresh = await self._reader.read_or_last_known()
             now_ns, due_ns = time.monotonic_ns(), model.next_decision_ns
             is_due = due_ns is not None and due_ns <= now_ns
-            is_probed = is_due and await self._prober.probe()
+            is_probed = False
+            if is_due:
+                is_probed = await self._prober.probe()
             event, last = model.check(now_ns, after_seq), self._reported
             if is_due or last is None or last["after_seq"] < self._fault_seq or _result_of(last) != _result_of(event):
                 self._reported = event

@@ -235,7 +235,10 @@ def _with_takeovers_of_new_leaders(
             case t.FaultHealed():
                 may_go_on_leading = set()
             case t.ReplicaChanged(names, broker, ReplicaStep.LEADS):
-                if old_leaders := {name: replaced.pop(name) for name in names if name in replaced}:
+                old_leaders = {name: replaced[name] for name in names if name in replaced}
+                for name in old_leaders:
+                    del replaced[name]
+                if old_leaders:
                     name, old = min(old_leaders.items())
                     if old in may_go_on_leading:
                         yield event, t.TwoLeaders((name,), broker, old)

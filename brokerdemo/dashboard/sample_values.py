@@ -185,8 +185,10 @@ class SampleValues:
         changes: Values = {f"log {partition} {broker}": log for broker, log in logs.items()}
         self.values |= changes
         self._exact_ns |= {_Replica(partition, broker): t_ns for broker in logs}
-        keys = (f"writes {partition} {broker}" for broker in outdated)
-        return changes | {key: None for key in keys if self.values.pop(key, None) is not None}
+        for key in (f"writes {partition} {broker}" for broker in outdated):
+            if self.values.pop(key, None) is not None:
+                changes[key] = None
+        return changes
 
     def _group_value(self, name: str, group: GroupSample, values: Values) -> Values:
         members = []

@@ -109,7 +109,8 @@ class Run:
     def kind_of(self, fault: str) -> str:
         """Return the kind of a fault. A value without a fault has the kind of the run's faults, if they agree."""
         kinds = set(self.fault_kinds.values())
-        return self.fault_kinds.get(fault) or (kinds.pop() if len(kinds) == 1 else "")
+        common_kind = next(iter(kinds)) if len(kinds) == 1 else ""
+        return self.fault_kinds.get(fault) or common_kind
 
     def samples_of(self, metric: str, fault_kind: str = "") -> list[Sample]:
         return [it for it in self.samples.get(metric, ()) if fault_kind in ("", self.kind_of(it.fault))]

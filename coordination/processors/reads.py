@@ -248,9 +248,9 @@ def check_watches(context: Context, connection: Connection, request: requests.Ch
 
 def remove_watches(context: Context, connection: Connection, request: requests.RemoveWatches) -> bytes:
     in_data, in_child = _modes_of(request.kind, request.path)
-    removed = context.watches.data.remove(request.path, connection, in_data)
-    removed |= context.watches.children.remove(request.path, connection, in_child)
-    if not removed:
+    had_data_watch = context.watches.data.remove(request.path, connection, in_data)
+    had_child_watch = context.watches.children.remove(request.path, connection, in_child)
+    if not had_data_watch and not had_child_watch:
         raise NoWatcherError(request.path)
     return b""
 

@@ -55,7 +55,8 @@ async def _add(
     directory = paths.parent_of(prefix)
 
     async def take_back(executed: Executed) -> None:
-        parent, item = await zk.exists(directory), await zk.exists(executed.created)
+        parent = await zk.exists(directory)
+        item = await zk.exists(executed.created)
         if parent is not None and item is not None and item.czxid == executed.zxid:
             conditions = [Check(directory, parent.version), *unclaimed(paths.name_of(executed.created))]
             await exactly_once(zk, [*conditions, Delete(executed.created)])

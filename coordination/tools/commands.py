@@ -96,7 +96,8 @@ class Parser(argparse.ArgumentParser):
         positionals: list[str] = []
         words = list(args)
         while words and words[0] != "--" and (is_option(words[0]) or not command_follows(positionals)):
-            if not is_option(word := words.pop(0)):
+            word = words.pop(0)
+            if not is_option(word):
                 positionals.append(word)
                 continue
             name = word.partition("=")[0] if word.startswith("--") else word[:2]

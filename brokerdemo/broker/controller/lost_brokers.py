@@ -38,7 +38,8 @@ class LostBrokers:
         names = await self._zk.children(znodes.LOST_BROKERS)
         running_since_ms = await self._oldest_registration_ms() if names else 0
         for name in names:
-            broker, stat = znodes.parse_id(name), await self._zk.exists(f"{znodes.LOST_BROKERS}/{name}")
+            broker = znodes.parse_id(name)
+            stat = await self._zk.exists(f"{znodes.LOST_BROKERS}/{name}")
             if broker is not None and stat is not None and elected is not None:
                 self._written.add(broker)
                 since_ms[broker] = self._elected_ms - max(0, elected.mtime_ms - max(stat.ctime_ms, running_since_ms))

@@ -142,7 +142,9 @@ async def watch_registration(
         async with zk.watch_exists(path) as changes:
             async for stat in changes:
                 if stat is not None and stat.czxid == epoch:
-                    was_invalid |= stat.version > 0 and await _delete_if_invalid(zk, path, epoch)
+                    if stat.version > 0:  # somebody has overwritten the registration
+                        is_deleted = await _delete_if_invalid(zk, path, epoch)
+                        was_invalid = was_invalid or is_deleted
                     continue
                 if was_invalid:
                     fence.fence(f"{path} was overwritten with an invalid value", has_session=True)

@@ -53,8 +53,10 @@ class Segments:
         The last non-empty segment is never included.
         """
         segments = list(self)
-        while segments and not segments.pop()[0].size_bytes:
-            pass
+        while segments:
+            last, _ = segments.pop()
+            if last.size_bytes:
+                break
         for count, (segment, end_offset) in enumerate(segments):
             if end_offset > up_to_offset or (lag_ms and now_ms - segment.last_timestamp_ms() < lag_ms):
                 return segments[:count]

@@ -281,7 +281,8 @@ class DrillLock:
     async def _ask(
         self, api: Api[Any, Any], request: object, version: int | None = None, within_s: float = ANSWER_WITHIN_S
     ) -> Any:
-        coordinator, connection = await self._admin.find_coordinator(DRILL_GROUP, GROUP), None
+        coordinator = await self._admin.find_coordinator(DRILL_GROUP, GROUP)
+        connection = None
         with trio.move_on_after(within_s), suppress(ConnectionEnded):
             connection = await self._connections.to_broker(coordinator)
             return await connection.request(api, request, version)

@@ -281,7 +281,8 @@ class ExternalCluster:
         """Read what a journal lists. Raise ClusterError or KafkaError if the cluster cannot be read."""
         if not self.metadata.live:
             await self.observer.begin(self.options.bootstrap)
-        reading, settings = await self.inspector.read(), dict[str, Settings]()
+        reading = await self.inspector.read()
+        settings = dict[str, Settings]()
         for scope, earlier in record["settings"].items():
             try:
                 settings[scope] = await self.admin.own_settings(scope)

@@ -119,12 +119,15 @@ class Inspector:
     async def read_until_safe(self, check: Callable[[Reading], Refusal | None]) -> Reading:
         """Return a fresh reading that passes a check. Raise the refusal's error if waiting does not help."""
         began_s, progress = trio.current_time(), WaitNotice()
-        while refusal := check(reading := await self.read(began_s)):
+        while True:
+            reading = await self.read(began_s)
+            refusal = check(reading)
+            if not refusal:
+                return reading
             if trio.current_time() >= began_s + refusal.wait_s:
                 raise refusal.error
             progress.waiting_for(f"up to {refusal.wait_s:g} s, because {refusal.error.what}")
             await trio.sleep(READ_AGAIN_S)
-        return reading
 
     async def read_release(self) -> str | None:
         """Return the release of Apache Kafka that a broker runs, or None if its features do not show one."""

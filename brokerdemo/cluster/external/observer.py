@@ -96,7 +96,8 @@ class Observer:
                 await trio.sleep(10 * POLL_S)
                 await self.refresh()
         if not self.metadata.live:
-            what, why = f"no broker answers at {bootstrap}", await self._why_not()
+            what = f"no broker answers at {bootstrap}"
+            why = await self._why_not()
             if self._connections.login_failure():
                 raise ClusterError(Code.NOT_FOUND, f"cannot log in at {bootstrap}", why, "check the client's settings")
             raise ClusterError(Code.NOT_FOUND, what, why, "--bootstrap HOST:PORT")
@@ -232,7 +233,8 @@ class Observer:
         timeout, progress = Timeout(max(within_ms, PATIENCE_MS)), WaitNotice()
 
         async def check_and_report() -> str:
-            progress.waiting_for(missing := await check())
+            missing = await check()
+            progress.waiting_for(missing)
             return missing
 
         if unmet := await wait_until(self._log, check_and_report, timeout):

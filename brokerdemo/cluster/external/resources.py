@@ -182,7 +182,8 @@ class RunResources:
         """Give settings to the run's topics. They need no undo, because the run deletes these topics."""
         defaults = self._defaults.changed(scope, settings)
         if scope == "cluster":
-            topics, keys = self.journal.topics_among(await self.topic_ids()), [TOPIC_SETTING[key] for key in settings]
+            topics = self.journal.topics_among(await self.topic_ids())
+            keys = [TOPIC_SETTING[key] for key in settings]
         else:
             topics, keys = [scope.removeprefix("topic:")], list(settings)
         for topic in topics:

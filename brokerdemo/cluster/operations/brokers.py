@@ -233,7 +233,8 @@ class _Restart:
 
         async def start(broker: LocalBroker) -> None:
             with noting_failure():
-                waiting.append(started := await self._start(broker))
+                started = await self._start(broker)
+                waiting.append(started)
                 if broker.broker_id in running:
                     started.entry["stopped_ns"] = self.asked_ns
 

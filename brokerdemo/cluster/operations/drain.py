@@ -48,7 +48,8 @@ async def drained(context: ClusterContext, ids: frozenset[int], request: Request
 
 
 async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], request: Request) -> None:
-    timeout, state = request.timeout(DRAIN_WITHIN_MS), await context.coordination.read()
+    timeout = request.timeout(DRAIN_WITHIN_MS)
+    state = await context.coordination.read()
     is_marked, reported = False, ""
     held: list[TopicPartition] = []
     live_at_mark: dict[int, Registration] = {}

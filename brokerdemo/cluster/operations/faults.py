@@ -45,7 +45,8 @@ async def timeline(context: ClusterContext, request: Request) -> FaultReport:
     """Return a fault's report and events, and the commands that would repair its processes as they are now."""
     if context.model.fault(request.text("fault", "last")).has_moments:
         await context.partition_checks.check_now()
-    report, known = await event_log.timeline(context, request), context.model.faults
+    report = await event_log.timeline(context, request)
+    known = context.model.faults
     faults = [known[name] for name in report.get("injected_with", [report["fault"]]) if name in known]
     report["repair"] = _repairs(context, faults, report)
     return report
@@ -181,8 +182,10 @@ async def _report(context: ClusterContext, request: Request, faults: list[Fault]
     timeout = request.timeout()
     unmet = await wait_recovered(context, faults, timeout, stream_stages) if wait else None
     at_timeout = _reports(context, faults) if unmet else []
-    if wait and (fresh := await context.partition_checks.check_now()) is None:
-        _state, fresh = await context.coordination.read_or_last_known()
+    if wait:
+        fresh = await context.partition_checks.check_now()
+        if fresh is None:
+            _state, fresh = await context.coordination.read_or_last_known()
     reports = at_timeout or _reports(context, faults)
     for report in reports:
         report["repair"] = _repairs(context, faults, report)

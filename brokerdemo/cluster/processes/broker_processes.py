@@ -199,7 +199,9 @@ class LocalBroker(Process):
         """Stop the broker as `Child.stop` does, and return True if it had to be killed."""
         async with self._forking:  # let a fork that is in progress finish first
             child = self.running
-        return child is not None and await child.stop(grace_s=grace_s)
+        if child is None:
+            return False
+        return await child.stop(grace_s=grace_s)
 
     def remove_data(self) -> None:
         """Delete the broker's files. The broker then restarts with a new owner id and no replicas."""

@@ -440,7 +440,8 @@ class AdminClient:
         A broker that has not shown it within `ANSWER_WITHIN_S`, for example because it is paused, is left out.
         """
         owner, delays_ms = _owner_of(scope), dict[int, float]()
-        before, began_s = await self.own_settings(scope), trio.current_time()
+        before = await self.own_settings(scope)
+        began_s = trio.current_time()
         await self._alter_configs({scope: settings}, owner)
 
         async def await_change(broker: int) -> None:

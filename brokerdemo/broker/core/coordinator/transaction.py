@@ -504,9 +504,9 @@ class TransactionStateManager(StoredState):
 
     def transaction(self, transactional_id: str) -> Transaction:
         """Return the state of a transactional id, creating it if necessary."""
-        return self.transactions.get(transactional_id) or self.transactions.setdefault(
-            transactional_id, Transaction(transactional_id)
-        )
+        if transactional_id not in self.transactions:
+            self.transactions[transactional_id] = Transaction(transactional_id)
+        return self.transactions[transactional_id]
 
 
 # --- the records of __transaction_state, in the format of Apache Kafka, whose tools can read them

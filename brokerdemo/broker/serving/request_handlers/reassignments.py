@@ -150,7 +150,8 @@ async def elect_leaders(apis: KafkaApis, request: Request, pending: PendingRespo
     errors = {where: _rejection(apis, *where, body.election_type) for where in asked}
     due = [where for where, error in errors.items() if error is None]
     if due:
-        errors |= await _elect(apis, due, body.timeout_ms / 1000, unclean=body.election_type == UNCLEAN)
+        outcomes = await _elect(apis, due, body.timeout_ms / 1000, unclean=body.election_type == UNCLEAN)
+        errors.update(outcomes)
     if body.topic_partitions is None:
         errors = {where: e for where, e in errors.items() if e is None or e.code is not ErrorCode.ELECTION_NOT_NEEDED}
     topics: dict[str, list[PartitionResult]] = {}

@@ -707,7 +707,8 @@ class Cluster(ClusterObserver):
             ClusterError: If no load is running.
         """
         checked = await self._ask(verbs.check())
-        view, events = await self.refresh(), cast("list[event_types.Event]", await self.events(since=0))
+        view = await self.refresh()
+        events = cast("list[event_types.Event]", await self.events(since=0))
         problems = await trio.to_thread.run_sync(problems_of, checked, view.status, events)
         assert not problems, shown(problems)
         return Checked(checked["acked"], checked["lost"], checked["duplicates"], checked["unavailable_ms"], checked)

@@ -114,7 +114,8 @@ async def last_change_zxid(cluster: Cluster) -> int:
     Both determine the size of a new offsets topic. Unlike their state, the zxid also shows a change that was undone.
     """
     async with coordination.connect(cluster.zookeeper) as zk:
-        settings, brokers = await zk.exists(znodes.CONFIG_CLUSTER), await zk.exists(znodes.DATA_DIRECTORIES)
+        settings = await zk.exists(znodes.CONFIG_CLUSTER)
+        brokers = await zk.exists(znodes.DATA_DIRECTORIES)
     return max(settings.mzxid if settings else 0, brokers.pzxid if brokers else 0)
 
 
@@ -124,7 +125,8 @@ async def discard_altered_offsets_topic(cluster: Cluster, before: Snapshot, chan
     `before` and `change_zxid` are from the start of the test. The offsets of an open transaction outlive their group,
     and would block the next group of that name.
     """
-    topic, earlier = (await _topics(cluster)).get(OFFSETS_TOPIC), before.topics.get(OFFSETS_TOPIC)
+    topic = (await _topics(cluster)).get(OFFSETS_TOPIC)
+    earlier = before.topics.get(OFFSETS_TOPIC)
     if topic is None:
         return
     is_as_usual = _replicas(topic) == _replicas(earlier) if earlier else await _has_default_size(cluster, topic)
@@ -183,7 +185,9 @@ async def _changed_znodes(cluster: Cluster, zk: coordination.Client, before: Sna
 
 async def _restore_znode(cluster: Cluster, zk: coordination.Client, znode: str, data: bytes | None) -> None:
     """Write a config znode, wait until the brokers have applied it, and delete it if `data` is None."""
-    value, since, version = data or _NO_SETTINGS, await cluster.now(), 0
+    value = data or _NO_SETTINGS
+    since = await cluster.now()
+    version = 0
     try:
         version = (await zk.set(znode, value)).version
     except coordination.NoNodeError:
