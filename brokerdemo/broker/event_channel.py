@@ -31,9 +31,8 @@ if TYPE_CHECKING:
 QUEUED_LINES_MAX = 100_000
 READ_BYTES = 4096
 # The log is written this much later, so that it does not delay a failover and a burst of events takes one write.
-LOG_DELAY_S = 0.02
-LOG_DELAY_EACH_S = 0.001  # for each waiting entry, because a failover of many partitions takes longer
-LOG_DELAY_MAX_S = 0.5
+LOG_DELAY_S = 0.05
+LONG_BURST, LONG_BURST_DELAY_S = 50, 0.25  # entries, and the further delay: a failover of many partitions takes longer
 LINES_PER_SEND = 500
 
 _to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False, default=repr).encode
@@ -153,7 +152,8 @@ class Channel:
         while True:
             await self._to_log.wait()
             await trio.sleep(LOG_DELAY_S)
-            await trio.sleep(min(LOG_DELAY_EACH_S * len(self._unlogged), LOG_DELAY_MAX_S))
+            if len(self._unlogged) > LONG_BURST:
+                await trio.sleep(LONG_BURST_DELAY_S)
             self._to_log = trio.Event()
             self.flush_log()
 

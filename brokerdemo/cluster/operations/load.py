@@ -110,6 +110,8 @@ async def load(context: ClusterContext, request: Request) -> LoadReply:
         async for record in context.log.follow(since):
             if is_a(record.event, FirstAck):
                 break
+        # A first write connects and creates files. A fault that follows at once should not be charged with that.
+        await context.prober.probe()
     return {"topic": topic, "rate_per_s": rate_per_s}
 
 
