@@ -231,15 +231,24 @@ async def test_the_next_request_does_not_end_the_wait_of_a_fetch(cluster: Cluste
     assert trio.current_time() - began_s >= 0.3
 
 
-@pytest.mark.parametrize(("takes_shortcuts", "stays_s"), [(True, 0.3), (False, 2)])
-async def test_how_long_a_stopping_broker_stays(autojump_clock, takes_shortcuts: bool, stays_s: float) -> None:
+@pytest.mark.parametrize(
+    ("takes_shortcuts", "stopping", "stays_s"),
+    [
+        pytest.param(True, ["1"], 0.3, id="to redirect its clients"),
+        pytest.param(True, ["1", "2"], 0, id="with no broker to redirect them to"),
+        pytest.param(False, ["1"], 2, id="like Kafka"),
+    ],
+)
+async def test_how_long_a_stopping_broker_stays(autojump_clock, takes_shortcuts, stopping, stays_s) -> None:
     replicas = Mock(broker_id=1, leads=[("orders", 0)], metadata=MetadataCache(takes_shortcuts=takes_shortcuts))
+    for broker_id in (1, 2):
+        replicas.metadata.put_broker(broker_id, Mock())
 
     async def elect(*_: object, **__: object) -> None:
         await trio.sleep(1)
         replicas.leads = []
 
-    await hand_over(Mock(create=elect, children=AsyncMock(return_value=["1"])), replicas)
+    await hand_over(Mock(create=elect, children=AsyncMock(return_value=stopping)), replicas)
     assert trio.current_time() == pytest.approx(1 + stays_s)
 
 
