@@ -104,7 +104,7 @@ def find(bootstrap: str, config_path: str = "") -> Access:
             raise config.error(error.what.replace("--bootstrap", key, 1), key) from None
     if feed_proxy := os.environ.get(FEED_BOOTSTRAP_VARIABLE):
         return Access(_parse(feed_proxy), login)
-    status = opt.client().call(verbs.status())
+    status = opt.client().call(verbs.status(brief=True))
     access = Access(_local_addresses(status, secure=login.tls is not None or bool(login.mechanism)), login)
     if config_path:
         screen.say(f'{config_path} names no cluster: using the local cluster "{status["cluster"]}" at {access}')

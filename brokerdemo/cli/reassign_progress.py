@@ -41,10 +41,10 @@ RATE_WITHIN_S: Final = 1.0
 Moving = Mapping[PartitionKey, OngoingPartitionReassignment]
 
 
-def local_status() -> "Status | None":
+def local_status(*, brief: bool = False) -> "Status | None":
     """Return the status of the selected cluster of this host, or None if there is none."""
     try:
-        return opt.client().call(verbs.status())
+        return opt.client().call(verbs.status(brief=brief))
     except ClusterError:
         return None
 
@@ -55,14 +55,14 @@ class Gauge:
     def __init__(self, admin: AdminClient, *, is_local: bool) -> None:
         self._admin = admin
         self._meter = Meter()
-        status = local_status() if is_local else None
+        status = local_status(brief=True) if is_local else None
         self.has_supervisor = status is not None and all(broker.get("local") for broker in status["brokers"])
         """True if a supervisor on this host runs all brokers."""
 
     async def read(self, moving: Moving) -> Progress | None:
         """Return the progress, or None if nothing is being copied."""
         if self.has_supervisor:
-            status = local_status()
+            status = local_status(brief=True)
             return status.get("copying") if status else None
         _, partitions = await self._admin.cluster()
         routes = [

@@ -33,7 +33,7 @@ def zk(
 ) -> None:
     """Read and write the cluster's znodes."""
     opt.refuse_external("zk")
-    connect = opt.client().call(verbs.status())["coordination"]["connect"]
+    connect = opt.client().call(verbs.status(brief=True))["coordination"]["connect"]
     signal.signal(signal.SIGINT, signal.default_int_handler)
     raise typer.Exit(
         coordination(["cli", "-c", connect, f"--program={screen.typeable('brokerdemo zk')}", *(words or [])])

@@ -63,7 +63,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
     state = as_served(context, read)
     controller, prober = known.controller, context.prober.running
     servers = {server.name: _coordination(server, known) for server in context.coordination_servers}
-    brokers = _brokers(context, state)
+    brokers, is_brief = _brokers(context, state), request.flag("brief")
     reply: Status = {
         "schema": STATUS_SCHEMA,
         "cluster": context.options.name,
@@ -80,9 +80,9 @@ async def status(context: ClusterContext, request: Request) -> Status:
         else {"id": None, "epoch": None},
         "brokers": brokers,
         "listeners": _listeners(state),
-        "topics": _explained(state.topics_json(), known, read),
+        "topics": [] if is_brief else _explained(state.topics_json(), known, read),
         "replica_moves_due": _replica_moves_due(context, state),
-        "internal_topics": _explained(state.topics_json(internal=True), known, read),
+        "internal_topics": [] if is_brief else _explained(state.topics_json(internal=True), known, read),
         "prober": None
         if prober is None
         else {
@@ -103,7 +103,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "problems": list(state.problems),
         "stalls": [*map(say, _stalls(context, state, brokers))] if fresh else [],
         "unsafe": known.settings.warnings,
-        "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),
+        "config_rejected": [] if is_brief else context.rejected_settings.now(state.unreadable if fresh else None),
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
     }
     if copying:

@@ -385,3 +385,10 @@ def test_events_have_their_declared_types(cluster: Cluster) -> None:
     events = [line["event"] for line in read_events(cluster, 0)]
     assert {"broker_lost", "assignment_written", "records_checked"} <= {event["event"] for event in events}
     assert [event for event in events if not has_type(event, EVENT_TYPES[event["event"]])] == []
+
+
+def test_a_brief_status_has_the_addresses_and_no_partitions(cluster: Cluster) -> None:
+    whole, brief = cluster.call("status"), cluster.call("status", brief=True)
+    assert [broker["port"] for broker in brief["brokers"]] == [broker["port"] for broker in whole["brokers"]]
+    assert whole["topics"]
+    assert brief["topics"] == brief["internal_topics"] == []
