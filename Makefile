@@ -155,6 +155,7 @@ bench: $(STAMP)  ## measure docs/performance.md, and compare with Apache's serve
 	$(BIN)/python -m bench
 	$(BIN)/python -m bench.rebalance --runs 2
 	$(BIN)/python -m bench.commands_in_tests
+	$(BIN)/brokerdemo scenario run bench/kills.py
 	$(BIN)/python -m bench.startup
 	$(BIN)/python -m bench.comparisons
 	$(BIN)/python -m bench.idle
