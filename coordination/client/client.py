@@ -245,8 +245,8 @@ class Client:
     def last_heard(self) -> float:
         """Return the time of the last reply from the server, in seconds on the `time.monotonic()` clock.
 
-        Pings keep the value recent on an idle connection. It is the time at which the client started to wait for the
-        reply, so a process that was paused does not mistake an old reply for a fresh one.
+        Pings keep the value recent on an idle connection. A process that was paused does not mistake an old reply for
+        a fresh one: the time is at most a sixth of the session timeout after the pause began.
         """
         return self._session.last_heard_s
 

@@ -4,8 +4,8 @@ kazoo counterparts: SequentialThreadingHandler, ConnectionHandler.
 
 * Each session has one thread, which passes replies and watch events directly to the trio thread (`CallbackQueue`).
 * Only replies count as a sign of life from the server. Watch events do not, because a server that no longer receives
-  from this client still sends them. A reply is timestamped with the start of the wait for it, because a process that
-  was paused may read bytes that are as old as the pause.
+  from this client still sends them. A reply is timestamped no later than the planned end of the wait for it,
+  because a process that was paused may read bytes that are as old as the pause.
 * A reply proves only that the session was alive when its request was sent, so the expiry counts from that time.
 * The client disconnects from a server that has not replied for 2/3 of the session timeout, even if writes still work.
 * A ping is sent after at most 2/3 of that read timeout, and at most 20 pings are sent per session timeout.
@@ -133,7 +133,7 @@ class KazooHandler:
         self._socket: BufferedSocket | None = None
         self._requests_since_poll = 0
         self._unanswered_since_s: deque[float] = deque()  # the send times of the requests and pings in flight
-        self._waiting_since_s = self._received_s = self._sent_s = self.last_heard_s
+        self._polled_s = self._received_s = self._sent_s = self.last_heard_s
         self.left_silent_server_s = -math.inf
 
     # --- callable from any thread
@@ -216,9 +216,8 @@ class KazooHandler:
         """
         server = rlist[0]
         if len(rlist) == 1:
-            if server.was_polled:
-                self._waiting_since_s = time.monotonic()
-            elif not server.pending() and not self._poll(server, None, self._bounded(timeout, False)):
+            is_readable = server.was_polled or server.pending()
+            if not is_readable and not self._poll(server, None, self._bounded(timeout, False)):
                 self._raise_if_finished()
                 return [], [], []
             return [server], [], []
@@ -286,8 +285,9 @@ class KazooHandler:
             poller.register(requests, select.POLLIN)
             if not requests.about_to_wait():
                 wait_s = 0.0
-        self._waiting_since_s = time.monotonic()
+        wait_ends_s = time.monotonic() + wait_s
         fds = {fd for fd, _ in poller.poll(wait_s * 1000)}
+        self._polled_s = min(time.monotonic(), wait_ends_s)  # only a pause of this process makes a poll end later
         server.was_polled = server.fileno() in fds
         ready: list[Any] = [server] if server.was_polled else []
         if requests is not None:
@@ -313,7 +313,7 @@ class KazooHandler:
             raise self.timeout_exception("closing")
 
     def _note_received(self) -> None:
-        self._received_s = self._waiting_since_s
+        self._received_s = self._polled_s
 
     @property
     def is_idle(self) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, closing
 from itertools import pairwise
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -300,6 +301,30 @@ def test_a_reply_read_after_a_pause_is_dated_before_the_pause(monkeypatch: pytes
             clock[0] = 1010.0  # the process was paused here
             assert connection.recv(4) == b"pong"
             assert under_test.last_heard_s == 1000.0
+            under_test.note_answer()
+            assert under_test.last_heard_s == 1001.0
+
+
+def test_a_reply_that_arrives_during_a_pause_is_not_dated_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process is paused inside the wait of kazoo's main loop, which lasts a sixth of the session timeout."""
+    clock = [1000.0]
+    monkeypatch.setattr(time, "monotonic", lambda: clock[0])
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        under_test = kazoo_handler.KazooHandler(6000)
+        connection = under_test.create_connection(listener.getsockname(), timeout=1.0)
+        with connection, closing(under_test.create_socket_pair()[0]) as requests:
+
+            def paused_poll(_timeout_ms: float) -> list[tuple[int, int]]:
+                clock[0] += 3
+                return [(connection.fileno(), select.POLLIN)]
+
+            with listener.accept()[0] as server:
+                server.sendall(b"pong")
+            assert select.select([connection], [], [], 20)[0]
+            monkeypatch.setattr(select, "poll", lambda: Mock(poll=paused_poll))
+            assert under_test.select([connection, requests], [], [], 5.0)[0] == [connection]
+            assert under_test.select([connection], [], [], 5.0)[0] == [connection]
+            assert connection.recv(4) == b"pong"
             under_test.note_answer()
             assert under_test.last_heard_s == 1001.0
 
