@@ -307,7 +307,9 @@ def conditions(environment: Mapping[str, Any]) -> str:
 def _conditions(result: Result) -> list[str]:
     if not result.samples():
         return []
-    return [f"{conditions(result.environment)}, {result.environment['writes_per_s'] or 'no'} writes/s"]
+    rate_per_s = result.environment["writes_per_s"]
+    load = f"{rate_per_s} writes/s" if rate_per_s else "no load"
+    return [f"{conditions(result.environment)}, {load}"]
 
 
 def _limited_load(result: Result) -> list[str]:
