@@ -52,7 +52,17 @@ _CLOSED_BY_CLIENT = getattr(select, "POLLRDHUP", select.POLLHUP)
 class PendingResponse:
     """A slot in a connection's response queue. The request's handler fills it, immediately or later."""
 
-    __slots__ = ("arrived_ns", "connection", "end_wait", "frame", "intercept", "on_answer", "on_sent", "request")
+    __slots__ = (
+        "arrived_ns",
+        "connection",
+        "end_wait",
+        "frame",
+        "has_fault",
+        "intercept",
+        "on_answer",
+        "on_sent",
+        "request",
+    )
 
     def __init__(self, connection: "Connection", request: Request | None) -> None:
         self.connection = connection
@@ -61,6 +71,8 @@ class PendingResponse:
         self.frame: list[Chunk] | None = None
         self.end_wait: Callable[[], None] | None = None
         """If set, called when a later request arrives on the connection, to end this request's wait early."""
+        self.has_fault = False
+        """True if an injected fault applies to the request. It acts before followers get the request's records."""
         self.intercept: Callable[[Any], None] | None = None
         """If set by an injected request fault, called once with the response instead of sending it to the client."""
         self.on_answer: Callable[[Any], None] | None = None

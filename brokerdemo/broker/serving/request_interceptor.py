@@ -106,6 +106,7 @@ def _serve(armed: list[_ArmedRule], apis: KafkaApis, request: Request, pending: 
     if injection is None:
         serve()
     else:
+        pending.has_fault = True
         injection.begin()
 
 

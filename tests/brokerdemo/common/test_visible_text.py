@@ -65,7 +65,7 @@ def test_the_files_of_a_failed_scenario_are_well_formed() -> None:
 @pytest.mark.processes
 def test_a_line_of_a_log_is_one_line(tmp_path: Path) -> None:
     script = (
-        "import sys; from brokerdemo.observe import logs\n"
+        "import sys; from brokerdemo.common import logs\n"
         "logs.set_up(process='broker 1', file=sys.argv[1]); logs.get().info('joined', client='a\\x1b[2J\\n\\x7fb')"
     )
     file = tmp_path / "log.ndjson"

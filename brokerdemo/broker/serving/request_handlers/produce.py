@@ -117,7 +117,8 @@ class _Produce:
         for topic in self._body.topic_data:
             answers = [self._append(topic.name, data) for data in topic.partition_data]
             self._response.responses.append(TopicProduceResponse(name=topic.name, partition_responses=answers))
-        self._apis.replica_manager.answer_followers()
+        if not self._pending.has_fault:
+            self._apis.replica_manager.answer_followers()
         self._apis.producer_activity.begin(self._exchange)
         if self._waiting:
             self._timer = self._apis.timers.call_at(trio.current_time() + self._body.timeout_ms / 1000, self._time_out)
@@ -194,7 +195,7 @@ class _Produce:
         elif self._body.acks == ACKS_LEADER and log.is_flush_due:
             self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
             replica.flush_waiters.append(FlushWaiter(log.log_end_offset, partial(self._acknowledge, number)))
-        manager.appended(replica, written, acknowledge, is_batched=True)
+        manager.appended(replica, written, acknowledge, is_batched=not self._pending.has_fault)
         return answer
 
     def _note_batch(self, topic: str, number: int, records: Buffer) -> None:

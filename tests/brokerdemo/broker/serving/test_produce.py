@@ -86,7 +86,11 @@ async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_firs
         data = TopicProduceData(name="t", partition_data=[PartitionProduceData(index=0, records=None)])
         request = Request(PRODUCE, 9, number, "client", ProduceRequest(acks=-1, timeout_ms=1000, topic_data=[data]))
         pending = SimpleNamespace(
-            arrived_ns=0, connection=connection, listener="PLAINTEXT", answer=lambda response: served.append(number)
+            arrived_ns=0,
+            has_fault=False,
+            connection=connection,
+            listener="PLAINTEXT",
+            answer=lambda response: served.append(number),
         )
         return produce(apis, request, cast("PendingResponse", pending))
 
@@ -175,7 +179,9 @@ class Leader:
     async def send(self, sequence: int, *, may_serve: bool = True) -> int:
         self.manager.may_serve = lambda: may_serve
         answers: list[ProduceResponse] = []
-        pending = SimpleNamespace(arrived_ns=0, connection=None, listener="PLAINTEXT", answer=answers.append)
+        pending = SimpleNamespace(
+            arrived_ns=0, has_fault=False, connection=None, listener="PLAINTEXT", answer=answers.append
+        )
         data = TopicProduceData(
             name="t", partition_data=[PartitionProduceData(index=0, records=memoryview(batch(sequence)))]
         )
