@@ -313,10 +313,14 @@ def _replayed(fault: str, events: list[Any], verbose: bool) -> _Reports:
 
     def report_of(name: str) -> "FaultReport":
         known = model.fault(name)
-        return {**model.report(known), "events": known.events_of(events), "repair": []}
+        report = model.report(known)
+        report["events"] = known.events_of(events)
+        report.setdefault("repair", [])  # no command brings back a process of a stopped cluster
+        return report
 
     own_report = report_of(fault)
-    return own_report, of_same_command(own_report, report_of), incident_of(model, model.fault(fault), verbose=verbose)
+    reports = of_same_command(own_report, report_of)
+    return own_report, reports, incident_of(model, model.fault(fault), verbose=verbose)
 
 
 def _show_changes_and_exit(events: list[Any], verbose: bool) -> None:

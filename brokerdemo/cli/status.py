@@ -119,46 +119,68 @@ def _lines(reply: "Status", *, wide: bool) -> list[str]:
     if reply.get("external"):
         return _external_lines(cast("ExternalStatus", reply), wide=wide)
     paint = screen.look().paint
-    controller, service, prober = reply["controller"], reply["coordination"], reply.get("prober")
-    states = [health.state_of(broker) for broker in reply["brokers"]]
-    always = ("live", "dead") if "fenced" in states else ("live", "suspect", "dead")
-    counts = "  ".join(
-        paint(f"{states.count(state)} {state}", role if state in states else "dim")
-        for state, role in _STATE_ROLE.items()
-        if state in states or state in always
-    )
-    who = f"controller {controller['id']} (epoch {controller['epoch']})"
-    if controller["id"] is None:
-        who = paint("no controller", "bad")
+    brokers = reply["brokers"]
     partitions = health.partitions_of(reply["topics"])
-    under, offline = health.degraded(partitions.values())
-    lines = [
-        f"{paint(reply['cluster'], 'strong')}   up {clock(reply['uptime_ms'])}   {who}   {counts}",
-        f"partitions {len(partitions)}   "
-        + paint(f"under-replicated {under}", "warn" if under else "dim")
-        + "   "
-        + paint(f"offline {offline}", "bad" if offline else "dim")
-        + f"   coordination {service['mode']} {service['connect']}"
-        + ("" if service["state"] == "connected" else paint(f" {service['state']}", "bad")),
-    ]
-    if members := service.get("members"):
+    lines = [_headline(reply), _health_line(reply, partitions)]
+    if members := reply["coordination"].get("members"):
         lines.append("   ".join(f"{name} {_role(member)}" for name, member in members.items()))
-    if prober:
-        reached = prober.get("reached_per_s")
-        limited = "" if reached is None else paint(f"   only {reached:g}/s are reached; the rest is skipped", "warn")
-        at_least = "at least " if reply.get("faults") and not limited else ""  # it writes faster during a fault
-        lines.append(f"prober {at_least}{prober['rate_per_s']:g} writes/s to {prober['topic']}{limited}")
-        lines += [paint(text, "bad") for text in health.lines_of(health.stalled(reply))]
+    lines += _prober_lines(reply)
     lines += [paint(f"UNSAFE  {text}", "bad") for text in reply.get("unsafe", ())]
-    lines += _broker_lines(reply["brokers"], controller["id"], wide=wide)
-    if remote := [str(broker["id"]) for broker in reply["brokers"] if not broker.get("local", True)]:
+    lines += _broker_lines(brokers, reply["controller"]["id"], wide=wide)
+    if remote := [str(broker["id"]) for broker in brokers if not broker.get("local", True)]:
         lines.append(paint(f"on another host: {noun_for(len(remote), 'broker')} {', '.join(remote)}", "dim"))
-    partitions |= health.partitions_of(reply.get("internal_topics", []))
-    if wide and partitions:
-        lines += _partition_lines(partitions, {b["id"]: b["rack"] for b in reply["brokers"] if b["rack"]})
+    with_internal = partitions | health.partitions_of(reply.get("internal_topics", []))
+    if wide and with_internal:
+        racks = {broker["id"]: broker["rack"] for broker in brokers if broker["rack"]}
+        lines += _partition_lines(with_internal, racks)
     if problems := health.problems(reply) + health.orphan_lines(reply):
         lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
     return lines + _moves(reply) + _next_steps(reply)
+
+
+def _headline(reply: "Status") -> str:
+    """Format the cluster's name, its uptime, its controller, and the number of brokers in each state."""
+    paint, controller = screen.look().paint, reply["controller"]
+    states = [health.state_of(broker) for broker in reply["brokers"]]
+    # A fenced broker is `suspect` in JSON, so "0 suspect" beside it would contradict that.
+    shown_at_zero = ("live", "dead") if "fenced" in states else ("live", "suspect", "dead")
+    counts = "  ".join(
+        paint(f"{states.count(state)} {state}", role if state in states else "dim")
+        for state, role in _STATE_ROLE.items()
+        if state in states or state in shown_at_zero
+    )
+    if controller["id"] is None:
+        who = paint("no controller", "bad")
+    else:
+        who = f"controller {controller['id']} (epoch {controller['epoch']})"
+    return f"{paint(reply['cluster'], 'strong')}   up {clock(reply['uptime_ms'])}   {who}   {counts}"
+
+
+def _health_line(reply: "Status", partitions: "dict[str, PartitionStatus]") -> str:
+    """Format the numbers of degraded partitions, and the state of the coordination service."""
+    paint, service = screen.look().paint, reply["coordination"]
+    under, offline = health.degraded(partitions.values())
+    trouble = "" if service["state"] == "connected" else paint(f" {service['state']}", "bad")
+    parts = [
+        f"partitions {len(partitions)}",
+        paint(f"under-replicated {under}", "warn" if under else "dim"),
+        paint(f"offline {offline}", "bad" if offline else "dim"),
+        f"coordination {service['mode']} {service['connect']}{trouble}",
+    ]
+    return "   ".join(parts)
+
+
+def _prober_lines(reply: "Status") -> list[str]:
+    paint, prober = screen.look().paint, reply.get("prober")
+    if not prober:
+        return []
+    rate = f"{prober['rate_per_s']:g} writes/s to {prober['topic']}"
+    reached = prober.get("reached_per_s")
+    if reached is not None:
+        rate += paint(f"   only {reached:g}/s are reached; the rest is skipped", "warn")
+    elif reply.get("faults"):
+        rate = f"at least {rate}"  # it writes faster during a fault
+    return [f"prober {rate}", *(paint(text, "bad") for text in health.lines_of(health.stalled(reply)))]
 
 
 def _next_steps(reply: "Status") -> list[str]:

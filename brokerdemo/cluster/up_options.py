@@ -38,6 +38,8 @@ LOAD_PER_S_MAX = 100_000
 KAFKA_VERSIONS = (3, 4)
 Given = Mapping[str, Any]
 _NONE: Given = {}
+_Errors = Iterator[tuple[str, str, str]]
+"""The problem, the reason and a suggestion for each invalid option."""
 EXTERNAL = "EXTERNAL"
 """The name of the listener on the brokers' usual ports, if clients reach these through a port mapping.
 
@@ -364,8 +366,9 @@ class UpOptions:
         if self.settings:
             self.check_settings(stored=None if self._may_have_stored_settings() else {})
 
-    def _errors(self) -> Iterator[tuple[str, str, str]]:
-        """Yield the problem, the reason and a suggestion for each invalid option."""
+    def _errors(self) -> _Errors:
+        """Check the options. Take only the first error, because each check assumes that the earlier ones passed."""
+        # `ids` is not used yet: it would build a tuple of any length that the user has asked for.
         count = self.brokers if self.broker_ids is None else len(self.broker_ids)
         if not 1 <= count <= BROKERS_MAX:
             yield (
@@ -376,27 +379,37 @@ class UpOptions:
         ids = self.ids
         if twice := sorted({broker_id for broker_id in ids if ids.count(broker_id) > 1}):
             yield (f"broker id {twice[0]} is given twice", "", "brokerdemo up --broker-ids 1-3")
-        if self.topics:
-            from brokerdemo.broker.znodes import (
-                PARTITIONS_MAX,  # imported late: most commands do not need the znode codecs
-            )
-
-            if (partitions := sum(topic.partitions for topic in self.topics)) > PARTITIONS_MAX:
-                why = f"the limit is {PARTITIONS_MAX:,} for all --topic options together"
-                yield (f"--topic asks for {partitions:,} partitions", why, "brokerdemo up --topic orders:12:3")
-        for topic in self.initial_topics:
-            if self.connect is None and topic.rf > len(ids):
-                yield (
-                    f"topic {topic.name} cannot have {topic.rf} replicas",
-                    f"each replica needs its own broker, and there are only {len(ids)}",
-                    f"brokerdemo up --topic {topic.name}:{topic.partitions}:{len(ids)}",
-                )
+        yield from self._topic_errors()
         if self.kafka_version not in KAFKA_VERSIONS:
             yield (
                 f"{self.kafka_version!r} is not a Kafka version that can be chosen",
                 "use the major version, 3 or 4",
                 "brokerdemo up --kafka-version 4",
             )
+        yield from self._coordination_errors()
+        yield from self._network_errors()
+
+    def _topic_errors(self) -> _Errors:
+        if self.topics:
+            # This is imported late, because most commands do not need the znode codecs.
+            from brokerdemo.broker.znodes import PARTITIONS_MAX
+
+            partitions = sum(topic.partitions for topic in self.topics)
+            if partitions > PARTITIONS_MAX:
+                why = f"the limit is {PARTITIONS_MAX:,} for all --topic options together"
+                yield (f"--topic asks for {partitions:,} partitions", why, "brokerdemo up --topic orders:12:3")
+        if self.connect is not None:
+            return  # the brokers of other hosts may hold the other replicas
+        brokers = len(self.ids)
+        for topic in self.initial_topics:
+            if topic.rf > brokers:
+                yield (
+                    f"topic {topic.name} cannot have {topic.rf} replicas",
+                    f"each replica needs its own broker, and there are only {brokers}",
+                    f"brokerdemo up --topic {topic.name}:{topic.partitions}:{brokers}",
+                )
+
+    def _coordination_errors(self) -> _Errors:
         if self.coordination not in (1, 3, 5, 7):
             yield (
                 f"{self.coordination} coordination servers cannot be started",
@@ -421,28 +434,33 @@ class UpOptions:
                 "it must be between 100 ms and 60 s; with less, the sessions of healthy brokers would expire",
                 "brokerdemo up --session-timeout 1500ms",
             )
+
+    def _network_errors(self) -> _Errors:
         is_local = all(re.fullmatch(r"127\.[\d.]+|localhost|::1", host) for host in (self.host, self.coordination_host))
-        if self.unsafe and (self.connect or self.advertise or not is_local):
+        is_exposed = self.connect or self.advertise or not is_local
+        if self.unsafe and is_exposed:
             yield (
                 f"--unsafe {self.unsafe} works on loopback only",
                 "such a cluster can lose records, so other hosts must not use it",
                 f"brokerdemo up --unsafe {self.unsafe}",
             )
-        highest = self.base_port + len(ids) + (SECURE_PORT_DISTANCE - 1 if self.tls or self.sasl else 0)
-        if self.base_port and (self.base_port < 1 or highest > PORT_MAX):
+        brokers = len(self.ids)
+        highest = self.base_port + brokers + (SECURE_PORT_DISTANCE - 1 if self.secure_listener else 0)
+        has_fixed_ports = self.base_port != 0
+        if has_fixed_ports and not 1 <= self.base_port <= highest <= PORT_MAX:
             yield (
-                f"base port {self.base_port} leaves no room for {len(ids)} brokers",
+                f"base port {self.base_port} leaves no room for {brokers} brokers",
                 f"ports end at {PORT_MAX}, and a secure port is {SECURE_PORT_DISTANCE} above that of its broker",
                 "brokerdemo up --base-port 19092",
             )
-        for user in self.sasl.split(",") if self.sasl else ():
-            if not re.fullmatch(r"[^:\s]+:.+", user):
-                yield (
-                    "--sasl needs a user and a password",
-                    "write them as USER:PASSWORD",
-                    "brokerdemo up --sasl alice:secret",
-                )
-        if self.connect is not None and not re.fullmatch(r"[^,\s/:]+(:\d+)?(,[^,\s/:]+(:\d+)?)*(/\S*)?", self.connect):
+        if self.sasl and not all(re.fullmatch(r"[^:\s]+:.+", user) for user in self.sasl.split(",")):
+            yield (
+                "--sasl needs a user and a password",
+                "write them as USER:PASSWORD",
+                "brokerdemo up --sasl alice:secret",
+            )
+        server, chroot = r"[^,\s/:]+(:\d+)?", r"/\S*"
+        if self.connect is not None and not re.fullmatch(f"{server}(,{server})*({chroot})?", self.connect):
             yield (f"{self.connect!r} is not a connect string", "", "brokerdemo up --connect host1:2181,host2:2181")
         try:
             self._check_listeners()

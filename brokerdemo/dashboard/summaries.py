@@ -72,28 +72,45 @@ def _of_faults(record: Record, reports: Sequence[FaultReport]) -> Values:
     overlapping = [member.id for member in record.first.incident[-NAMED_FAULTS_MAX:] if isinstance(member, Fault)]
     recovery = measurements.recovery(reports, overlapping)
     outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
-    # Below the verdict is what a recovery still waits for, or else how long a client has waited.
-    obstacles = [*measurements.pending(reports)] if recovery.ms is None else []
-    related = next(iter([*obstacles, *answers.gaps(reports)]), None) or measurements.longest_wait(reports)
-    # If partitions stay offline, no new leader serves, and the detection is the last stage that is certain.
-    failover_ms = measurements.stage_ms(reports, "serving") or measurements.stage_ms(reports, "detected")
-    ends_ms = [measurements.stage_ms(reports, stage) or 0 for stage in STAGES]
-    moves = [moves for report in reports if (moves := report["replica_moves"])]
-    is_moving = any(move["is_scheduled"] or (move["started_ms"] and not move["finished_ms"]) for move in moves)
+    writable_ms = None if recovery.verdict in _OUTCOMES else recovery.ms
+    ends_ms = {stage: measurements.stage_ms(reports, stage) or 0 for stage in STAGES}
+    moves = [report["replica_moves"] for report in reports if report["replica_moves"]]
+    is_scheduled = any(move["is_scheduled"] for move in moves)
+    is_moving = any(move["started_ms"] and not move["finished_ms"] for move in moves)
+    has_moves_ahead = is_scheduled or is_moving
     return {
         "happened": title_of(opening(reports)),
         "target": reports[0]["target"],
         "outcome": outcome,
-        "verdict": {"title": title_of(recovery), "detail": as_sentence(related) if related else ""},
+        "verdict": {"title": title_of(recovery), "detail": _detail(reports, recovery)},
         "moments": _moments(reports, recovery, outcome) if "moments" in reports[0] else [],
-        "detected_ms": ends_ms[0],
-        "recovered_ms": max(*ends_ms, 0 if recovery.verdict in _OUTCOMES else recovery.ms or 0),
-        "automatic_ms": failover_ms and record.complete_ns and max(failover_ms, record.first.ms(record.complete_ns)),
+        "detected_ms": ends_ms["detected"],
+        "recovered_ms": max(*ends_ms.values(), writable_ms or 0),
+        "automatic_ms": _automatic_ms(record, reports),
         # The replay goes on with the moves of a lost broker's replicas.
         "moved_ms": max((move["finished_ms"] or move["started_ms"] or 0 for move in moves), default=0),
-        "awaits_moves": is_moving and not record.is_followed,
+        "awaits_moves": has_moves_ahead and not record.is_followed,
         "questions": questions(reports, record.start),
     }
+
+
+def _detail(reports: Sequence[FaultReport], recovery: t.Recovery) -> str:
+    """Return the line below the verdict: what a recovery still waits for, or else how long a client has waited."""
+    obstacles = measurements.pending(reports) if recovery.ms is None else ()
+    related = [*obstacles, *answers.gaps(reports)]
+    statement = related[0] if related else measurements.longest_wait(reports)
+    return as_sentence(statement) if statement else ""
+
+
+def _automatic_ms(record: Record, reports: Sequence[FaultReport]) -> float | None:
+    """Return how much of a replay the page plays by itself: nothing without a failover, or until that is complete."""
+    # If partitions stay offline, no new leader serves, and the detection is the last stage that is certain.
+    failover_ms = measurements.stage_ms(reports, "serving") or measurements.stage_ms(reports, "detected")
+    if not failover_ms:
+        return failover_ms
+    if record.complete_ns is None:
+        return None
+    return max(failover_ms, record.first.ms(record.complete_ns))
 
 
 def _name(reports: Reports) -> str:

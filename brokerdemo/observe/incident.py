@@ -66,13 +66,24 @@ def _with_folded_restarts(changes: list[Observed], members: Sequence[Member]) ->
     faults = [fault for fault in members if isinstance(fault, Fault)]
     turns = [turn for stop in restarts.values() for turn in stop.absences]
     failed = {NO_LEADER, *(fault.target for fault in faults)}
-    for observed in (observed for observed in changes if getattr(observed.statement, "stop", "") not in sequels):
-        if not isinstance(began := observed.statement, t.StopBegan) or began.stop not in restarts:
-            if not _is_step_of_restart(observed, [turn for turn in turns if turn.asked_ns <= observed.t_ns], failed):
+    interrupted = (turn for turn in turns for fault in faults if turn.asked_ns <= fault.t0_ns < turn.ended_ns)
+    interrupted_ns = {turn.asked_ns for turn in interrupted}
+    for observed in changes:
+        statement = observed.statement
+        if isinstance(statement, t.StopBegan) and statement.stop in sequels:
+            continue
+        if isinstance(statement, t.StopBegan) and statement.stop in restarts:
+            restart = restarts[statement.stop]
+            is_beginning = observed.evidence is restart.began  # otherwise it begins a later turn
+            is_in_heading = restart is restart.incident[0]
+            if is_beginning and not is_in_heading:
+                brokers = tuple(turn.broker for turn in restart.absences)
+                yield observed._replace(statement=statement._replace(subjects=brokers))
+            elif observed.t_ns in interrupted_ns:
                 yield observed
-        elif observed.evidence is (stop := restarts[began.stop]).began and stop is not stop.incident[0]:
-            yield observed._replace(statement=began._replace(subjects=tuple(turn.broker for turn in stop.absences)))
-        elif any(turn.asked_ns == observed.t_ns <= fault.t0_ns < turn.ended_ns for turn in turns for fault in faults):
+            continue
+        begun = [turn for turn in turns if turn.asked_ns <= observed.t_ns]
+        if not _is_step_of_restart(observed, begun, failed):
             yield observed
 
 

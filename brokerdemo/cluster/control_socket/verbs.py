@@ -50,6 +50,7 @@ class Verb(Generic[_Arguments, Reply]):
         return Call(self.name, arguments)
 
 
+# This is a table, in which blank lines group the requests. The formatter would put two between all of them.
 # fmt: off
 @Verb
 def ping() -> replies.PingReply: ...

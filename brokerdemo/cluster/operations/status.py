@@ -15,6 +15,7 @@ from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
 from brokerdemo.cluster.replies import (
@@ -223,19 +224,26 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
     harmful = {} if context.options.hides_faults else harmful_leaders(known, state.last_leaders)
     entries = []
     for broker_id in sorted(local.keys() | state.workers.keys() | remote.keys()):
-        broker, registration = local.get(broker_id), state.workers.get(broker_id)
+        broker = local.get(broker_id)
+        child = None if broker is None else broker.running
+        seen = known.brokers.get(broker_id, Broker(epoch=None))
+        registration = state.workers.get(broker_id)
         worker = registration.worker if registration else remote.get(broker_id)
-        child, seen = None if broker is None else broker.running, known.brokers.get(broker_id, Broker(epoch=None))
+        if worker:
+            host, port, rack = worker.host, worker.port, worker.rack
+        else:  # one of this host's brokers, while it is not registered
+            host, port, rack = default_host, local[broker_id].port, local[broker_id].options.get("rack", "")
         entry: BrokerStatus = {
             "id": broker_id,
             "state": seen.state,
             "pid": None if child is None else child.pid,
-            "host": worker.host if worker else default_host,
-            "port": worker.port if worker else (broker.port if broker else 0),
+            "host": host,
+            "port": port,
             "epoch": seen.epoch,
             "fenced": seen.is_fenced and seen.state == "suspect",
-            "rack": worker.rack if worker else (broker.options.get("rack", "") if broker else ""),
+            "rack": rack,
             "leads": leaders[broker_id],
+            # A dead broker stays in an ISR that has no live member.
             "follows": 0 if seen.state == "dead" else in_sync[broker_id] - leaders[broker_id],
             "draining": broker_id in state.draining.brokers,
             "out_of_sync": out_of_sync[broker_id],
@@ -244,21 +252,37 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
         }
         if seen.process is Process.STOPPING:
             entry["stopping"] = True
-        if broker is not None and broker.changed_by not in (None, "kill") and seen.process in _IN_BETWEEN:
-            entry["changed_by"] = broker.changed_by
-        elif broker is not None and broker.exit and not seen.is_running and not context.options.hides_faults:
-            entry["exit"] = broker.exit
+        if broker is not None:
+            _add_cause_of_absence(entry, broker, seen, hides_faults=context.options.hides_faults)
         if broker_id in harmful:
             entry["endangers_records"] = True
-        if broker is not None and broker.earlier_addresses:
-            entry["port_changes"] = len(broker.earlier_addresses)
-        if child is not None:
-            entry["uptime_ms"] = round((time.monotonic_ns() - child.started_ns) / 1e6, 1)
-            entry["rss_mib"] = _mib(child.pid)
-            if (pause := context.faults.pause_of(broker_id)) and "for_ms" in pause:
-                entry["resumes_in_ms"] = _ms_left(pause)
+        if broker is not None:
+            _add_process_details(entry, broker, context)
         entries.append(entry)
     return entries
+
+
+def _add_cause_of_absence(entry: BrokerStatus, broker: LocalBroker, seen: Broker, *, hides_faults: bool) -> None:
+    """Add the command that is stopping or starting a broker, or else how the broker has ended by itself."""
+    command = None if broker.changed_by == "kill" else broker.changed_by  # a kill is listed among the faults
+    shows_exit = not seen.is_running and not hides_faults
+    if command is not None and seen.process in _IN_BETWEEN:
+        entry["changed_by"] = command
+    elif broker.exit and shows_exit:
+        entry["exit"] = broker.exit
+
+
+def _add_process_details(entry: BrokerStatus, broker: LocalBroker, context: ClusterContext) -> None:
+    if broker.earlier_addresses:
+        entry["port_changes"] = len(broker.earlier_addresses)
+    child = broker.running
+    if child is None:
+        return
+    entry["uptime_ms"] = round((time.monotonic_ns() - child.started_ns) / 1e6, 1)
+    entry["rss_mib"] = _mib(child.pid)
+    pause = context.faults.pause_of(entry["id"])
+    if pause and "for_ms" in pause:
+        entry["resumes_in_ms"] = _ms_left(pause)
 
 
 def _coordination(server: CoordinationServer, known: State) -> MemberStatus:

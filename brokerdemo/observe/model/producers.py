@@ -200,30 +200,57 @@ def _add_delays(
         return
     longest = producer.join(member)
     longest.has_tried |= bool(waits)
-    longest.sets_timestamps |= any(
-        _is_own_stamp(waits[partition], producer.acked_ns.get(partition, 0), member) for partition in waits
-    )
+    for partition, wait in waits.items():
+        longest.sets_timestamps |= _is_own_stamp(wait, producer.acked_ns.get(partition, 0), member)
+    state = _state_of(producer, during, has_left=has_left)
     silent = during.ongoing_silences(producer.name, producer.acked_ns)
-    delays = Delays(wait=_longest_wait(longest, waits, member), silence=_silence(longest.silences, "ended", longest))
-    quiet_ns = during.now_ns - max([member.incident_ns, *producer.acked_ns.values()])
-    total = Silence(ms=_ms(quiet_ns), partitions=[], state="ongoing", has_tried=longest.has_tried)
-    if quiet_ns > STALL_NS and during.is_cut_off(producer.name):
-        delays["silence"] = {**total, "state": "cut_off"}
-    elif has_left and during.now_ns - producer.answered_ns > STALL_NS:
-        if silent or (producer.answered_ns < during.over_ns and not delays["silence"]):
-            delays["silence"] = {**total, "state": "disconnected"}
-        silent.clear()
-    elif ongoing := _silence(silent, "ongoing", longest):
-        delays["silence"] = total if max(silent.values()) - quiet_ns < SENT_WITHIN_NS else ongoing
-    if during.now_ns > during.over_ns + RETURNS_WITHIN_NS:
-        silent.clear()
-    if delays["wait"] and (silent or waits) and not delays["wait"].get("is_ongoing"):
-        delays["wait"]["may_grow"] = True
+    gap = _longest_wait(longest, waits, member)
+    delays = Delays(wait=gap, silence=_reported_silence(producer, during, state, silent))
+    may_return = state != "disconnected" and during.now_ns <= during.over_ns + RETURNS_WITHIN_NS
+    if not may_return:
+        silent.clear()  # no further write to these partitions is expected
+    awaits_more = bool(silent or waits)
+    if awaits_more and gap and not gap.get("is_ongoing"):
+        gap["may_grow"] = True
     sample.setdefault("delays", {})[member.id] = delays
     if isinstance(member, Fault):
-        sample["longest_gap"] = delays["wait"]
+        sample["longest_gap"] = gap
     if stalled := first_partitions(partition for partition, ns in silent.items() if ns > STALL_NS):
         sample["ongoing_gaps"] = {partition: _ms(silent[partition]) for partition in stalled}
+
+
+def _quiet_ns(producer: _Producer, during: Disruptions) -> int:
+    """Return for how long of the incident no partition has acknowledged a write of the producer."""
+    return during.now_ns - max([during.member.incident_ns, *producer.acked_ns.values()])
+
+
+def _state_of(producer: _Producer, during: Disruptions, *, has_left: bool) -> SilenceState:
+    """Return the state that a silence has, if the producer is silent now."""
+    if _quiet_ns(producer, during) > STALL_NS and during.is_cut_off(producer.name):
+        return "cut_off"
+    if has_left and during.now_ns - producer.answered_ns > STALL_NS:
+        return "disconnected"
+    return "ongoing"
+
+
+def _reported_silence(
+    producer: _Producer, during: Disruptions, state: SilenceState, silent: Counter[str]
+) -> Silence | None:
+    """Return the silence that goes on, or else the longest that has ended. `silent` has the former by partition."""
+    longest = producer.longest[during.member.id]
+    quiet_ns = _quiet_ns(producer, during)
+    everywhere = Silence(ms=_ms(quiet_ns), partitions=[], state=state, has_tried=longest.has_tried)
+    ended = _silence(longest.silences, "ended", longest)
+    if state == "cut_off":
+        return everywhere
+    if state == "disconnected":
+        has_left_before_recovery = not ended and producer.answered_ns < during.over_ns
+        return everywhere if silent or has_left_before_recovery else ended
+    ongoing = _silence(silent, "ongoing", longest)
+    if ongoing is None:
+        return ended
+    has_written_elsewhere = max(silent.values()) - quiet_ns >= SENT_WITHIN_NS
+    return ongoing if has_written_elsewhere else everywhere
 
 
 def _longest_wait(longest: _Longest, unanswered: dict[str, Wait], member: Member) -> Gap | None:

@@ -44,31 +44,40 @@ def reassignments_of(model: ClusterModel, begin_ns: int, end_ns: float = inf) ->
 
 
 def _reassignment(changes: Sequence[PartitionChange], before: State, after: State, until_ns: float) -> Reassignment:
-    began_ns = time_of(changes[0])
+    """Describe one round of moves, given the states before it and at `until_ns`, when the next one begins."""
     new = {(change.key, broker) for change in changes for broker in _added(change)}
     kept = {(key, broker) for key, broker in new if broker in after.partition(key).replicas}
+    cancelled = new - kept
     joins = _joins(changes, kept)
-    removed_ns = {(change.key, broker): time_of(change) for change in changes for broker in _removed(change)}
-    own = (change for change in changes if time_of(change) < until_ns and change.key.topic not in OWN_TOPICS)
-    takeovers_ns = [time_of(change) for change in own if change.is_takeover]
+    sizes = [join.get("size_bytes") for join in joins]
+    removals_ns = {(change.key, broker): time_of(change) for change in changes for broker in _removed(change)}
+    of_users = (change for change in changes if change.key.topic not in OWN_TOPICS)
+    takeovers_ns = [time_of(change) for change in of_users if change.is_takeover and time_of(change) < until_ns]
+
+    # The time of each stage is that of its latest step so far. It is reported only once no step remains.
+    began_ns = time_of(changes[0])
+    # A replica had caught up when its leader decided to add it to the ISR, `write_ms` before the event.
+    caught_up_ns = [join["t_ns"] - round(join.get("write_ms", 0) * NS_PER_MS) for join in joins]
+    copied_ns = max([began_ns, *caught_up_ns])
+    in_sync_ns = max([began_ns, *(join["t_ns"] for join in joins)])
+    removed_ns = max([began_ns, *removals_ns.values()])
+    leaders_ns = max([removed_ns, *takeovers_ns])
     is_copying = any(set(partition.adding) - set(partition.isr) for partition in after.partitions.values())
     is_moving = any(partition.moving for partition in after.partitions.values())
     unpreferred = sum(partition.replicas[:1] != (partition.leader,) for partition in after.user_partitions().values())
-    sizes = [join.get("size_bytes") for join in joins]
-    caught_up_ns = [join["t_ns"] - round(join.get("write_ms", 0) * NS_PER_MS) for join in joins]
     return {
         "began_ns": began_ns,
-        "copied_ns": None if is_copying else max([began_ns, *caught_up_ns]),
-        "in_sync_ns": None if is_copying else max([began_ns, *(join["t_ns"] for join in joins)]),
-        "removed_ns": None if is_moving else max([began_ns, *removed_ns.values()]),
-        "leaders_ns": None if is_moving or unpreferred else max([began_ns, *removed_ns.values(), *takeovers_ns]),
+        "copied_ns": None if is_copying else copied_ns,
+        "in_sync_ns": None if is_copying else in_sync_ns,
+        "removed_ns": None if is_moving else removed_ns,
+        "leaders_ns": None if is_moving or unpreferred else leaders_ns,
         "replicas": sum(key.topic not in OWN_TOPICS for key, _broker in new),
         "internal_replicas": sum(key.topic in OWN_TOPICS for key, _broker in new),
         "copied": len(joins),
         "copied_bytes": None if None in sizes else sum(filter(None, sizes)),
-        "cancelled": len(new - kept),
+        "cancelled": len(cancelled),
         "destinations": sorted({broker for _key, broker in kept}),
-        "removed_from": sorted({broker for _key, broker in removed_ns.keys() - (new - kept)}),
+        "removed_from": sorted({broker for _key, broker in removals_ns.keys() - cancelled}),
         "unpreferred": unpreferred,
         "brokers": _loads(before, after),
     }

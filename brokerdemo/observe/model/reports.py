@@ -99,7 +99,7 @@ def report_of(
         "offline": sorted(map(str, partitions.offline)) if has_failover else [],
         "refused": sorted(map(str, partitions.rejecting)),
         "probed": sorted(map(str, partitions.probed)),
-        **_clients(fault, now_ns),  # type: ignore[typeddict-item]  # mypy misses the optional keys, which follow
+        **_clients(fault, now_ns),
         "handed_over": has_handed_over(injected, seen, partitions.progress),
         "controller_before": injected.get("controller") or None,
         "new_controller": _controller_after(fault),
@@ -110,8 +110,8 @@ def report_of(
         "conditions": injected.get("conditions"),
         "notes": [],
         "lost_brokers": sorted(fault.impact.lost_brokers),
+        **details_of(injected),  # type: ignore[typeddict-item]  # mypy misses the optional keys, which follow
     }
-    report = {**report, **details_of(injected)}
 
     # The other fields are present only if they apply. `FaultReport` says what each means.
     if is_own and (awaited := _stages_that_awaited_a_broker(failover)):
@@ -128,16 +128,19 @@ def report_of(
     if fault.has_moments:
         report["moments"] = _moments(fault, outages, ongoing, now_ns)
     if fault.next_faults:
-        report["next_fault"] = {"fault": fault.next_faults[0].id, "ms": fault.ms(fault.next_faults[0].t0_ns)}
+        next_fault = fault.next_faults[0]
+        report["next_fault"] = {"fault": next_fault.id, "ms": fault.ms(next_fault.t0_ns)}
     if state.is_external:
-        report["external"], report["repair"] = True, []  # its supervisor restores it
+        report["external"] = True
+        report["repair"] = []  # its supervisor restores it
     for field in ("for_ms", "injected_with"):
         if field in injected:
             report[field] = injected[field]
 
     # The notes are derived from the other fields, so they come last.
-    problems = fault.impact.check.get("problems", ()) if fault.impact.check else ()
-    report["notes"] = [*map(wording.say, notes_of(report)), *problems]
+    report["notes"].extend(map(wording.say, notes_of(report)))
+    if fault.impact.check:
+        report["notes"].extend(fault.impact.check.get("problems", ()))
     return report
 
 

@@ -23,6 +23,7 @@ def compare_by_input(pending: Pending) -> str:
     lacking, in_control = pending.lacking & judged, ledger.missing_among(control.outputs[-1])
     if unanswered := in_control - pending.lacking:
         keys = [record.key for record in control.outputs[-1] if record.key]
+        # A control gets its inputs as a backlog, in which a service may merge the updates of one key.
         may_merge_updates = len({*keys}) < len(keys) or len(unanswered) > len(keys) > 0
         if may_merge_updates:
             failure = compare_by_content(pending)

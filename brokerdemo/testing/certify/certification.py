@@ -75,6 +75,7 @@ def certify_on(
     certification = _Certification(options, directory, notify, progress)
     try:
         with TemporaryDirectory(prefix="certify-", ignore_cleanup_errors=True) as scratch:
+            # This copies the service's files, so it must happen before the service first runs.
             controls = Controls(Path(scratch)) if options.is_counted else None
             deployment, judge = run_in_real_time(certification.run_faults, cluster, variables)
             if controls and isinstance(judge, CountingJudge):
@@ -122,6 +123,7 @@ class _Certification:
             missing = len(outcome.count.missing) if outcome.count else 0
             so_far = f", and {plural(missing, 'input has', 'inputs have')} no output so far" if missing else ""
             self._progress.say(f"{outcome.fault} is over{so_far}; its row follows after the last fault")
+        # The rows keep their order, so one that awaits its control holds back all later ones.
         if not any(earlier.decision.awaits_control for earlier in self.outcomes):
             self.report_rest()
 

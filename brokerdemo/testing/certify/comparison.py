@@ -51,6 +51,7 @@ class Comparison:
 
     def _readable(self, records: Iterable[TopicRecord], topics: Collection[str]) -> list[TopicRecord]:
         originals = {self._run.identifiers.readable(record): record for record in records if record.topic in topics}
+        # The decoded records are compared, but a report names the records as they were stored.
         self._originals |= originals
         return list(originals)
 

@@ -64,6 +64,7 @@ class Controls:
         workspace = self._initial_state.workspace(name)
 
         async def replay(cluster: Cluster) -> Control:
+            # No second instance joins a control, so its group need not wait for one.
             await cluster.configure("cluster", {"group.initial.rebalance.delay.ms": "0"})
             variables = original.variables.renamed()
             async with deployed(cluster, options, directory, variables, progress, workspace) as (instance, _):
@@ -123,6 +124,7 @@ class _Replay:
             return Control(outputs)
         await program.stop(deployment.stop_within_s)
         await traffic.read_to_end()
+        # What the service writes as it shuts down counts for the last stage.
         return Control([*outputs[:-1], list(traffic.outputs_ns)])
 
     def _is_done(self, stage: int) -> bool:
@@ -145,6 +147,7 @@ class _Replay:
 
         if not await deployment.until(fetched, deployment.start_within_s):
             return False
+        # A service need not read every partition, so the control goes on if this times out.
         await deployment.until(lambda: fetched() >= options.service.topics[0].partitions, deployment.late_output_s)
         return True
 

@@ -205,6 +205,7 @@ class Deployment:
         if (index := self.feeder.index_of(record)) is not None:
             return index
         readable = self.identifiers.readable(record)
+        # The user's feed has written this record, so look for its `{n}`, which has six digits.
         numbers = map(int, re.findall(rb"\d{6}", b"%b %b" % (readable.key or b"", readable.value or b"")))
         return next((number - FIRST_NUMBER for number in numbers if number in self.feeder.numbers), None)
 
@@ -295,6 +296,7 @@ async def deployed(
         try:
             yield deployment, nursery
         finally:
+            # The program must not outlive a run that is cancelled, for example by Ctrl-C.
             with trio.CancelScope(shield=True):
                 await deployment.program.stop(min(deployment.stop_within_s, STOP_WITHIN_S / 3))
         nursery.cancel_scope.cancel()

@@ -47,6 +47,7 @@ class Feeder:
 
     def index_of(self, record: TopicRecord) -> int | None:
         """Return the index of an input in the feed, or None if the user's feed has written it to a topic."""
+        # An input that was not delivered through Kafka has its index as the offset.
         if record.partition < 0:
             return record.offset
         return self._indexes.get((record.key, record.value, record.headers))
@@ -78,7 +79,7 @@ class Feeder:
                 await trio.sleep_until(due_s)
                 if not self._resumed.is_set():
                     await self._resumed.wait()
-                    due_s = trio.current_time()
+                    due_s = trio.current_time()  # otherwise all records of the pause would be overdue
                 # Records that are overdue go in one step, so that a busy event loop does not lower the rate.
                 async with self._offering:
                     for _ in range(min(BURST_MAX, 1 + int((trio.current_time() - due_s) * self.per_s))):

@@ -31,7 +31,9 @@ class Workspace(NamedTuple):
 
     def redirect(self, text: str) -> str:
         """Make each absolute path into the working directory lead into its copy instead."""
+        # The text may be a shell command, so the new prefix must have no character that would need quoting.
         is_quoted_alike = _PLAIN_PATH.fullmatch(str(self.directory).removesuffix(str(self.origin)))
+        # Only a whole path matches: for /srv/shop, neither /old/srv/shop nor /srv/shop2 does.
         path = rf"(?<![\w./-]){re.escape(str(self.origin))}(?![^/\s'\";:&|)])"
         return re.sub(path, lambda _: str(self.directory), text) if is_quoted_alike else text
 
@@ -40,6 +42,7 @@ class Workspace(NamedTuple):
         """The variables that differ from those of the service's first instance."""
         inherited = {name: text for name, text in os.environ.items() if not name.startswith(("BROKERDEMO_", "PATH"))}
         changed = {name: self.redirect(text) for name, text in inherited.items() if self.redirect(text) != text}
+        # The JVM on Linux ignores TMPDIR, and Kafka Streams keeps its state in the JVM's temporary directory.
         java_options = f"{os.environ.get('JAVA_TOOL_OPTIONS', '')} -Djava.io.tmpdir='{self.temporary}'"
         return changed | {"TMPDIR": str(self.temporary), "JAVA_TOOL_OPTIONS": java_options.strip()}
 
@@ -54,6 +57,7 @@ class InitialState:
         self._scratch = scratch
         self._origin = Path.cwd()
         temporary = Path(tempfile.gettempdir()).resolve()
+        # A working directory that contains the home or the temporary directory, such as /, is not copied.
         self._is_project = not any(shared.is_relative_to(self._origin) for shared in (Path.home(), temporary))
         _mirror(self._origin if self._is_project else None, scratch / "project")
         _mirror(temporary / STREAMS_STATE, scratch / STREAMS_STATE)

@@ -172,6 +172,7 @@ class Ledger:
 
     def has_overtaken(self, inputs: Collection[TopicRecord]) -> bool:
         """Return whether each of these inputs is followed by one of its partition that has an output."""
+        # Of the sorted inputs, the last of each partition stays in the dictionary.
         latest = {record.partition: record.offset for record in sorted(self.outputs_by_input())}
         return self.is_exact and all(record.offset < latest.get(record.partition, -1) for record in inputs)
 
@@ -287,6 +288,7 @@ class Ledger:
         other = copy(self)
         other.outputs_ns, other._sizes_matched = dict.fromkeys(outputs, 0), None
         other._requirements = list(map(copy, self._requirements))
+        # The duplicates that were written off are outputs of this run, so only the inputs carry over.
         other._written_off = self._written_off & self.inputs_ns.keys()
         return other
 
@@ -299,6 +301,7 @@ class Ledger:
 
     def _matched(self) -> list[_Requirement]:
         """Return the requirements, after matching the records again if there are new ones."""
+        # Records are only ever added, so the sizes show a change. Any other change resets `_sizes_matched`.
         if (sizes := (len(self.inputs_ns), len(self.outputs_ns))) != self._sizes_matched:
             inputs = [record for record in self.inputs_ns if record not in self._written_off]
             outputs = [record for record in self.outputs_ns if record not in self._written_off]

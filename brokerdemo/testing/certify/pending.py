@@ -157,6 +157,7 @@ class Pending:
 
 def _skipped_repeats(ledger: Ledger) -> set[TopicRecord]:
     """Return the inputs that repeat an earlier one, if the service skips those, as an idempotent consumer does."""
+    # In reverse order, the earliest of equal inputs is the one that stays in the dictionary.
     firsts = {(record.key, record.value, record.headers): record for record in reversed(ledger.inputs_ns)}.values()
     if not (repeats := ledger.inputs_ns.keys() - firsts):
         return set()

@@ -64,6 +64,7 @@ async def kept_off(cluster: Cluster, admin: AdminClient, broker: int, topics: Co
         needed_for_writes = min(len(replicas), int(min_isr.get(key.topic, 1)))
         if broker in replicas and len(others + spare) >= needed_for_writes:
             during[key] = others + spare
+            # The broker returns as the last replica, so that no preferred election moves a leadership back to it.
             after[key] = [*others, broker]
     await _reassign(cluster, admin, during)
     yield bool(during)

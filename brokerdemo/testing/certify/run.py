@@ -128,6 +128,7 @@ class Run:
                 return True
             self._progress.activity = "observing the program without a fault"
             await judge.warm_up()
+            # Exit code 0 is no failure here: it shows that the program is a short script.
             if self._program.exit_code:
                 deployment.note_exit(outcome, " before the fault began")
                 return False
@@ -258,5 +259,6 @@ class Run:
             outcome.not_judged = f"certify waited in vain for {lacking}; give each topic three replicas"
         else:
             return
+        # The fault was not judged and may still be in effect. The next one needs a healthy cluster.
         with self._cluster._cleaning_up() if self._options.cluster.external else nullcontext():
             await self._cluster.heal()
