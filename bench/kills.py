@@ -1,6 +1,6 @@
 """Scenarios that measure `writable_ms` after a kill, on the README's cluster and with 1,000 partitions.
 
-    brokerdemo scenario run bench/kills.py                   # a minute and a half
+    brokerdemo scenario run bench/kills.py                   # a few minutes
     brokerdemo scenario run bench/kills.py --against DIR     # in turn with another checkout
 
 The kill comes once the start of the cluster has died down, so that only the failover is measured.
