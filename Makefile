@@ -1,4 +1,4 @@
-# brokerdemo: `make up` and `make test` need Python >= 3.11 and make, nothing else.
+# brokerdemo: `make up` and `make test` need Python >= 3.15 and make, nothing else.
 PYTHON ?= python3
 N ?= 5
 SEEDS ?= 1-200
@@ -208,10 +208,10 @@ dist: $(STAMP)  ## build a wheel and an sdist in dist/, and run a scenario with 
 $(PRODUCT): EXTRAS := [dashboard]
 $(STAMP): EXTRAS := [dev]
 $(PRODUCT) $(STAMP): pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(0 if v >= (3, 11) else "brokerdemo needs Python >= 3.11, and $(PYTHON) is %d.%d. Try: make PYTHON=python3.12 $(MAKECMDGOALS)" % v[:2])'
+	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(0 if v >= (3, 15) else "brokerdemo needs Python >= 3.15, and $(PYTHON) is %d.%d. Try: make PYTHON=python3.15 $(MAKECMDGOALS)" % v[:2])'
 	@echo "installing into $(VENV), which takes up to a minute:"
-	@# Recreate an environment that lacks pip, as left behind by an attempt without Debian's package python3-venv.
-	@$(BIN)/python -m pip --version > /dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
+	@# Recreate an environment of an older Python, or one without pip, as an attempt without Debian's python3-venv leaves it.
+	@$(BIN)/python -c 'import pip, sys; sys.exit(sys.version_info < (3, 15))' 2> /dev/null || $(PYTHON) -m venv --clear $(VENV)
 	@{ $(BIN)/python -m pip install --disable-pip-version-check --no-compile -c constraints.txt -e '.$(EXTRAS)'; echo "exit $$?"; } | \
 	while read -r line; do case $$line in \
 	  Collecting*|*": started") line=$${line%% (*}; echo "  $${line%: started}";; \

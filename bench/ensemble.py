@@ -37,14 +37,14 @@ def failover_ms(ensemble: apache.Ensemble) -> float:
         for member in survivors:
             try:
                 client = load.connect(member.port)
-            except (OSError, EOFError, load.Failed):
+            except OSError, EOFError, load.Failed:
                 continue
             try:
                 if client.error_codes(create(f"/after-{time.monotonic_ns()}")) == [0]:
                     took_ms = (time.perf_counter() - began) * 1000
                     leader.restart()
                     return took_ms
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 continue
             finally:
                 client.close()

@@ -159,7 +159,7 @@ Fault = Callable[[apache.Member, random.Random], None]
 FAULTS: tuple[Fault, ...] = (kill, kill, pause, pause, stop)
 
 
-def one_fault(ensemble: apache.Ensemble, admin: "Admin | None", chance: random.Random) -> str:
+def one_fault(ensemble: apache.Ensemble, admin: Admin | None, chance: random.Random) -> str:
     """Inject a random fault into the leader or into up to three random members, and return its description."""
     members = list(ensemble.members)
     what, is_change = chance.choice(FAULTS), False

@@ -420,7 +420,7 @@ def first_create_s(start: Callable[[], object], alive: Callable[[], bool], port:
         try:
             client = connect(port, 1.0)
             code = client.call(create("/first")).err
-        except (OSError, Failed):
+        except OSError, Failed:
             if not alive():
                 raise Failed("the server ended before it served") from None
             # Pause before the next attempt. The length of the pause limits the precision of the result.

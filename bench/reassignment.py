@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 from confluent_kafka import Producer
@@ -30,8 +30,6 @@ from bench.load import load_average, spread
 from brokerdemo.kafka.client.admin import AdminClient, connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from coordination.testing import apache
-
-T = TypeVar("T")
 
 BROKERS = 4
 RECORD_BYTES = 10_000
@@ -57,7 +55,7 @@ CASES = (Case("small", 200, 100_000), Case("large", 1, 500_000_000))
 TINY_CASES = (Case("large", 1, 1_000_000), Case("small", 5, 100_000))
 
 
-def ask(bootstrap: str, work: Callable[[AdminClient], Awaitable[T]]) -> T:
+def ask[T](bootstrap: str, work: Callable[[AdminClient], Awaitable[T]]) -> T:
     """Run `work` with an admin client."""
 
     async def run() -> T:

@@ -31,7 +31,7 @@ ITEM = b"x" * 100
 Measure = Callable[[str], float]  # takes a connect string, and returns a rate per second
 
 
-def our_handovers(kind: type[Lock] | type[SimpleLock], clients: int, handovers: int) -> Measure:
+def our_handovers(kind: type[Lock | SimpleLock], clients: int, handovers: int) -> Measure:
     async def measure(hosts: str) -> float:
         path, times_s = f"/{uuid4().hex}", list[float]()
 
@@ -80,7 +80,7 @@ def rate(times_s: list[float], clients: int, handovers: int) -> float:
     return handovers / (times_s[clients + handovers - 1] - times_s[clients - 1])
 
 
-def our_queue(kind: type[Queue] | type[LockingQueue], items: int, *, take: bool) -> Measure:
+def our_queue(kind: type[Queue | LockingQueue], items: int, *, take: bool) -> Measure:
     async def measure(hosts: str) -> float:
         async with coordination.connect(hosts) as zk:
             queue = kind(zk, f"/{uuid4().hex}")

@@ -58,13 +58,13 @@ class Times(NamedTuple):
     """Of the programs that this process has waited for, which does not include a running cluster."""
 
     @classmethod
-    def now(cls) -> "Times":
+    def now(cls) -> Times:
         machine, children = psutil.cpu_times(), resource.getrusage(resource.RUSAGE_CHILDREN)
         busy_s, own_s = machine.user + machine.nice + machine.system, children.ru_utime + children.ru_stime
         return cls(time.monotonic() * 1000, busy_s * 1000, own_s * 1000)
 
-    def since(self, earlier: "Times") -> "Times":
-        return Times(*map(operator.sub, self, earlier))
+    def since(self, earlier: Times) -> Times:
+        return Times(*map(operator.sub, self, earlier, strict=True))
 
 
 class Checkout:
@@ -137,7 +137,7 @@ def rows(ours: Checkout, others: Sequence[Checkout]) -> Iterator[str]:
     for name, values in ours.ms.items():
         row = f"{name:<34}{spread(values):>20} ms  {ours.against_floor(name):<22}"
         for other in others:
-            ratio = statistics.median(map(operator.truediv, values, other.ms[name]))
+            ratio = statistics.median(map(operator.truediv, values, other.ms[name], strict=True))
             row += f"  {ratio:.2f} x {spread(other.ms[name])} ms"
         yield row.rstrip()
 

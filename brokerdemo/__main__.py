@@ -12,6 +12,13 @@ import signal
 import sys
 from collections.abc import Sequence
 
+lazy from brokerdemo.broker.main import run
+lazy from brokerdemo.broker.settings.startup import parse
+lazy from brokerdemo.cli import app
+lazy from brokerdemo.cluster import state_dir
+lazy from brokerdemo.cluster.processes import fork_server, launcher
+lazy from coordination.__main__ import prepare
+
 # Commands are short-lived and import a lot. With the default threshold, garbage collection takes a tenth of their time.
 GC_THRESHOLD = 50_000
 
@@ -21,8 +28,6 @@ def main(argv: Sequence[str] | None = None) -> int:
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         # Until the CLI installs its own handler, let Ctrl-C exit silently instead of printing an import traceback.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-    from coordination.__main__ import prepare
-
     prepare()
     gc.set_threshold(GC_THRESHOLD)
     args = list(sys.argv[1:] if argv is None else argv)
@@ -33,25 +38,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 7
     command = args[0] if args else ""
     if command == "broker":
-        from brokerdemo.broker.settings.startup import parse
-        from brokerdemo.cluster import state_dir
-
         options, log_level = parse(args[1:], state_dir.home)
-        from brokerdemo.broker.main import run
-
         return run(options, log_level)
-    from brokerdemo.cluster.processes import launcher
-
     if command in ("up", "run") and not {"-h", "--help", "--print-config"} & set(args):
         launcher.spawn_early()
     if argv is None and _starts_scenario_clusters(args):
-        from brokerdemo.cluster.processes import fork_server
-
         fork_server.start_early()
         importlib.import_module("brokerdemo.cli.scenario_run")  # now, so that `app.run` freezes its modules too
     try:
-        from brokerdemo.cli import app
-
         return app.run(args, owns_process=argv is None)
     finally:
         # If the command failed before using the early zygote, discard it so that a later `main` call cannot reuse it.

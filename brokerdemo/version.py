@@ -6,6 +6,9 @@ run this module too (`tool.hatch.version` in pyproject.toml).
 
 import functools
 from pathlib import Path
+lazy import importlib.metadata
+lazy import subprocess
+lazy from datetime import UTC, datetime
 
 SERIES = "0.9"
 """Each release has a series of its own."""
@@ -16,21 +19,15 @@ _ARCHIVED = "$Format:%ct %h$"  # `git archive` puts the values here
 @functools.cache
 def version() -> str:
     """Return the version, from git, the source archive or the installed package. Fall back to `SERIES`.0."""
-    # These are imported late, because most commands need only `SERIES`.
-    import subprocess
-    from datetime import UTC, datetime
-
     checkout = Path(__file__).resolve().parent.parent
     stamp = "" if _ARCHIVED.startswith("$") else _ARCHIVED
     if (checkout / ".git").exists():
         command = ["git", "-C", str(checkout), "log", "-1", f"--format={_FORMAT}"]
         try:
             stamp = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             pass  # no git, or it does not trust the owner of the directory
     if not stamp:
-        import importlib.metadata
-
         try:
             return importlib.metadata.version("brokerdemo")
         except importlib.metadata.PackageNotFoundError:

@@ -3,6 +3,10 @@
 import os
 import sys
 from contextlib import suppress
+lazy import resource
+
+lazy from coordination import closed_pipes
+lazy from coordination.cli import main as cli
 
 EXIT_ENVIRONMENT = 7
 WINDOWS = """\
@@ -27,10 +31,6 @@ def prepare() -> None:
     if not hasattr(os, "fork"):
         print(WINDOWS, file=sys.stderr)
         raise SystemExit(EXIT_ENVIRONMENT)
-    import resource
-
-    from coordination import closed_pipes
-
     _open_standard_streams()
     closed_pipes.tolerate()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -58,8 +58,6 @@ def _open_standard_streams() -> None:
 def main(argv: list[str] | None = None) -> int:
     """Run the command line and return the exit code. A forked child may call this."""
     prepare()
-    from coordination.cli import main as cli
-
     return cli(argv)
 
 

@@ -12,6 +12,11 @@ from typing import Any
 from coordination.text_files import TextFileError, read_settings, read_text
 from coordination.tools.commands import COMMANDS, Exit, duration_ms, port_number
 from coordination.tools.commands import run as run_tool
+lazy from coordination.properties import ConfigError, lines_of, parse_properties
+lazy from coordination.server.ensemble_config import version_of
+lazy from coordination.server.main import check, run
+lazy from coordination.server.server_config import build
+lazy from coordination.server.server_log import open_server_log
 
 _SERVE_EPILOG = """\
 examples:
@@ -82,10 +87,6 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _serve(options: argparse.Namespace) -> int:
-    from coordination.properties import ConfigError, lines_of, parse_properties
-    from coordination.server.ensemble_config import version_of
-    from coordination.server.server_config import build
-
     given: dict[str, Any] = vars(options)
     places: dict[str, str] = {}
     config_file: Path | None = options.check or options.config
@@ -110,8 +111,6 @@ def _serve(options: argparse.Namespace) -> int:
         config = build(zoo_cfg, properties, given, jaas_text=jaas_text, dynamic=dynamic, my_id=my_id, places=places)
         config = replace(config, file=config_file)
         if options.check:
-            from coordination.server.main import check
-
             report = "\n".join(check(config))
     except (OSError, TextFileError) as error:
         hint = " Check the paths given, and those inside the files." if isinstance(error.__cause__, OSError) else ""
@@ -124,9 +123,6 @@ def _serve(options: argparse.Namespace) -> int:
     if options.check:
         print(report)
         return 0
-    from coordination.server.main import run
-    from coordination.server.server_log import open_server_log
-
     try:
         server_log = open_server_log(config.log, options.log_level, config.audit, fd=options.log_fd)
     except ConfigError as error:
@@ -146,8 +142,6 @@ def _with_directories(words: list[str]) -> list[str]:
     file = next((word for word in words if not word.startswith("-") and Path(word).is_file()), None)
     if file is None:
         return words
-    from coordination.properties import parse_properties
-
     try:
         settings = parse_properties(read_settings(file))
     except TextFileError:

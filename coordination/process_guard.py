@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 _SCRIPT = 'read -r group && { read -r line; kill -s TERM -- "-$group"; sleep 1; kill -s KILL -- "-$group"; }'
-_armed: "weakref.WeakSet[subprocess.Popen[bytes]]" = weakref.WeakSet()
+_armed: weakref.WeakSet[subprocess.Popen[bytes]] = weakref.WeakSet()
 
 
 class ProcessGuard:

@@ -13,6 +13,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, BinaryIO
 
+lazy import webencodings
+
 from coordination.durable_file import replace_file
 
 FILE_BYTES_MAX = 64 << 20
@@ -59,8 +61,6 @@ def read_stream(stream: BinaryIO, name: _Path, *, bytes_max: int) -> bytes:
 
 def decode(data: bytes, name: _Path, errors: str = "strict") -> str:
     """Return a file's text without BOMs, which files that were joined with `cat` have on later lines too."""
-    import webencodings
-
     try:
         text = webencodings.decode(data, "utf-8", errors)[0]
     except UnicodeDecodeError as error:
@@ -93,8 +93,6 @@ def read_settings(path: _Path) -> str:
 
 def without_bom(data: bytes) -> bytes:
     """Convert data that starts with a BOM to plain UTF-8, and return other data unchanged. Used for secrets and PEM."""
-    import webencodings
-
     text, encoding = webencodings.decode(data, "utf-8", "replace")
     return data.removeprefix(codecs.BOM_UTF8) if encoding.name == "utf-8" else text.encode()
 
@@ -104,8 +102,6 @@ def rewrite(path: _Path, text: str) -> None:
 
     `text` must end its lines with `\\n`. A symbolic link is followed. Raises `OSError` or `TextFileError`.
     """
-    import webencodings
-
     old, encoding = webencodings.decode(read_bytes(path), "utf-8", "replace")
     if "\r\n" in old:
         text = text.replace("\n", "\r\n")
@@ -121,8 +117,6 @@ class LineSplitter:
     """
 
     def __init__(self, line_bytes_max: int = FILE_BYTES_MAX, *, binary: bool = False) -> None:
-        import webencodings
-
         self._line_bytes_max = line_bytes_max
         self._too_long = f"the line is longer than the limit of {line_bytes_max:,} bytes"
         self._binary = binary
@@ -182,5 +176,5 @@ def json_errors(name: _Path, line: int | None = None) -> Iterator[None]:
         raise TextFileError(name, f"not JSON: {error.msg} (column {error.colno})", line or error.lineno) from None
     except UnicodeDecodeError:
         raise TextFileError(name, _NOT_UTF8, line) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise TextFileError(name, "its JSON is nested too deeply, or has a number that is too large", line) from None

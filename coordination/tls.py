@@ -14,6 +14,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+lazy from tempfile import NamedTemporaryFile
+
+lazy from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 
 from coordination.secret import Secret
 from coordination.text_files import TextFileError, read_bytes, without_bom
@@ -238,7 +241,7 @@ def _load_trust(context: ssl.SSLContext, settings: TlsSettings) -> None:
         data = _as_pem((*store.additional_certs, store.cert))
     try:
         context.load_verify_locations(cadata=data.decode("ascii", "ignore"))
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise TlsError(f"{where}: holds no certificates in PEM. Give the authorities' certificates") from None
 
 
@@ -280,16 +283,12 @@ def _key_in_pem(key_store: Path, settings: TlsSettings, where: str) -> Iterator[
     store = _load_pkcs12(data, password, where, "ssl.keyStore.password")
     if store.key is None or store.cert is None:
         raise TlsError(f"{where}: holds no private key with its certificate. Export both into it")
-    from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
-
     pem_password = os.urandom(24).hex().encode()
     key = store.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(pem_password))
     if hasattr(os, "memfd_create"):
         file: Any = os.fdopen(os.memfd_create("key-store"), "wb")
         path = f"/proc/self/fd/{file.fileno()}"
     else:  # pragma: no cover - a temporary file that only this user can read, with a random password
-        from tempfile import NamedTemporaryFile
-
         file = NamedTemporaryFile()  # noqa: SIM115
         path = file.name
     with file:
@@ -313,6 +312,4 @@ def _load_pkcs12(data: bytes, password: Secret | None, where: str, password_key:
 
 
 def _as_pem(certificates: Iterable[Any]) -> bytes:
-    from cryptography.hazmat.primitives.serialization import Encoding
-
     return b"".join(each.certificate.public_bytes(Encoding.PEM) for each in certificates if each is not None)

@@ -16,16 +16,13 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import trio
 
 from brokerdemo.broker.ack_table import AckTableWriter
 from brokerdemo.common import logs
-
-if TYPE_CHECKING:
-    from brokerdemo.common.event_types import BrokerEvent, ControllerEvent
-    from brokerdemo.common.samples import BrokerSample, Writes
+lazy from brokerdemo.common.event_types import BrokerEvent, ControllerEvent
+lazy from brokerdemo.common.samples import BrokerSample, Writes
 
 # A supervisor that leaves this many events unread is hung. The broker continues, and drops the oldest events.
 QUEUED_LINES_MAX = 100_000
@@ -60,7 +57,7 @@ class Channel:
         """Returns a sample with at most so many logs. It is None until the broker's components exist."""
         self.listeners: list[Callable[[dict[str, object]], None]] = []
 
-    def emit(self, event: "BrokerEvent | ControllerEvent") -> None:
+    def emit(self, event: BrokerEvent | ControllerEvent) -> None:
         """Stamp an event with the monotonic time and its source, and send it without blocking."""
         if self.before_emit is not None:
             self.before_emit()
@@ -72,7 +69,7 @@ class Channel:
         for listener in self.listeners:
             listener(payload)
 
-    def send_from_thread(self, event: "BrokerEvent") -> None:
+    def send_from_thread(self, event: BrokerEvent) -> None:
         """Send an event from another thread, even while the event loop is blocked. The event is not logged."""
         if self._socket is not None:
             self._unsent.append(
@@ -94,7 +91,7 @@ class Channel:
         """Send the session's id and password to the supervisor, which closes the session if this process dies."""
         self._send({"certificate": {"session_id": session_id, "password": password.hex()}})
 
-    def last_writes(self, writes: "list[Writes]") -> None:
+    def last_writes(self, writes: list[Writes]) -> None:
         """Send the counts that no sample has collected, because this process is about to exit."""
         if writes:
             self._send({"last_writes": writes})

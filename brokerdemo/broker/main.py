@@ -353,7 +353,7 @@ class Broker:
         # A new session would replace the znodes of the old one, including /master, before another broker could.
         await trio.sleep(EXPIRY_TIMEOUTS * self._fence.limit_s / SILENCE)
 
-    async def _session(self, zk: "coordination.Client") -> None:
+    async def _session(self, zk: coordination.Client) -> None:
         self._channel.certificate(zk.session_id, zk.session_password.reveal())
         if self._start.like_kafka:
             zk.ping_often()  # otherwise a failover could take only 6 s, which is less than any of Kafka's
@@ -395,7 +395,7 @@ class Broker:
             )
             await self._registered(zk, registration.epoch)
 
-    async def _read_advertised_listeners(self, zk: "coordination.Client") -> None:
+    async def _read_advertised_listeners(self, zk: coordination.Client) -> None:
         """Apply a stored `advertised.listeners` before the broker registers, so that no client gets an old address."""
         path = znodes.broker_config_path(self._id)
         if path in self._live.znodes:
@@ -405,7 +405,7 @@ class Broker:
         if values and not check_listeners(values, self._live.start):
             self._live.put(path, values)
 
-    async def _registered(self, zk: "coordination.Client", epoch: int) -> None:
+    async def _registered(self, zk: coordination.Client, epoch: int) -> None:
         """Run everything that depends on one registration. Returns when the broker has to register again."""
         self._controller_loop = controller_loop = ControllerLoop(
             zk,
@@ -448,7 +448,7 @@ class Broker:
         """Return True if another broker could take over. The watchdog calls this from the connection thread."""
         return not self.metadata.brokers.keys() <= {self._id}
 
-    async def _apply_settings(self, zk: "coordination.Client", old: Settings, new: Settings) -> None:
+    async def _apply_settings(self, zk: coordination.Client, old: Settings, new: Settings) -> None:
         if new.get(LOG_LEVEL) != old.get(LOG_LEVEL):
             logs.set_level(new.get(LOG_LEVEL))
         if new.get(SESSION_TIMEOUT_MS) != old.get(SESSION_TIMEOUT_MS):

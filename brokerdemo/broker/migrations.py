@@ -17,7 +17,6 @@ import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import coordination
 from brokerdemo.broker import znodes
@@ -27,8 +26,6 @@ from coordination.durable_file import replace_file
 from coordination.storage.errors import StorageError, check_version
 
 VERSION_FILE = "meta.properties"
-
-T = TypeVar("T")
 
 
 def migrate(directory: Path) -> None:
@@ -98,7 +95,7 @@ MIGRATIONS: tuple[Callable[[Path], None], ...] = (_let_logs_keep_their_clean_off
 VERSION = len(MIGRATIONS)
 
 
-async def make_parents(zk: "coordination.Client") -> None:
+async def make_parents(zk: coordination.Client) -> None:
     """Create the missing parent znodes: all of them in a new cluster, or the newer ones after an upgrade.
 
     Brokers of earlier releases ignore znodes that they do not know. Raise `NewerFormatError` if a later release has
@@ -108,16 +105,16 @@ async def make_parents(zk: "coordination.Client") -> None:
     await retrying(zk, lambda: _make_missing(zk))
 
 
-async def retrying(zk: "coordination.Client", call: Callable[[], Awaitable[T]]) -> T:
+async def retrying[T](zk: coordination.Client, call: Callable[[], Awaitable[T]]) -> T:
     """Await `call`, retrying after each connection loss or timeout. It must be idempotent."""
     while True:
         try:
             return await call()
-        except (coordination.ConnectionLossError, coordination.OperationTimeoutError):
+        except coordination.ConnectionLossError, coordination.OperationTimeoutError:
             await zk.wait_for(coordination.ConnectionState.CONNECTED)
 
 
-async def read_cluster_id(zk: "coordination.Client") -> str:
+async def read_cluster_id(zk: coordination.Client) -> str:
     """Return the cluster id; empty if the coordination service holds no cluster yet.
 
     Earlier releases derived the id for their clients from the creation of /topics, and their clusters keep that id.
@@ -128,7 +125,7 @@ async def read_cluster_id(zk: "coordination.Client") -> str:
     return "" if stat is None else str(uuid.uuid5(uuid.NAMESPACE_OID, f"{stat.ctime_ms}-{stat.czxid}"))
 
 
-async def make_cluster_id(zk: "coordination.Client") -> str:
+async def make_cluster_id(zk: coordination.Client) -> str:
     """Return the cluster id, and create its znode if there is none. Call it after `make_parents`."""
     cluster_id = await read_cluster_id(zk)
     if await zk.exists(znodes.CLUSTER_ID) is None:
@@ -137,7 +134,7 @@ async def make_cluster_id(zk: "coordination.Client") -> str:
     return cluster_id
 
 
-async def _check_version(zk: "coordination.Client") -> None:
+async def _check_version(zk: coordination.Client) -> None:
     try:
         MasterEpoch.decode((await zk.get(znodes.MASTER_EPOCH))[0])
     except coordination.NoNodeError:
@@ -148,7 +145,7 @@ async def _check_version(zk: "coordination.Client") -> None:
             check_version(znodes.MASTER_EPOCH, error.value, VALUE_VERSION)
 
 
-async def _make_missing(zk: "coordination.Client") -> None:
+async def _make_missing(zk: coordination.Client) -> None:
     # The newest parent is created last, so if it exists, all the others do.
     *parents, newest = znodes.PERSISTENT_PARENTS
     if await zk.exists(newest) is not None:

@@ -25,7 +25,7 @@ OVERDUE_MS: Final = 7_000
 """A heartbeat is overdue after that share of the session timeout, or this time. Stock clients send one every 3-5 s."""
 
 
-def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
+def sample_of(apis: KafkaApis, logs_max: int | None = None) -> BrokerSample:
     """Return a sample. If it cannot have all logs, it has the first `logs_max` that hold records."""
     broker = apis.channel.broker_id
     replicas = [replica for replica in apis.replica_manager.replicas.values() if replica.topic not in OWN_TOPICS]
@@ -52,7 +52,7 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
     }
 
 
-def _logs_of(broker: int, replicas: list[Replica], ack_table: AckTableWriter) -> "BrokerLogs":
+def _logs_of(broker: int, replicas: list[Replica], ack_table: AckTableWriter) -> BrokerLogs:
     logs = {partition_name(*replica.where): _log_of(replica) for replica in replicas}
     stable = {
         partition_name(*replica.where): offset
@@ -103,7 +103,7 @@ def _acked_end(table: AckTableWriter, replica: Replica) -> int:
     return min(acked.end, end_of_epoch)
 
 
-def _log_of(replica: Replica) -> "LogSample":
+def _log_of(replica: Replica) -> LogSample:
     log = replica.log
     epochs: list[tuple[int, int]] = [*log.leader_epochs.entries[-EPOCHS_MAX:]]
     return log.log_start_offset, log.log_end_offset, replica.partition.high_watermark, epochs
@@ -118,7 +118,7 @@ def _if_overdue(expires_ms: int, timeout_ms: int) -> tuple[int, int] | None:
 
 def _group_of(
     broker: int, service: GroupCoordinatorService, shard: GroupMetadataManager, group: AnyGroup
-) -> "GroupSample":
+) -> GroupSample:
     return {
         "coordinator": broker,
         "protocol": group.type_name,

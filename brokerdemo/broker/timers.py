@@ -27,7 +27,7 @@ class Timer:
 
     __slots__ = ("_timers", "callback", "when_s")
 
-    def __init__(self, timers: "Timers", when_s: float, callback: Callable[[], None]) -> None:
+    def __init__(self, timers: Timers, when_s: float, callback: Callable[[], None]) -> None:
         self._timers = timers
         self.when_s = when_s
         self.callback: Callable[[], None] | None = callback

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache, wraps
-from typing import TypeVar, cast
+from typing import cast
 
 VALUE_VERSION = 1
 _MISSING = object()
@@ -32,13 +32,10 @@ def to_json(extra: Mapping[str, object], **fields: object) -> bytes:
     return json.dumps({"version": VALUE_VERSION, **fields, **extra}, separators=(",", ":")).encode()
 
 
-_Decode = TypeVar("_Decode", bound=Callable[..., object])
-
-
-def cached_by_value(size: int) -> Callable[[_Decode], _Decode]:
+def cached_by_value[Decode: Callable[..., object]](size: int) -> Callable[[Decode], Decode]:
     """Cache the `decode(cls, value, znode)` of an immutable record by `value` alone. `znode` only appears in errors."""
 
-    def decorate(decode: _Decode) -> _Decode:
+    def decorate(decode: Decode) -> Decode:
         cached = lru_cache(size)(decode)
 
         @wraps(decode)
@@ -49,7 +46,7 @@ def cached_by_value(size: int) -> Callable[[_Decode], _Decode]:
                 pass
             return decode(cls, value, *args, **kwargs)  # raises again, with the znode's path
 
-        return cast("_Decode", decode_cached)
+        return cast("Decode", decode_cached)
 
     return decorate
 
@@ -126,7 +123,7 @@ class Reader:
             raise ZnodeValueError(self._znode, self._prefix + key, value, "expected a JSON object")
         return value
 
-    def items(self, key: str, wanted: str, default: object = _MISSING) -> "list[Reader]":
+    def items(self, key: str, wanted: str, default: object = _MISSING) -> list[Reader]:
         """Take a list of objects and return a `Reader` for each. `wanted` describes them in an error message."""
         value = self.take(key, default)
         if not isinstance(value, list):

@@ -30,7 +30,7 @@ Kafka counterpart: ZkData (`/master` is its `/controller`, and `/workers` is its
 import re
 from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from brokerdemo.broker.znode_value import Reader, ZnodeValueError, cached_by_value, to_json
@@ -225,7 +225,7 @@ class Master:
         )
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = MASTER) -> "Master":
+    def decode(cls, value: bytes, znode: str = MASTER) -> Master:
         read = Reader(znode, value)
         return cls(
             read.whole("broker", 0),
@@ -252,7 +252,7 @@ class MasterEpoch:
         return to_json(self.extra, epoch=self.epoch)
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = MASTER_EPOCH) -> "MasterEpoch":
+    def decode(cls, value: bytes, znode: str = MASTER_EPOCH) -> MasterEpoch:
         read = Reader(znode, value)
         return cls(read.whole("epoch", 0), read.rest())
 
@@ -300,7 +300,7 @@ class Worker:
             return self.host, self.port
         return (self.host, self.secure_port) if self.secure_port and listener in SECURE_LISTENERS else None
 
-    def advertising(self, endpoints: Endpoints) -> "Worker":
+    def advertising(self, endpoints: Endpoints) -> Worker:
         """Return this registration with other addresses for clients. The address for brokers stays the same."""
         implied = replace(self, endpoints={}).address
         return replace(
@@ -316,7 +316,7 @@ class Worker:
         return to_json(self.extra, **fields, owner=self.owner, incarnation=self.incarnation, **optional)
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = WORKERS) -> "Worker":
+    def decode(cls, value: bytes, znode: str = WORKERS) -> Worker:
         read = Reader(znode, value)
         intact_since = read.whole("intact_since", THIS_REGISTRATION, 0)
         clean_since = read.whole("clean_since", THIS_REGISTRATION, 0)
@@ -355,7 +355,7 @@ class DataDirectory:
         return to_json(self.extra, incarnation=self.incarnation, intact_since=self.intact_since, **optional)
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = DATA_DIRECTORIES) -> "DataDirectory":
+    def decode(cls, value: bytes, znode: str = DATA_DIRECTORIES) -> DataDirectory:
         read = Reader(znode, value)
         clean_since = read.whole("clean_since", 0, 0)
         return cls(read.text("incarnation"), read.whole("intact_since", 1), read.rest(), clean_since)
@@ -372,7 +372,7 @@ class ClusterId:
         return to_json(self.extra, id=self.id)
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = CLUSTER_ID) -> "ClusterId":
+    def decode(cls, value: bytes, znode: str = CLUSTER_ID) -> ClusterId:
         read = Reader(znode, value)
         return cls(read.text("id"), read.rest())
 
@@ -442,7 +442,7 @@ class Topic:
     placed_without: tuple[int, ...] = ()
     grows_to: int = 0
 
-    def leaving_out(self, brokers: Iterable[int]) -> "Topic":
+    def leaving_out(self, brokers: Iterable[int]) -> Topic:
         """Return the topic with `brokers` added to `placed_without`."""
         return replace(self, placed_without=tuple(sorted({*self.placed_without, *brokers})))
 
@@ -472,7 +472,7 @@ class Topic:
 
     @classmethod
     @cached_by_value(8)  # a large topic is expensive to decode, and rarely changes between two reads
-    def decode(cls, value: bytes, znode: str = TOPICS) -> "Topic":
+    def decode(cls, value: bytes, znode: str = TOPICS) -> Topic:
         read = Reader(znode, value)
         topic_id = read.text("topic_id", "")
         partitions: dict[int, ReplicaAssignment] = {}
@@ -568,7 +568,7 @@ class PartitionState:
     elr: tuple[int, ...] | None = None
     last_leader: int | None = None
 
-    def with_isr(self, isr: tuple[int, ...], epochs: Mapping[int, int], replicas: Container[int]) -> "PartitionState":
+    def with_isr(self, isr: tuple[int, ...], epochs: Mapping[int, int], replicas: Container[int]) -> PartitionState:
         """Return the state with this ISR and its broker epochs. Replicas that leave the ISR go to `former_isr`."""
         rank = 1 + max((member.rank for member in self.former_isr.values()), default=0)
         leaving = {b: FormerMember(self.broker_epochs.get(b, -1), self.leader_epoch, rank) for b in self.isr}
@@ -603,7 +603,7 @@ class PartitionState:
 
     @classmethod
     @cached_by_value(256)  # the partitions of a large topic have few distinct states
-    def decode(cls, value: bytes, znode: str = "state") -> "PartitionState":
+    def decode(cls, value: bytes, znode: str = "state") -> PartitionState:
         read = Reader(znode, value)
         leader, leader_epoch = read.whole("leader", NO_LEADER), read.whole("leader_epoch", 0)
         isr, controller_epoch = read.ids("isr"), read.whole("controller_epoch", 0)
@@ -637,9 +637,6 @@ class PartitionState:
         )
 
 
-_Record = TypeVar("_Record", FormerMember, LogEnd)
-
-
 def _broker_epochs(znode: str, read: Reader) -> dict[int, int]:
     epochs: dict[int, int] = {}
     for name, epoch in read.objects("broker_epochs", {}).items():
@@ -667,11 +664,11 @@ def _log_end(read: Reader) -> LogEnd:
     return LogEnd(read.whole("broker_epoch", -1), read.whole("leader_epoch", -1), read.whole("offset", -1), uncommitted)
 
 
-def _by_broker(
-    znode: str, key: str, objects: Mapping[str, object], decode: Callable[[Reader], _Record]
-) -> dict[int, _Record]:
+def _by_broker[Record: (FormerMember, LogEnd)](
+    znode: str, key: str, objects: Mapping[str, object], decode: Callable[[Reader], Record]
+) -> dict[int, Record]:
     """Decode a JSON object that maps broker ids to records."""
-    records: dict[int, _Record] = {}
+    records: dict[int, Record] = {}
     for name, value in objects.items():
         broker, read = parse_id(name), Reader(znode, value, f"{key}.{name}.")
         if broker is None:
@@ -697,7 +694,7 @@ class DeletedTopics:
         """Return the leader epoch with which a new topic of this name starts."""
         return self.next_leader_epoch if name in self.names or not self.names else self.unnamed_leader_epoch
 
-    def including(self, last_leader_epochs: Mapping[str, int]) -> "DeletedTopics":
+    def including(self, last_leader_epochs: Mapping[str, int]) -> DeletedTopics:
         """Return the value after the deletion of more topics, given the highest leader epoch of each."""
         if not last_leader_epochs:
             return self
@@ -715,7 +712,7 @@ class DeletedTopics:
         return to_json(self.extra, next_leader_epoch=self.next_leader_epoch, **present)
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = DELETE_TOPICS) -> "DeletedTopics":
+    def decode(cls, value: bytes, znode: str = DELETE_TOPICS) -> DeletedTopics:
         read = Reader(znode, value or b"{}")  # it is empty until a topic is deleted
         names = read.take("names", [])
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
@@ -738,7 +735,7 @@ class BalancedBrokers:
         return to_json(self.extra, broker_epochs={str(b): epoch for b, epoch in sorted(self.broker_epochs.items())})
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = BALANCED_BROKERS) -> "BalancedBrokers":
+    def decode(cls, value: bytes, znode: str = BALANCED_BROKERS) -> BalancedBrokers:
         read = Reader(znode, value)
         return cls(_broker_epochs(znode, read), read.rest())
 
@@ -754,7 +751,7 @@ class Config:
         return to_json(self.extra, config=dict(self.config))
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = CONFIG_CLUSTER) -> "Config":
+    def decode(cls, value: bytes, znode: str = CONFIG_CLUSTER) -> Config:
         read = Reader(znode, value)
         settings: dict[str, str] = {}
         for key, setting in read.objects("config", None).items():
@@ -778,7 +775,7 @@ class ProducerIdBlock:
         return to_json(self.extra, next_id=self.next_id)
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = PRODUCER_IDS) -> "ProducerIdBlock":
+    def decode(cls, value: bytes, znode: str = PRODUCER_IDS) -> ProducerIdBlock:
         read = Reader(znode, value)
         return cls(read.whole("next_id", 0), read.rest())
 
@@ -799,7 +796,7 @@ class ReassignRequest:
         return to_json(self.extra, partitions=listed, rebalance=self.rebalance)
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = REASSIGN_PARTITIONS) -> "ReassignRequest":
+    def decode(cls, value: bytes, znode: str = REASSIGN_PARTITIONS) -> ReassignRequest:
         read = Reader(znode, value)
         partitions: dict[tuple[str, int], tuple[int, ...]] = {}
         for index, of in enumerate(read.items("partitions", "{topic, partition, replicas}", [])):
@@ -838,7 +835,7 @@ class ElectionRequest:
         return to_json(self.extra, partitions=listed, **options)
 
     @classmethod
-    def decode(cls, value: bytes, znode: str = PREFERRED_REPLICA_ELECTION) -> "ElectionRequest":
+    def decode(cls, value: bytes, znode: str = PREFERRED_REPLICA_ELECTION) -> ElectionRequest:
         read = Reader(znode, value)
         listed = read.items("partitions", "{topic, partition}")
         unclean = read.flag("unclean")

@@ -113,7 +113,7 @@ def build(command: str | None, *, short_help: bool = False, full_help: bool = Fa
     app = typer.Typer(
         name="brokerdemo",
         cls=_ShortHelpGroup if short_help else _SectionedGroup,
-        help=f"{_DESCRIPTION}\n\n{screen.typeable(_EXAMPLES)}",
+        description=f"{_DESCRIPTION}\n\n{screen.typeable(_EXAMPLES)}",
         epilog=EPILOG if full_help else _MORE_HELP,
         no_args_is_help=True,
         rich_markup_mode=None,
@@ -128,7 +128,7 @@ def build(command: str | None, *, short_help: bool = False, full_help: bool = Fa
             importlib.import_module(f"brokerdemo.cli.{module}").add(app)
     else:
         for name, listed in COMMANDS.items():
-            app.command(name, help=listed.summary, hidden=name in _HIDDEN_ALIASES)(_never_called)
+            app.command(name, description=listed.summary, hidden=name in _HIDDEN_ALIASES)(_never_called)
     return app
 
 
@@ -142,14 +142,17 @@ def _globals(
         typer.Option(
             "--cluster",
             metavar="NAME",
-            help="Cluster to operate on (default: the cluster named 'default', or the only running one).",
+            description="Cluster to operate on (default: the cluster named 'default', or the only running one).",
         ),
     ] = "",
-    no_color: Annotated[bool, typer.Option("--no-color", help="Disable colored output.")] = False,
-    ascii_only: Annotated[bool, typer.Option("--ascii", help="Use only ASCII characters in the output.")] = False,
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Suppress progress messages and hints.")] = False,
+    no_color: Annotated[bool, typer.Option("--no-color", description="Disable colored output.")] = False,
+    ascii_only: Annotated[
+        bool, typer.Option("--ascii", description="Use only ASCII characters in the output.")
+    ] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", description="Suppress progress messages and hints.")] = False,
     show_secrets: Annotated[
-        bool, typer.Option(redaction.OPTION, help="Show and save the arguments of commands, and ignored settings.")
+        bool,
+        typer.Option(redaction.OPTION, description="Show and save the arguments of commands, and ignored settings."),
     ] = False,
 ) -> None:
     is_usual = cluster == (os.environ.get("BROKERDEMO_CLUSTER") or "default")

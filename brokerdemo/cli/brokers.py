@@ -3,7 +3,7 @@
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -17,11 +17,8 @@ from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.events import JSON, describe_given_up
 from brokerdemo.common.plurals import some
 from brokerdemo.observe.statements.conditions import offline
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import Status
-    from brokerdemo.observe.fault_report import StopReport
-
+lazy from brokerdemo.cluster.replies import Status
+lazy from brokerdemo.observe.fault_report import StopReport
 
 SHARE_WITHIN_S = 5.0
 AUTOMATIC_SHARES = "auto.replica.rebalance.enable"
@@ -50,18 +47,19 @@ def add(app: typer.Typer) -> None:
 def restart(
     targets: opt.Targets,
     rolling: Annotated[
-        bool, typer.Option("--rolling", help="Restart one broker at a time, waiting until each is in sync.")
+        bool, typer.Option("--rolling", description="Restart one broker at a time, waiting until each is in sync.")
     ] = False,
     clean: Annotated[
-        bool, typer.Option("--clean", help="Delete the broker's data before starting it, even a record's last copy.")
+        bool,
+        typer.Option("--clean", description="Delete the broker's data before starting it, even a record's last copy."),
     ] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
     down_for: Annotated[
-        str, typer.Option("--down-for", metavar="DURATION", help="Leave each broker down for this long.")
+        str, typer.Option("--down-for", metavar="DURATION", description="Leave each broker down for this long.")
     ] = "",
     new_port: Annotated[
-        bool, typer.Option("--new-port", help="Start each broker on another port, with the same id and data.")
+        bool, typer.Option("--new-port", description="Start each broker on another port, with the same id and data.")
     ] = False,
 ) -> None:
     """Restart running brokers, or start dead ones.
@@ -139,7 +137,7 @@ def _explain_kafkas_election(error: ClusterError) -> None:
             error.do = "brokerdemo status"
 
 
-def _print_report(report: "StopReport | None") -> None:
+def _print_report(report: StopReport | None) -> None:
     if report is not None:
         screen.out()
         kill.show_stop(report)
@@ -170,7 +168,7 @@ def warn_of_lost_records(given_up: Iterable[JSON]) -> None:
         screen.warn(sentence)
 
 
-def _wait_for_shares(brokers: set[int], status: "Status") -> None:
+def _wait_for_shares(brokers: set[int], status: Status) -> None:
     """Wait briefly until brokers whose replicas were all reassigned during their downtime have received new ones."""
     client, deadline = opt.client(), time.monotonic() + SHARE_WITHIN_S
     if not (empty := _due_for_a_share(status) & brokers):
@@ -187,23 +185,26 @@ def _wait_for_shares(brokers: set[int], status: "Status") -> None:
             status = client.call(verbs.status())
 
 
-def _due_for_a_share(status: "Status") -> set[int]:
+def _due_for_a_share(status: Status) -> set[int]:
     return {due["broker"] for due in status.get("replica_moves_due", ()) if due["reason"] == "broker_joined"}
 
 
-def _receiving(status: "Status") -> set[int]:
+def _receiving(status: Status) -> set[int]:
     return {broker for topic in status["topics"] for partition in topic["partitions"] for broker in partition["adding"]}
 
 
 def add_brokers(
     count: Annotated[
-        str, typer.Argument(metavar="[N]", help="Number of brokers to add (default: 1).", show_default=False)
+        str, typer.Argument(metavar="[N]", description="Number of brokers to add (default: 1).", show_default=False)
     ] = "1",
     within: opt.Within = "",
     yes: opt.ManyBrokers = False,
     as_json: opt.Json = False,
     rack: Annotated[
-        str, typer.Option("--rack", metavar="NAME", help="Their rack (default: the one with the fewest live brokers).")
+        str,
+        typer.Option(
+            "--rack", metavar="NAME", description="Their rack (default: the one with the fewest live brokers)."
+        ),
     ] = "",
 ) -> None:
     """Add brokers to the cluster.
@@ -232,9 +233,10 @@ def add_brokers(
 
 def remove_brokers(
     targets: opt.Targets,
-    drain: Annotated[bool, typer.Option("--drain", help="Move all replicas to other brokers first.")] = False,
+    drain: Annotated[bool, typer.Option("--drain", description="Move all replicas to other brokers first.")] = False,
     lose_data: Annotated[
-        bool, typer.Option("--lose-data", help="Delete even the last copy of records, instead of moving it first.")
+        bool,
+        typer.Option("--lose-data", description="Delete even the last copy of records, instead of moving it first."),
     ] = False,
     within: Annotated[str, opt.timeout("2m")] = "",
     as_json: opt.Json = False,

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from typer.core import TyperCommand
@@ -16,11 +16,16 @@ from brokerdemo.cli.app import Interrupted, cleaning_up_first
 from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
-
-# The functions import the rest themselves, so that the other commands do not have to load it.
-if TYPE_CHECKING:
-    from brokerdemo.testing.certify.outcome import Outcome
-    from brokerdemo.testing.certify.report import Report
+lazy from brokerdemo.cluster.external.supervisor import DrillInterrupted
+lazy from brokerdemo.observe.junit import junit_xml
+lazy from brokerdemo.testing.certify import certification
+lazy from brokerdemo.testing.certify.faults import TITLES
+lazy from brokerdemo.testing.certify.options import CertifyOptions, for_service
+lazy from brokerdemo.testing.certify.outcome import Outcome
+lazy from brokerdemo.testing.certify.report import Report
+lazy from brokerdemo.testing.harness.clients.watch import expectations, parse_expect
+lazy from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+lazy from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 
 FEED_FROM_RATE = "100/s"
 _HELP_SECTIONS = {
@@ -38,8 +43,6 @@ class _CommandWithFaults(TyperCommand):
     """A command whose help lists the faults. They are imported only when the help is shown."""
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
-        from brokerdemo.testing.certify.faults import TITLES
-
         with formatter.section("Values of --fault"):
             formatter.write_dl(list(TITLES.items()))
         super().format_epilog(ctx, formatter)
@@ -63,13 +66,16 @@ def certify(
     reads: program_options.Reads = None,
     writes: program_options.Writes = None,
     once: program_options.Once = False,
-    is_filter: Annotated[bool, typer.Option("--filter", help="Declare that the service drops some inputs.")] = False,
+    is_filter: Annotated[
+        bool, typer.Option("--filter", description="Declare that the service drops some inputs.")
+    ] = False,
     accept: program_options.Accept = None,
     topic: Annotated[
-        list[str] | None, typer.Option("--topic", metavar="NAME:PARTS:RF", help="Create a topic first. Repeatable.")
+        list[str] | None,
+        typer.Option("--topic", metavar="NAME:PARTS:RF", description="Create a topic first. Repeatable."),
     ] = None,
     feed: Annotated[
-        str, typer.Option("--feed", metavar="N/s", help="Feed N records a second (to the first --topic).")
+        str, typer.Option("--feed", metavar="N/s", description="Feed N records a second (to the first --topic).")
     ] = "",
     feed_from: Annotated[list[str] | None, program_options.FEED_FROM] = None,
     feed_command: program_options.FeedCommand = "",
@@ -77,27 +83,27 @@ def certify(
     header: program_options.Headers = None,
     encode: program_options.Encode = "",
     fault: Annotated[
-        list[str] | None, typer.Option("--fault", metavar="NAME", help="Inject only this fault. Repeatable.")
+        list[str] | None, typer.Option("--fault", metavar="NAME", description="Inject only this fault. Repeatable.")
     ] = None,
     expect: Annotated[
         list[str] | None,
-        typer.Option("--expect", metavar="OUTPUT=INPUT", help="Require an output for each input. Repeatable."),
+        typer.Option("--expect", metavar="OUTPUT=INPUT", description="Require an output for each input. Repeatable."),
     ] = None,
     id_places: program_options.Ids = None,
     decode: program_options.Decode = "",
     id_field: program_options.IdField = "",
     group: program_options.Group = "",
     check: Annotated[
-        str, typer.Option("--check", metavar="COMMAND", help="Command that verifies the end (exit 0 = ok).")
+        str, typer.Option("--check", metavar="COMMAND", description="Command that verifies the end (exit 0 = ok).")
     ] = "",
-    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", help="Number of brokers.")] = "3",
+    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", description="Number of brokers.")] = "3",
     within: Annotated[
-        str, typer.Option("--within", metavar="DURATION", help="Time to resume after a fault (default: 60s).")
+        str, typer.Option("--within", metavar="DURATION", description="Time to resume after a fault (default: 60s).")
     ] = "",
     stop_within: Annotated[
-        str, typer.Option("--stop-within", metavar="DURATION", help="Time to exit after SIGTERM.")
+        str, typer.Option("--stop-within", metavar="DURATION", description="Time to exit after SIGTERM.")
     ] = "30s",
-    script: Annotated[bool, typer.Option("--script", help="Allow the program to exit with code 0.")] = False,
+    script: Annotated[bool, typer.Option("--script", description="Allow the program to exit with code 0.")] = False,
     *,
     behaviour: program_options.BehaviourFlags,
     listeners: program_options.ListenerFlags,
@@ -110,14 +116,6 @@ def certify(
     With --reads or --writes, it tries four faults with Apache Kafka's timing, and counts the outputs of each input.
     Otherwise it tries all faults, with quick failovers.
     """
-    from brokerdemo.testing.certify import certification
-    from brokerdemo.testing.certify.faults import TITLES
-    from brokerdemo.testing.certify.options import CertifyOptions, for_service
-    from brokerdemo.testing.certify.report import Report
-    from brokerdemo.testing.harness.clients.watch import expectations, parse_expect
-    from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
-    from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
-
     program_options.check_commands(command, check, feed_command, encode, decode)
     if external := external_flags.parse():
         flags = behaviour._asdict() | listeners._asdict()
@@ -210,12 +208,8 @@ def _fed_topic(topics: Sequence[TopicSpec]) -> str:
     return topics[0].name
 
 
-def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], None]) -> None:
+def _run_and_print(report: Report, junit: str, print_line: Callable[[str], None]) -> None:
     """Run the certification, and print each fault's row when it is known. Save JUnit XML also after an error."""
-    from brokerdemo.cluster.external.supervisor import DrillInterrupted
-    from brokerdemo.observe.junit import junit_xml
-    from brokerdemo.testing.certify import certification
-
     print_line(report.opening())
     print_line(report.header())
     began_s = time.monotonic()
@@ -224,7 +218,7 @@ def _run_and_print(report: "Report", junit: str, print_line: Callable[[str], Non
         cases = (outcome.as_junit() for outcome in report.outcomes)
         return junit_xml("brokerdemo.certify", cases, time.monotonic() - began_s, error or report.doubt)
 
-    def show(outcome: "Outcome") -> None:
+    def show(outcome: Outcome) -> None:
         report.outcomes.append(outcome)
         for line in report.rows(outcome):
             print_line(line)

@@ -3,7 +3,7 @@
 import re
 import textwrap
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, cast
+from typing import Annotated, cast
 
 import typer
 
@@ -11,15 +11,27 @@ from brokerdemo.broker.settings.names import NAME
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
-
+lazy from brokerdemo.broker.settings.assignments import (
+    as_written,
+    select,
+    shown_settings,
+    stored_name,
+    unreadable_error,
+)
+lazy from brokerdemo.broker.settings.definitions import SETTINGS
+lazy from brokerdemo.broker.settings.pasted import read_pasted
+lazy from brokerdemo.cli import events, kafka_admin
+lazy from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
+lazy from brokerdemo.common.events import describe_rejection
+lazy from brokerdemo.observe.fault_kinds import processes_name
+lazy from brokerdemo.observe.statements.conditions import grouped
 
 Scope = Annotated[
     str,
     typer.Argument(
-        metavar="[SCOPE]", help="One of cluster (the default), broker:ID, topic:NAME or group:ID.", show_default=False
+        metavar="[SCOPE]",
+        description="One of cluster (the default), broker:ID, topic:NAME or group:ID.",
+        show_default=False,
     ),
 ]
 _SETTING = re.compile(r"[^:=]*[._][^:=]*|[^:=]+=.*|(?!group:).*(:\s|[\r\n]).*", re.DOTALL)
@@ -39,13 +51,11 @@ def _with_scope(first: str, others: Sequence[str]) -> tuple[str, list[str]]:
     return ("cluster", [first, *others]) if _SETTING.fullmatch(first) else (first, list(others))
 
 
-def ask(call: verbs.Call[verbs.Reply], bootstrap: str, client_config: str) -> verbs.Reply:
+def ask[Reply](call: verbs.Call[Reply], bootstrap: str, client_config: str) -> Reply:
     """Send a request to the supervisor or, with `--bootstrap` or `--client-config`, directly to the brokers."""
     if not bootstrap and not client_config:
         return opt.client().call(call)
-    from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
-
-    return cast("verbs.Reply", kafka_admin.answer(call.verb, bootstrap, client_config, call.arguments))
+    return cast("Reply", kafka_admin.answer(call.verb, bootstrap, client_config, call.arguments))
 
 
 def add(app: typer.Typer) -> None:
@@ -68,13 +78,13 @@ def add(app: typer.Typer) -> None:
     )(set_)
     config.command(epilog=opt.examples("brokerdemo config unset topic:orders retention.ms"))(unset)
     config.command(epilog=opt.examples("brokerdemo config watch cluster"))(watch)
-    app.add_typer(config, name="config", help="View and change settings at run time.")
+    app.add_typer(config, name="config", description="View and change settings at run time.")
 
 
 def get(
     scope: Scope = "cluster",
     key: Annotated[
-        str, typer.Argument(metavar="[KEY]", help="Print only the value of this setting.", show_default=False)
+        str, typer.Argument(metavar="[KEY]", description="Print only the value of this setting.", show_default=False)
     ] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
@@ -110,14 +120,10 @@ def get(
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
 
 
-def _warn_of_rejections(reply: "ConfigGetReply") -> None:
+def _warn_of_rejections(reply: ConfigGetReply) -> None:
     """Say which values of a znode the brokers have rejected, and where they now use different ones."""
     if "rejected" not in reply:
         return
-    from brokerdemo.common.events import describe_rejection
-    from brokerdemo.observe.fault_kinds import processes_name
-    from brokerdemo.observe.statements.conditions import grouped  # slow to import
-
     for text, brokers in grouped((describe_rejection(entry), entry["broker"]) for entry in reply["rejected"]):
         screen.warn(f"rejected by {processes_name(brokers)}: {text}")
     screen.say("  In place of a rejected value, a broker uses the last valid one until it restarts.")
@@ -128,7 +134,7 @@ def _warn_of_rejections(reply: "ConfigGetReply") -> None:
             screen.warn(f"{setting['name']} is {', and '.join(values)}")
 
 
-def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
+def table_of(settings: Sequence[SettingValue], width: int) -> list[str]:
     """Format the settings as a table, with each description wrapped in the last column."""
     rows = [
         (setting["name"], setting["value"] or "-", setting["default"] or "-", setting["source"]) for setting in settings
@@ -156,7 +162,7 @@ def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
 def set_(
     scope: Scope = "cluster",
     settings: Annotated[
-        list[str] | None, typer.Argument(metavar="KEY=VALUE...", help="Settings to change.", show_default=False)
+        list[str] | None, typer.Argument(metavar="KEY=VALUE...", description="Settings to change.", show_default=False)
     ] = None,
     within: Annotated[str, opt.timeout("10s")] = "",
     bootstrap: opt.Bootstrap = "",
@@ -174,7 +180,7 @@ def set_(
     """
     scope, settings = _with_scope(scope, settings or ())
     lacks_equals_sign = len(settings) == 2 and "=" not in "".join(settings)
-    may_repeat = lacks_equals_sign and settings[1] in _shown({settings[0]: settings[1]}).values()
+    may_repeat = lacks_equals_sign and settings[1] in shown_settings({settings[0]: settings[1]}).values()
     pair = "=".join(settings) if may_repeat else "KEY=VALUE"
     example = opt.command("config", "set", scope, pair)
     if not settings:
@@ -185,24 +191,12 @@ def set_(
     _write(scope, wanted, within, bootstrap, client_config, as_json)
 
 
-def _shown(settings: Mapping[str, str]) -> dict[str, str]:
-    from brokerdemo.broker.settings.assignments import (
-        shown_settings,  # most commands do not need the settings' definitions
-    )
-
-    return shown_settings(settings)
-
-
 def _pasted(scope: str, argument: str) -> dict[str, str]:
     """Return the settings in a pasted text, or none if the argument is a single `KEY=VALUE` to take literally."""
     is_one_line = not re.search(r"[\r\n]", argument)
     starts_as_pair = re.match(rf"\s*{NAME}\s*=", argument)
     if is_one_line and (starts_as_pair or ": " not in argument):
         return {}
-    from brokerdemo.broker.settings.assignments import as_written, select, unreadable_error
-    from brokerdemo.broker.settings.definitions import SETTINGS
-    from brokerdemo.broker.settings.pasted import read_pasted
-
     pasted, kind = read_pasted(argument), scope.partition(":")[0]
     if starts_as_pair and len(pasted.settings) < 2:
         return {}  # a value of several lines, such as a key in PEM format
@@ -215,7 +209,7 @@ def _pasted(scope: str, argument: str) -> dict[str, str]:
 def unset(
     scope: Scope = "cluster",
     keys: Annotated[
-        list[str] | None, typer.Argument(metavar="KEY...", help="Settings to remove.", show_default=False)
+        list[str] | None, typer.Argument(metavar="KEY...", description="Settings to remove.", show_default=False)
     ] = None,
     within: Annotated[str, opt.timeout("10s")] = "",
     bootstrap: opt.Bootstrap = "",
@@ -223,9 +217,6 @@ def unset(
     as_json: opt.Json = False,
 ) -> None:
     """Remove settings, restoring their inherited or default values."""
-    from brokerdemo.broker.settings.assignments import stored_name
-    from brokerdemo.broker.settings.definitions import SETTINGS
-
     scope, keys = _with_scope(scope, keys or ())
     if not keys:
         raise opt.usage("config unset needs the name of a setting", opt.command("config", "unset", scope, "KEY"))
@@ -265,8 +256,6 @@ def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
 
     Prints the current settings of the scope, then each change as brokers apply or reject it. Press Ctrl-C to stop.
     """
-    from brokerdemo.cli import events
-
     screen.stop_when_output_ends()
     client = opt.client()
     since = client.call(verbs.events())["last_seq"]

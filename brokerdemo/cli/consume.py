@@ -42,33 +42,35 @@ def add(app: typer.Typer) -> None:
 
 
 def consume(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Topic to read.", show_default=False)],
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", description="Topic to read.", show_default=False)],
     begin: Annotated[
         str,
         typer.Option(
             "--from",
             metavar="POSITION",
-            help="Start position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or an "
-            "age such as 10m.",
+            description="Start position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, "
+            "or an age such as 10m.",
         ),
     ] = "beginning",
-    exit_at_end: Annotated[bool, typer.Option("-e", "--exit", help="Exit at the end of the topic.")] = False,
-    count: Annotated[str, typer.Option("-c", "--count", metavar="N", help="Exit after N records.")] = "",
-    partition: Annotated[str, typer.Option("-p", "--partition", metavar="N", help="Read only this partition.")] = "",
+    exit_at_end: Annotated[bool, typer.Option("-e", "--exit", description="Exit at the end of the topic.")] = False,
+    count: Annotated[str, typer.Option("-c", "--count", metavar="N", description="Exit after N records.")] = "",
+    partition: Annotated[
+        str, typer.Option("-p", "--partition", metavar="N", description="Read only this partition.")
+    ] = "",
     form: Annotated[
         str,
         typer.Option(
             "-f",
             "--format",
             metavar="FORMAT",
-            help="Output format: %s value, %k key, %S value size, %K key size, %h headers, %t topic, %p partition, %o "
-            "offset, %T timestamp.",
+            description="Output format: %s value, %k key, %S value size, %K key size, %h headers, %t topic, %p "
+            "partition, %o offset, %T timestamp.",
         ),
     ] = "%s\\n",
     group: Annotated[
         str,
         typer.Option(
-            "-g", "--group", metavar="ID", help="Join this consumer group and resume from its committed offsets."
+            "-g", "--group", metavar="ID", description="Join this consumer group and resume from its committed offsets."
         ),
     ] = "",
     bootstrap: opt.Bootstrap = "",
@@ -110,7 +112,7 @@ def begin_at(option: str, text: str) -> Begin:
 
 
 class _Consumption:
-    def __init__(self, topic: str, form: "Format", count: int | None, group: str) -> None:
+    def __init__(self, topic: str, form: Format, count: int | None, group: str) -> None:
         self.stopped_by: Interrupted | ReaderGone | None = None
         self._topic = topic
         self._group = group

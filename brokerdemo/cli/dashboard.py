@@ -17,6 +17,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cluster import state_dir
 from brokerdemo.common.errors import ClusterError, Code
+lazy from brokerdemo.dashboard import server
 
 LIBRARIES = ("starlette", "hypercorn")
 
@@ -35,16 +36,18 @@ def add(app: typer.Typer) -> None:
 def dashboard(
     port: Annotated[
         str,
-        typer.Option("--port", metavar="PORT", help="Port to listen on at 127.0.0.1 (default: 18080, or a free port)."),
+        typer.Option(
+            "--port", metavar="PORT", description="Port to listen on at 127.0.0.1 (default: 18080, or a free port)."
+        ),
     ] = "",
     share: Annotated[
         str,
         typer.Option(
-            "--share", metavar="ADDRESS", help="Also serve a read-only view on this IP address of the machine."
+            "--share", metavar="ADDRESS", description="Also serve a read-only view on this IP address of the machine."
         ),
     ] = "",
-    no_open: Annotated[bool, typer.Option("--no-open", help="Do not open a browser.")] = False,
-    until_down: Annotated[bool, typer.Option("--until-down", help="Exit when the cluster stops.")] = False,
+    no_open: Annotated[bool, typer.Option("--no-open", description="Do not open a browser.")] = False,
+    until_down: Annotated[bool, typer.Option("--until-down", description="Exit when the cluster stops.")] = False,
     as_json: opt.Json = False,
 ) -> None:
     """Open a live view of the cluster in the browser.
@@ -53,8 +56,6 @@ def dashboard(
     leaves the cluster running.
     """
     check_installed()
-    from brokerdemo.dashboard import server
-
     number = opt.whole_if_given(port, "--port")
     if number is not None and number > 65535:
         raise opt.usage(f"--port {port!r} is not a port", opt.corrected("--port", port, "18080"))

@@ -5,7 +5,7 @@ import signal
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -16,9 +16,8 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import DownReply
+lazy from brokerdemo.cluster.processes.host import start_time
+lazy from brokerdemo.cluster.replies import DownReply
 
 
 def add(app: typer.Typer) -> None:
@@ -34,21 +33,24 @@ def add(app: typer.Typer) -> None:
 
 def down(
     force: Annotated[
-        bool, typer.Option("--force", help="Kill all processes instead of shutting down gracefully.")
+        bool, typer.Option("--force", description="Kill all processes instead of shutting down gracefully.")
     ] = False,
     keep_data: Annotated[
-        bool, typer.Option("--keep-data", help="Keep the data and logs for every later `up`.")
+        bool, typer.Option("--keep-data", description="Keep the data and logs for every later `up`.")
     ] = False,
     delete_data: Annotated[
-        bool, typer.Option("--delete-data", help="Delete data that --keep-data has kept, also of a stopped cluster.")
+        bool,
+        typer.Option("--delete-data", description="Delete data that --keep-data has kept, also of a stopped cluster."),
     ] = False,
-    every: Annotated[bool, typer.Option("--all", help="Stop all running clusters.")] = False,
-    yes: Annotated[bool, typer.Option("-y", "--yes", help="Skip the confirmation prompt of --all.")] = False,
+    every: Annotated[bool, typer.Option("--all", description="Stop all running clusters.")] = False,
+    yes: Annotated[bool, typer.Option("-y", "--yes", description="Skip the confirmation prompt of --all.")] = False,
     as_json: opt.Json = False,
     within: Annotated[
         str,
         typer.Option(
-            "--within", metavar="DURATION", help="Kill a process that has not shut down after this time (default: 5s)."
+            "--within",
+            metavar="DURATION",
+            description="Kill a process that has not shut down after this time (default: 5s).",
         ),
     ] = "",
 ) -> None:
@@ -106,7 +108,7 @@ def _select(*, keep_data: bool, delete_data: bool) -> state_dir.StateDir:
     return place
 
 
-def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: Any) -> "DownReply":
+def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: Any) -> DownReply:
     """Stop a cluster, wait until its supervisor has exited, and return the response to `down`.
 
     With `force`, an unresponsive supervisor is killed. Its child processes exit with it, and their data is kept.
@@ -122,8 +124,6 @@ def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = N
     try:
         result = ControlClient.of(state_dir.select_of_any_release(name)).call(verbs.down(**how), on_step)
     except ClusterError as error:
-        from brokerdemo.cluster.processes.host import start_time  # slow to import
-
         recorded = state_dir.read_cluster_json(place)
         pid = recorded.get("pid")
         is_alive = pid and state_dir.is_running(place) and start_time(pid) == recorded.get("start_time")

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
@@ -20,6 +20,12 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe import event_line
+lazy from brokerdemo.cluster.event_log import own_changes
+lazy from brokerdemo.dashboard.recording import Recording, page_with
+lazy from brokerdemo.observe.incident import incident_of
+lazy from brokerdemo.observe.model.cluster_model import ClusterModel
+lazy from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
+lazy from brokerdemo.observe.waterfall import draw
 
 if TYPE_CHECKING:
     from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
@@ -49,13 +55,13 @@ def add(app: typer.Typer) -> None:
 
 
 def events(
-    follow: Annotated[bool, typer.Option("-f", "--follow", help="Keep printing new events.")] = False,
+    follow: Annotated[bool, typer.Option("-f", "--follow", description="Keep printing new events.")] = False,
     since: Annotated[
         str,
         typer.Option(
             "--since",
             metavar="SEQ|last-fault",
-            help="Show only events after this sequence number, or since the last fault.",
+            description="Show only events after this sequence number, or since the last fault.",
         ),
     ] = "0",
     as_json: opt.Json = False,
@@ -121,22 +127,25 @@ def timeline(
         str,
         typer.Argument(
             metavar="[FAULT]",
-            help="Id of a fault (f7), a restart or removal (s1) or a move (m1) (default: last).",
+            description="Id of a fault (f7), a restart or removal (s1) or a move (m1) (default: last).",
             show_default=False,
         ),
     ] = "last",
     svg: Annotated[
-        str, typer.Option("--svg", metavar="FILE", help="Write the chart to an SVG file (- for stdout).")
+        str, typer.Option("--svg", metavar="FILE", description="Write the chart to an SVG file (- for stdout).")
     ] = "",
     html: Annotated[
-        str, typer.Option("--html", metavar="FILE", help="Write a slow-motion replay to an HTML file (- for stdout).")
+        str,
+        typer.Option(
+            "--html", metavar="FILE", description="Write a slow-motion replay to an HTML file (- for stdout)."
+        ),
     ] = "",
     events: Annotated[
-        bool, typer.Option("--events", help="Also print the events that the timings are based on.")
+        bool, typer.Option("--events", description="Also print the events that the timings are based on.")
     ] = False,
     as_json: opt.Json = False,
     verbose: Annotated[
-        bool, typer.Option("--verbose", help="List every step, also of reassignments and internal topics.")
+        bool, typer.Option("--verbose", description="List every step, also of reassignments and internal topics.")
     ] = False,
 ) -> None:
     """List what followed a fault or a restart, and time the recovery.
@@ -176,8 +185,6 @@ def timeline(
     if (events or as_json) and not all(map(_has_its_first_event, found.faults)):
         screen.say("the first events of this fault are no longer in memory; `brokerdemo events` has them")
     if svg:
-        from brokerdemo.observe.waterfall import draw
-
         _write(svg, draw(found.timeline))
     if html:
         _write(html, _replay_page(found.name, recorded, has_all_faults=is_latest))
@@ -200,10 +207,10 @@ class _Found(NamedTuple):
     name: str
     document: dict[str, Any]
     """Its report, as `--json` prints it."""
-    faults: list["FaultReport"]
+    faults: list[FaultReport]
     """The faults of the same command. A stop has none."""
-    incident: "IncidentReport | None"
-    timeline: "Timeline"
+    incident: IncidentReport | None
+    timeline: Timeline
 
     @property
     def has_later_stop(self) -> bool:
@@ -223,10 +230,7 @@ def _find(name: str, recorded: list[Any] | None, verbose: bool) -> _Found:
     return _Found(own["fault"], dict(own), faults, incident, _timeline_of(faults, incident, verbose))
 
 
-def _timeline_of(reports: "Reports", incident: "IncidentReport | None", verbose: bool) -> "Timeline":
-    # This is slow to import, and `events` does not need it.
-    from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
-
+def _timeline_of(reports: Reports, incident: IncidentReport | None, verbose: bool) -> Timeline:
     return verbose_timeline_of(reports, incident) if verbose else timeline_of(reports, incident)
 
 
@@ -236,15 +240,13 @@ def _all_events(recorded: list[Any] | None) -> list[Any]:
 
 
 def _replay_page(name: str, recorded: list[Any] | None, *, has_all_faults: bool) -> str:
-    from brokerdemo.dashboard.recording import Recording, page_with
-
     recording = Recording(_all_events(recorded))
     if not has_all_faults:
         recording.keep_only(name)
     return page_with(find_place().name, [recording], fault=name)
 
 
-def _has_its_first_event(report: "FaultReport") -> bool:
+def _has_its_first_event(report: FaultReport) -> bool:
     return any(event["event"] == "fault_injected" for event in report["events"][:1])
 
 
@@ -275,20 +277,16 @@ def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> _Found |
 
 def _stop_and_incident(
     name: str, recorded: list[Any] | None, verbose: bool
-) -> tuple["StopReport", "IncidentReport | None"]:
+) -> tuple[StopReport, IncidentReport | None]:
     if recorded is None:
         report = opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
         return report, kill.live_incident(opt.client(), report["stop"], verbose=verbose)
-    from brokerdemo.cluster.event_log import own_changes
-    from brokerdemo.observe.incident import incident_of
-    from brokerdemo.observe.model.cluster_model import ClusterModel
-
     model = ClusterModel(recorded)
     incident = incident_of(model, model.stop(name), verbose=verbose)
     return {**model.stop_report(model.stop(name)), "changes": own_changes(model.stop(name), incident)}, incident
 
 
-_Reports: TypeAlias = tuple["FaultReport", list["FaultReport"], "IncidentReport | None"]
+type _Reports = tuple[FaultReport, list[FaultReport], IncidentReport | None]
 """The report of a fault, the reports of its command, and its incident."""
 
 
@@ -306,12 +304,9 @@ def _live(fault: str, verbose: bool) -> _Reports:
 
 def _replayed(fault: str, events: list[Any], verbose: bool) -> _Reports:
     """Build the supervisor's replies from the recorded events of a stopped cluster."""
-    from brokerdemo.observe.incident import incident_of
-    from brokerdemo.observe.model.cluster_model import ClusterModel
-
     model = ClusterModel(events)
 
-    def report_of(name: str) -> "FaultReport":
+    def report_of(name: str) -> FaultReport:
         known = model.fault(name)
         report = model.report(known)
         report["events"] = known.events_of(events)
@@ -326,7 +321,6 @@ def _replayed(fault: str, events: list[Any], verbose: bool) -> _Reports:
 def _show_changes_and_exit(events: list[Any], verbose: bool) -> None:
     """List the changes of a cluster that has had no fault, such as those of `add`. Return only if it has none."""
     from brokerdemo.observe import incident, timeline, waterfall
-    from brokerdemo.observe.model.cluster_model import ClusterModel
 
     model, look = ClusterModel(events), screen.look()
     ready_ns = next((event["t_ns"] for event in events if event["event"] == "cluster_ready"), model.now_ns)
@@ -338,7 +332,7 @@ def _show_changes_and_exit(events: list[Any], verbose: bool) -> None:
         raise typer.Exit(Code.NOT_FOUND) from None
 
 
-def of_same_command(report: "FaultReport", report_of: Callable[[str], "FaultReport"]) -> list["FaultReport"]:
+def of_same_command(report: FaultReport, report_of: Callable[[str], FaultReport]) -> list[FaultReport]:
     """Return the reports of all faults that were injected together with this one, including itself."""
     own = report["fault"]
     return [report if fault == own else report_of(fault) for fault in report.get("injected_with", [own])]

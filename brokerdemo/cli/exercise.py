@@ -25,6 +25,8 @@ from brokerdemo.exercise.markdown import wrapped
 from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, ProgressFile, class_report
 from brokerdemo.exercise.texts import Exercise
 from brokerdemo.observe import sequence_diagram
+lazy from brokerdemo.exercise import judge
+lazy from brokerdemo.exercise import two_leaders as experiment
 
 WIDTH_MAX = 100
 OUTPUT_LINES_SHOWN = 10
@@ -55,11 +57,11 @@ def add(app: typer.Typer) -> None:
     for command in (begin, check, hint, solution, mark, report, sheet, two_leaders):
         exercise.command()(command)
     exercise.command("test")(prove)
-    app.add_typer(exercise, name="exercise", help="Learn about failures with self-checking exercises.")
+    app.add_typer(exercise, name="exercise", description="Learn about failures with self-checking exercises.")
 
 
 Word = Annotated[
-    str, typer.Argument(metavar="[N]", help="Exercise number or name (default: the one you started last).")
+    str, typer.Argument(metavar="[N]", description="Exercise number or name (default: the one you started last).")
 ]
 
 
@@ -90,10 +92,12 @@ def _title(exercise: Exercise) -> str:
 
 
 def begin(
-    number: Annotated[str, typer.Argument(metavar="N", help="Exercise number or name.", show_default=False)],
+    number: Annotated[str, typer.Argument(metavar="N", description="Exercise number or name.", show_default=False)],
     seed: Annotated[
         str,
-        typer.Option("--seed", metavar="S", help="Seed that selects the variant of the exercise (default: random)."),
+        typer.Option(
+            "--seed", metavar="S", description="Seed that selects the variant of the exercise (default: random)."
+        ),
     ] = "",
 ) -> None:
     """Start an exercise.
@@ -146,8 +150,6 @@ def _copy(start: Path, file: Path) -> None:
 
 def _start_cluster(exercise: Exercise, seed: int) -> None:
     """Stop the cluster of any previous exercise, and start a cluster for this one if it needs one."""
-    from brokerdemo.exercise import judge  # imports trio
-
     for old in state_dir.running():
         if re.fullmatch(r"exercise-\d+", old):
             screen.say()
@@ -168,15 +170,13 @@ def _start_cluster(exercise: Exercise, seed: int) -> None:
 def check(
     number: Word = "",
     seed: Annotated[
-        str, typer.Option("--seed", metavar="S", help="Seed for reproducing an earlier check (default: random).")
+        str, typer.Option("--seed", metavar="S", description="Seed for reproducing an earlier check (default: random).")
     ] = "",
 ) -> None:
     """Check your solution.
 
     Exits with code 10 if the check fails.
     """
-    from brokerdemo.exercise import judge  # imports trio
-
     exercise, progress = _chosen(number)
     file, begin_it = exercise.file or Path(os.devnull), f"brokerdemo exercise {exercise.number}"
     if not file.exists():
@@ -265,17 +265,15 @@ def solution(number: Word = "") -> None:
 
 
 def mark(
-    number: Annotated[str, typer.Argument(metavar="N", help="Exercise number or name.", show_default=False)],
+    number: Annotated[str, typer.Argument(metavar="N", description="Exercise number or name.", show_default=False)],
     folder: Annotated[
-        Path, typer.Argument(metavar="FOLDER", help="Directory with one subdirectory or file per student.")
+        Path, typer.Argument(metavar="FOLDER", description="Directory with one subdirectory or file per student.")
     ],
     seeds: Annotated[
-        str, typer.Option("--seeds", metavar="N", help="Number of seeds to check each submission with.")
+        str, typer.Option("--seeds", metavar="N", description="Number of seeds to check each submission with.")
     ] = "3",
 ) -> None:
     """Grade a directory of student submissions."""
-    from brokerdemo.exercise import judge  # imports trio
-
     exercise, count = texts.find(number), opt.whole(seeds, "--seeds", 1)
     if exercise.file is None:
         what = f"exercise {exercise.number} is solved in the shell, so there is no file to mark"
@@ -290,8 +288,6 @@ def mark(
 
 def _marks(exercise: Exercise, student: str, file: Path | None, seeds: int) -> tuple[str, str, str]:
     """Check one submission with seeds 1 to `seeds`, and return the cells for its row in the results table."""
-    from brokerdemo.exercise import judge
-
     if file is None:
         return "missing", "-", f"there is no {exercise.file}"
     screen.say(f"Checking {student} ...")
@@ -314,7 +310,7 @@ def _marks(exercise: Exercise, student: str, file: Path | None, seeds: int) -> t
 
 
 def report(
-    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help="The students' progress.ndjson files.")],
+    files: Annotated[list[Path], typer.Argument(metavar="FILE...", description="The students' progress.ndjson files.")],
 ) -> None:
     """Summarize the progress of a class.
 
@@ -334,7 +330,7 @@ def report(
 
 def sheet(
     names: Annotated[
-        list[str] | None, typer.Argument(metavar="[N]...", help="Exercise numbers or names (default: all).")
+        list[str] | None, typer.Argument(metavar="[N]...", description="Exercise numbers or names (default: all).")
     ] = None,
 ) -> None:
     """Print the questions as an HTML handout."""
@@ -342,15 +338,13 @@ def sheet(
 
 
 def two_leaders(
-    acks: Annotated[str, typer.Option("--acks", metavar="1|all", help="The producer's acks setting.")] = "1",
+    acks: Annotated[str, typer.Option("--acks", metavar="1|all", description="The producer's acks setting.")] = "1",
 ) -> None:
     """Demonstrate data loss with an isolated leader.
 
     Cuts off the leader of demo/0 in the running cluster while a client writes, and counts the acknowledged records
     that are lost.
     """
-    from brokerdemo.exercise import two_leaders as experiment  # imports trio
-
     if acks not in ("1", "all"):
         raise opt.usage(f"--acks {acks!r} is neither 1 nor all", opt.corrected("--acks", acks, "all"))
     with cleaning_up_first("\nStopped."):
@@ -360,17 +354,17 @@ def two_leaders(
 
 
 def prove(
-    names: Annotated[list[str], typer.Argument(metavar="N...", help="Exercise numbers or names.", show_default=False)],
+    names: Annotated[
+        list[str], typer.Argument(metavar="N...", description="Exercise numbers or names.", show_default=False)
+    ],
     seeds: Annotated[
-        str, typer.Option("--seeds", metavar="N", help="Number of seeds to check each answer with.")
+        str, typer.Option("--seeds", metavar="N", description="Number of seeds to check each answer with.")
     ] = "3",
 ) -> None:
     """Validate exercises (for exercise authors).
 
     Verifies that the starter file and the known wrong answers fail, and that the correct answers pass.
     """
-    from brokerdemo.exercise import judge  # imports trio
-
     failed = False
     with tempfile.TemporaryDirectory() as folder, cleaning_up_first("\nStopped."):
         for exercise in [texts.find(name) for name in names]:

@@ -5,7 +5,7 @@ import shlex
 import sys
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -16,13 +16,15 @@ from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.common.redaction import shown_command
 from brokerdemo.testing.judge.verdict import ACCEPTABLE
-
-if TYPE_CHECKING:
-    from brokerdemo.cli.explore_options import Options
-    from brokerdemo.testing.explore.description import Description
-    from brokerdemo.testing.explore.exploration import Exploration
-    from brokerdemo.testing.explore.outcomes import Outcome
-    from brokerdemo.testing.explore.progress import ProgressEstimator
+lazy from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration, save_progress
+lazy from brokerdemo.observe.sequence_diagram import render
+lazy from brokerdemo.testing.explore import report
+lazy from brokerdemo.testing.explore.description import Description
+lazy from brokerdemo.testing.explore.exploration import Exploration
+lazy from brokerdemo.testing.explore.outcomes import Outcome
+lazy from brokerdemo.testing.explore.progress import ProgressEstimator
+lazy from brokerdemo.testing.harness.clients.watch import parse_expect
+lazy from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
 
 BAR_WIDTH = 24
 _STARTING = "running the program without a fault ..."
@@ -60,9 +62,9 @@ def explore(
     writes: program_options.Writes = None,
     topic: Annotated[
         list[str] | None,
-        typer.Option("--topic", metavar="NAME:PARTS:RF", help="Create this topic for each run. Repeatable."),
+        typer.Option("--topic", metavar="NAME:PARTS:RF", description="Create this topic for each run. Repeatable."),
     ] = None,
-    feed: Annotated[str, typer.Option("--feed", metavar="N", help="Feed N records (default: 12).")] = "",
+    feed: Annotated[str, typer.Option("--feed", metavar="N", description="Feed N records (default: 12).")] = "",
     feed_from: Annotated[list[str] | None, program_options.FEED_FROM] = None,
     key_delimiter: program_options.KeyDelimiter = "",
     feed_command: program_options.FeedCommand = "",
@@ -73,48 +75,61 @@ def explore(
     decode: program_options.Decode = "",
     group: program_options.Group = "",
     once: program_options.Once = False,
-    is_filter: Annotated[bool, typer.Option("--filter", help="Declare that the service drops some inputs.")] = False,
-    ordered: Annotated[bool, typer.Option("--ordered", help="Fail if the outputs of a key change order.")] = False,
-    odd_input: Annotated[
-        bool, typer.Option("--odd-input", help="Also try null, unparsable and aborted input.")
+    is_filter: Annotated[
+        bool, typer.Option("--filter", description="Declare that the service drops some inputs.")
     ] = False,
-    setup: Annotated[str, typer.Option("--setup", metavar="COMMAND", help="Command that prepares each run.")] = "",
+    ordered: Annotated[
+        bool, typer.Option("--ordered", description="Fail if the outputs of a key change order.")
+    ] = False,
+    odd_input: Annotated[
+        bool, typer.Option("--odd-input", description="Also try null, unparsable and aborted input.")
+    ] = False,
+    setup: Annotated[
+        str, typer.Option("--setup", metavar="COMMAND", description="Command that prepares each run.")
+    ] = "",
     check: Annotated[
-        str, typer.Option("--check", metavar="COMMAND", help="Command that verifies each run (exit 0 = ok).")
+        str, typer.Option("--check", metavar="COMMAND", description="Command that verifies each run (exit 0 = ok).")
     ] = "",
     destination: Annotated[
         str,
-        typer.Option("--destination", metavar="HOST:PORT", help="Also fail this server, reached at {destination}."),
+        typer.Option(
+            "--destination", metavar="HOST:PORT", description="Also fail this server, reached at {destination}."
+        ),
     ] = "",
     proxy_host: Annotated[
         str,
-        typer.Option("--proxy-host", metavar="ADDRESS", help="Address of the destination's proxy (default: loopback)."),
+        typer.Option(
+            "--proxy-host", metavar="ADDRESS", description="Address of the destination's proxy (default: loopback)."
+        ),
     ] = "",
     instances: Annotated[
-        str, typer.Option("--instances", metavar="N", help="Run N copies at once. Faults hit the first.")
+        str, typer.Option("--instances", metavar="N", description="Run N copies at once. Faults hit the first.")
     ] = "1",
     at: Annotated[
-        list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this point (see --list). Repeatable.")
+        list[str] | None,
+        typer.Option("--at", metavar="POINT", description="Try only this point (see --list). Repeatable."),
     ] = None,
-    first: Annotated[bool, typer.Option("--first", help="Stop at the first confirmed failure.")] = False,
-    only_lists: Annotated[bool, typer.Option("--list", help="Print the fault points without trying them.")] = False,
+    first: Annotated[bool, typer.Option("--first", description="Stop at the first confirmed failure.")] = False,
+    only_lists: Annotated[
+        bool, typer.Option("--list", description="Print the fault points without trying them.")
+    ] = False,
     resume: Annotated[
-        str, typer.Option("--resume", metavar="FOLDER", help="Continue an interrupted exploration.")
+        str, typer.Option("--resume", metavar="FOLDER", description="Continue an interrupted exploration.")
     ] = "",
     accept: Annotated[
         list[str] | None,
-        typer.Option("--accept", metavar="NAME", help=f"Tolerate {', '.join(ACCEPTABLE)}, or a point."),
+        typer.Option("--accept", metavar="NAME", description=f"Tolerate {', '.join(ACCEPTABLE)}, or a point."),
     ] = None,
-    strict: Annotated[bool, typer.Option("--strict", help="Fail on a failure that is not reproduced.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", description="Fail on a failure that is not reproduced.")] = False,
     within: Annotated[
-        str, typer.Option("--within", metavar="DURATION", help="Time without progress that counts as stuck.")
+        str, typer.Option("--within", metavar="DURATION", description="Time without progress that counts as stuck.")
     ] = "15s",
     jobs: Annotated[
-        str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (by CPU use; 1 with only --check).")
+        str, typer.Option("-j", "--jobs", metavar="N", description="Parallel runs (by CPU use; 1 with only --check).")
     ] = "",
-    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", help="Number of brokers.")] = "3",
+    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", description="Number of brokers.")] = "3",
     stop_within: Annotated[
-        str, typer.Option("--stop-within", metavar="DURATION", help="Time to exit after SIGTERM (default: 5s).")
+        str, typer.Option("--stop-within", metavar="DURATION", description="Time to exit after SIGTERM (default: 5s).")
     ] = "",
     # The remaining options of `certify`. `--script` needs no code, because a clean run shows whether a program exits.
     expect: Annotated[list[str] | None, typer.Option("--expect", hidden=True)] = None,
@@ -252,9 +267,6 @@ def explore(
             with `--jobs`. The automatic increase is off with `--jobs`, `--at` or `--strict`, and for a program that
             uses ZooKeeper.
     """
-    from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
-    from brokerdemo.testing.explore import report
-
     if fault:
         raise opt.usage("--fault names a fault of certify, and explore has points", "--list, and then --at POINT")
     if bootstrap:
@@ -317,17 +329,13 @@ def explore(
 
 def _with_expectations(reads: list[str], writes: list[str], expect: list[str]) -> tuple[list[str], list[str]]:
     """Return `--reads` and `--writes` with the topics of `--expect`. An input that is also an output is not fed."""
-    from brokerdemo.testing.harness.clients.watch import parse_expect
-
     pairs = [parse_expect(text) for text in expect]
     outputs = [output for output, _ in pairs]
     inputs = [topic for _, topic in pairs if topic not in ",".join(outputs).split(",")]
     return [*reads, *dict.fromkeys(inputs)], [*writes, *dict.fromkeys(outputs)]
 
 
-def _warn_about_variables(exploration: "Exploration") -> None:
-    from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
-
+def _warn_about_variables(exploration: Exploration) -> None:
     if os.environ.get("ZOOKEEPER_CONNECT"):
         screen.warn("$ZOOKEEPER_CONNECT is set, but the program gets a temporary server with an empty tree instead")
     for name in (RUN_VARIABLE, PORT_VARIABLE):
@@ -335,7 +343,7 @@ def _warn_about_variables(exploration: "Exploration") -> None:
             screen.warn(f"${name} is set, so every run gets that value instead of its own")
 
 
-def _show_rewritten_commands(exploration: "Exploration") -> None:
+def _show_rewritten_commands(exploration: Exploration) -> None:
     """Tell the user which commands work on the files of the project, and which get copies."""
     subject = exploration.subject
     files = subject.files_of_run(exploration.directory / "run-N")
@@ -353,9 +361,8 @@ def _show_rewritten_commands(exploration: "Exploration") -> None:
         screen.warn(f"{name} means two files: a command that begins with `cd` gets the original, and the others do not")
 
 
-def _list(exploration: "Exploration", *, as_json: bool) -> None:
+def _list(exploration: Exploration, *, as_json: bool) -> None:
     """Make the clean runs, and print the points that are left to try."""
-    from brokerdemo.testing.explore import report
     from brokerdemo.testing.explore.exploration import explore
 
     with cleaning_up_first(_STOPPED):
@@ -370,15 +377,13 @@ def _list(exploration: "Exploration", *, as_json: bool) -> None:
         screen.document("\n".join(points))
 
 
-def _explore(exploration: "Exploration", options: "Options", junit: str, *, as_json: bool) -> None:
+def _explore(exploration: Exploration, options: Options, junit: str, *, as_json: bool) -> None:
     """Run the exploration, and print and save its result, also if it is interrupted."""
-    from brokerdemo.cli.explore_options import save_progress
-    from brokerdemo.testing.explore import report
     from brokerdemo.testing.explore.exploration import explore
 
     display = _Display(exploration, as_json=as_json)
 
-    def save_and_show(outcome: "Outcome[Description] | None") -> None:
+    def save_and_show(outcome: Outcome[Description] | None) -> None:
         save_progress(exploration, options)
         display.show(outcome)
 
@@ -398,7 +403,7 @@ def _explore(exploration: "Exploration", options: "Options", junit: str, *, as_j
 class _Display:
     """Prints each outcome as it arrives, and the progress. Only the first failure is shown with a diagram."""
 
-    def __init__(self, exploration: "Exploration", *, as_json: bool) -> None:
+    def __init__(self, exploration: Exploration, *, as_json: bool) -> None:
         self._exploration = exploration
         self._as_json = as_json
         self._print = screen.say if as_json else screen.out
@@ -411,9 +416,7 @@ class _Display:
         """True once the clean runs are over."""
         return self._progress is not None
 
-    def show(self, outcome: "Outcome[Description] | None") -> None:
-        from brokerdemo.testing.explore.progress import ProgressEstimator
-
+    def show(self, outcome: Outcome[Description] | None) -> None:
         exploration, now_s = self._exploration, time.monotonic()
         self._draw_bar("")
         if self._progress is None:
@@ -432,16 +435,11 @@ class _Display:
         self._draw_bar(f"[{'#' * filled:<{BAR_WIDTH}}] {self._progress.line(now_s)}")
 
     def _show_introduction(self, *heading: str) -> None:
-        from brokerdemo.testing.explore import report
-
         for line in (*heading, *report.introduction(self._exploration)):
             self._print(screen.look().paint(line, "dim"))
         self._print("")
 
-    def _show_outcome(self, outcome: "Outcome[Description]") -> None:
-        from brokerdemo.observe.sequence_diagram import render
-        from brokerdemo.testing.explore import report
-
+    def _show_outcome(self, outcome: Outcome[Description]) -> None:
         look, below = screen.look(), list(outcome.run.details)
         if self._exploration.is_failure(outcome) and not self._has_drawn:
             self._has_drawn = True
@@ -460,8 +458,6 @@ class _Display:
             sys.stderr.flush()
 
     def finish(self) -> None:
-        from brokerdemo.testing.explore import report
-
         exploration = self._exploration
         self._draw_bar("")
         for line in ("", report.summary(exploration), *report.conclusion(exploration, screen.look().paint)):

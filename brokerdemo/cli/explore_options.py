@@ -97,7 +97,7 @@ class Options:
         texts = {name: getattr(self, name.replace("-", "_")) for name in _BEHAVIOUR}
         return {name: Setting(text, f"--{name}") for name, text in texts.items() if text}
 
-    def with_behaviour(self, behaviour: Mapping[str, Setting]) -> "Options":
+    def with_behaviour(self, behaviour: Mapping[str, Setting]) -> Options:
         texts: dict[str, Any] = {name.replace("-", "_"): setting.value for name, setting in behaviour.items()}
         return replace(self, **texts)
 

@@ -1,17 +1,15 @@
 """The options with which `scenario run` and `certify` describe an external Kafka cluster."""
 
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import typer
 
 from brokerdemo.cli import shared_options as opt
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.external.commands import ExternalOptions
+lazy from brokerdemo.cluster.external.commands import ExternalOptions
 
 
 def _option(name: str, does: str, metavar: str = "CMD") -> Any:
-    return typer.Option(f"--{name}", metavar=metavar, help=f"With --bootstrap: {does}.")
+    return typer.Option(f"--{name}", metavar=metavar, description=f"With --bootstrap: {does}.")
 
 
 class ExternalFlags(NamedTuple):
@@ -20,7 +18,9 @@ class ExternalFlags(NamedTuple):
     bootstrap: Annotated[
         str,
         typer.Option(
-            "--bootstrap", metavar="HOST:PORT,...", help="Use this external Kafka cluster instead of starting one."
+            "--bootstrap",
+            metavar="HOST:PORT,...",
+            description="Use this external Kafka cluster instead of starting one.",
         ),
     ] = ""
     kill: Annotated[str, _option("kill", "shell command that kills broker {broker}")] = ""
@@ -38,15 +38,13 @@ class ExternalFlags(NamedTuple):
         typer.Option(
             "--shared/--dedicated",
             show_default=False,
-            help="With --bootstrap: whether other people use the cluster, which is the default. With --dedicated, a "
-            "stop may block any topic, and settings apply to the whole cluster.",
+            description="With --bootstrap: whether other people use the cluster, which is the default. With "
+            "--dedicated, a stop may block any topic, and settings apply to the whole cluster.",
         ),
     ] = None
 
-    def parse(self) -> "ExternalOptions | None":
+    def parse(self) -> ExternalOptions | None:
         """Return the external cluster, or None without `--bootstrap`. Raises ClusterError (usage)."""
-        from brokerdemo.cluster.external.commands import ExternalOptions
-
         if self.bootstrap:
             return ExternalOptions(**self._replace(shared=self.shared is not False)._asdict())
         for name, value in {"dedicated": self.shared is False, **self._asdict()}.items():

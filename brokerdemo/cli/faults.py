@@ -1,7 +1,7 @@
 """The commands `cut`, `slow`, `disk` and `on`, whose faults stay active until `heal` removes them."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -10,18 +10,17 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.kafka.request_faults import ACTIONS, SIGNALS_CLIENT, Action
 from brokerdemo.observe.fault_kinds import lasting_fault, processes_are, without_further_parts
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import FaultsReply
+lazy from brokerdemo.cluster.health import harmful_leaders, paused_servers
+lazy from brokerdemo.cluster.replies import FaultsReply
 
 
 def _target(metavar: str, help_: str) -> Any:
-    return typer.Argument(metavar=metavar, help=help_, show_default=False, autocompletion=opt.complete_targets)
+    return typer.Argument(metavar=metavar, description=help_, show_default=False, autocompletion=opt.complete_targets)
 
 
-OneWay = Annotated[bool, typer.Option("--one-way", help="Affect only the traffic that A sends.")]
+OneWay = Annotated[bool, typer.Option("--one-way", description="Affect only the traffic that A sends.")]
 For = Annotated[
-    str, typer.Option("--for", metavar="DURATION", help="Heal the fault automatically after this duration.")
+    str, typer.Option("--for", metavar="DURATION", description="Heal the fault automatically after this duration.")
 ]
 
 
@@ -79,7 +78,9 @@ def cut(
     ],
     b: Annotated[
         str,
-        typer.Argument(metavar="[B]", help="The other end of the link (default: everything that A is connected to)."),
+        typer.Argument(
+            metavar="[B]", description="The other end of the link (default: everything that A is connected to)."
+        ),
     ] = "",
     one_way: OneWay = False,
     for_: For = "",
@@ -112,7 +113,7 @@ def slow(
         _target("A [B] DELAY", "The ends of the link (see `cut --help`), and the latency to add, such as 50ms."),
     ],
     jitter: Annotated[
-        str, typer.Option("--jitter", metavar="DURATION", help="Vary the latency randomly by up to this much.")
+        str, typer.Option("--jitter", metavar="DURATION", description="Vary the latency randomly by up to this much.")
     ] = "",
     one_way: OneWay = False,
     for_: For = "",
@@ -151,9 +152,12 @@ def slow(
 
 def disk(
     target: Annotated[str, _target("TARGET", "The process whose disk is affected (see `kill --help`).")],
-    kind: Annotated[str, typer.Argument(metavar="slow|full|failing", help="Kind of disk fault.", show_default=False)],
+    kind: Annotated[
+        str, typer.Argument(metavar="slow|full|failing", description="Kind of disk fault.", show_default=False)
+    ],
     delay: Annotated[
-        str, typer.Argument(metavar="[DELAY]", help="For `slow`: the latency to add to each write, such as 200ms.")
+        str,
+        typer.Argument(metavar="[DELAY]", description="For `slow`: the latency to add to each write, such as 200ms."),
     ] = "",
     for_: For = "",
     as_json: opt.Json = False,
@@ -183,21 +187,26 @@ def on(
         str,
         typer.Argument(
             metavar="REQUEST#NTH:WHEN:FAULT",
-            help="The request, its occurrence (default: the first) and the fault, such as 'Produce#3:after:drop'.",
+            description="The request, its occurrence (default: the first) and the fault, such as "
+            "'Produce#3:after:drop'.",
             show_default=False,
         ),
     ],
-    topic: Annotated[str, typer.Option("--topic", metavar="NAME", help="Match only requests for this topic.")] = "",
+    topic: Annotated[
+        str, typer.Option("--topic", metavar="NAME", description="Match only requests for this topic.")
+    ] = "",
     group: Annotated[
-        str, typer.Option("--group", metavar="ID", help="Match only requests for this consumer group.")
+        str, typer.Option("--group", metavar="ID", description="Match only requests for this consumer group.")
     ] = "",
     client: Annotated[
-        str, typer.Option("--client", metavar="ID", help="Match only requests with this client id.")
+        str, typer.Option("--client", metavar="ID", description="Match only requests with this client id.")
     ] = "",
     times: Annotated[
-        str, typer.Option("--times", metavar="N", help="Apply the fault to N consecutive matching requests.")
+        str, typer.Option("--times", metavar="N", description="Apply the fault to N consecutive matching requests.")
     ] = "1",
-    pid: Annotated[str, typer.Option("--pid", metavar="PID", help="Process for kill_, stop_ and pause_client.")] = "",
+    pid: Annotated[
+        str, typer.Option("--pid", metavar="PID", description="Process for kill_, stop_ and pause_client.")
+    ] = "",
     as_json: opt.Json = False,
 ) -> None:
     """Inject a fault when a specific Kafka request arrives.
@@ -245,7 +254,7 @@ def on(
         screen.say(f"  once it triggers: brokerdemo timeline     to remove it: brokerdemo heal {armed['fault']}")
 
 
-def _inject(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
+def _inject(call: verbs.Call[FaultsReply], as_json: bool) -> None:
     reply = opt.client().call(call)
     faults = reply["faults"]
     if "warning" in reply:
@@ -263,12 +272,14 @@ def _inject(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
 def heal(
     faults: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[FAULT]...", help="Fault ids, such as f7 or r1 (default: all faults)."),
+        typer.Argument(metavar="[FAULT]...", description="Fault ids, such as f7 or r1 (default: all faults)."),
     ] = None,
     broker: Annotated[
         str,
         typer.Option(
-            "--broker", metavar="ID", help="Heal only this broker's part of the fault, such as one link of a client."
+            "--broker",
+            metavar="ID",
+            description="Heal only this broker's part of the fault, such as one link of a client.",
         ),
     ] = "",
     as_json: opt.Json = False,
@@ -294,8 +305,6 @@ def heal(
         screen.emit(reply, schema="brokerdemo.heal/1")
         return
     screen.out(f"healed: {', '.join(reply['healed'])}" if reply["healed"] else "there was nothing to heal")
-    from brokerdemo.cluster.health import harmful_leaders, paused_servers  # slow to import
-
     for answer in ended:
         screen.say(f"  no longer active: {answer['step']['detail']}")
     status = opt.client().call(verbs.status())

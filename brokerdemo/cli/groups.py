@@ -25,7 +25,7 @@ from brokerdemo.kafka.client.admin import AdminClient, GroupDescription, Member,
 from brokerdemo.kafka.client.consumer import Begin, Place
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
-Name = Annotated[str, typer.Argument(metavar="GROUP", help="Consumer group id.", show_default=False)]
+Name = Annotated[str, typer.Argument(metavar="GROUP", description="Consumer group id.", show_default=False)]
 Ends = dict[PartitionKey, int | Unavailable]
 """The high watermark of each partition that a group reads."""
 LIST = "brokerdemo groups list"
@@ -51,7 +51,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo groups reset-offsets billing --to 10m --topic orders",
         )
     )(reset_offsets)
-    app.add_typer(groups, name="groups", help="Inspect consumer groups and reset their offsets.")
+    app.add_typer(groups, name="groups", description="Inspect consumer groups and reset their offsets.")
 
 
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
@@ -92,7 +92,7 @@ def describe(
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Update the display after each change.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", description="Update the display after each change.")] = False,
 ) -> None:
     """Show a group's offsets, lag and members.
 
@@ -258,14 +258,16 @@ def reset_offsets(
         typer.Option(
             "--to",
             metavar="POSITION",
-            help="New position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or an age"
-            " such as 10m.",
+            description="New position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or "
+            "an age such as 10m.",
         ),
     ],
     topic: Annotated[
         str,
         typer.Option(
-            "--topic", metavar="TOPIC", help="Reset only this topic (default: all topics with committed offsets)."
+            "--topic",
+            metavar="TOPIC",
+            description="Reset only this topic (default: all topics with committed offsets).",
         ),
     ] = "",
     bootstrap: opt.Bootstrap = "",

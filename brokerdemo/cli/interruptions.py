@@ -2,16 +2,15 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import Status
+lazy from brokerdemo.cluster import health
+lazy from brokerdemo.cluster.replies import Status
+lazy from brokerdemo.observe.statements.types import ProcessesAre
 
 READ_WITHIN_S = 3.0
 
@@ -31,11 +30,8 @@ def reading_back() -> Iterator[None]:
         raise Interrupted("\n".join(["", *lines])) from None
 
 
-def _described(status: "Status") -> list[str]:
+def _described(status: Status) -> list[str]:
     """Say which brokers are live, what is wrong or under way, and how to bring back the others."""
-    from brokerdemo.cluster import health  # slow to import
-    from brokerdemo.observe.statements.types import ProcessesAre
-
     live = tuple(broker["id"] for broker in status["brokers"] if broker["state"] == "live")
     lines = health.lines_of([ProcessesAre(live, "live")] if live else [])
     if not status.get("external"):

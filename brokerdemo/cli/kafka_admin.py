@@ -8,7 +8,7 @@ import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from difflib import get_close_matches
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -22,8 +22,6 @@ from brokerdemo.common.plurals import some
 from brokerdemo.kafka.api.configs import ConfigSource, DescribeConfigsResourceResult, DescribeConfigsSynonym
 from brokerdemo.kafka.client.admin import SOON_S, AdminClient
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-
-T = TypeVar("T")
 
 LED_WITHIN_MS = 30_000
 SOURCES: Mapping[int, str] = {
@@ -43,7 +41,7 @@ EXIT_CODES = {
 }
 
 
-def ask(
+def ask[T](
     bootstrap: str,
     client_config: str,
     what: str,

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -27,12 +26,8 @@ from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import leaves
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import Status
-
-
-T = TypeVar("T")
+lazy from brokerdemo.cluster.processes.security_files import read_client_settings
+lazy from brokerdemo.cluster.replies import Status
 
 CLIENT_ID = "brokerdemo"
 ANSWER_WITHIN_S = 2  # connect timeout per broker; a firewall may drop packets silently
@@ -53,7 +48,7 @@ class Access:
         return ",".join(host_and_port(host, port) for host, port in self.addresses)
 
 
-def run(main: Callable[[], Awaitable[T]]) -> T:
+def run[T](main: Callable[[], Awaitable[T]]) -> T:
     """Run `main` under trio and return its result. Unwrap user-facing errors from exception groups."""
     # Only with this handler does trio deliver a Ctrl-C to a task, and not into its own event loop.
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -111,13 +106,11 @@ def find(bootstrap: str, config_path: str = "") -> Access:
     return access
 
 
-def _local_addresses(status: "Status", *, secure: bool) -> list[Address]:
+def _local_addresses(status: Status, *, secure: bool) -> list[Address]:
     if not secure:
         # Try live brokers first, because a failed first connection delays the command.
         brokers = sorted(status["brokers"], key=lambda broker: broker["state"] != "live")
         return [(broker["host"], broker["port"]) for broker in brokers]
-    from brokerdemo.cluster.processes.security_files import read_client_settings
-
     bootstrap = read_client_settings(state_dir.layout(status["cluster"]).security_dir).get("bootstrap.servers", "")
     if not bootstrap:
         raise opt.usage("--client-config is for secure ports, and this cluster has none", "--bootstrap HOST:PORT")

@@ -13,6 +13,8 @@ from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import damage_of, process_name
+lazy from brokerdemo.observe import waterfall
+lazy from brokerdemo.observe.timeline import summary_of
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.control_socket.client import ControlClient
@@ -46,14 +48,14 @@ def add(app: typer.Typer) -> None:
 def kill(
     targets: opt.Targets,
     signal: Annotated[
-        str, typer.Option("-s", "--signal", metavar="KILL|TERM|INT|STOP", help="Signal to send.")
+        str, typer.Option("-s", "--signal", metavar="KILL|TERM|INT|STOP", description="Signal to send.")
     ] = "KILL",
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Do not wait for the recovery.")] = False,
+    no_wait: Annotated[bool, typer.Option("--no-wait", description="Do not wait for the recovery.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
-    lose_disk: Annotated[bool, typer.Option("--lose-disk", help="Also delete the broker's data.")] = False,
+    lose_disk: Annotated[bool, typer.Option("--lose-disk", description="Also delete the broker's data.")] = False,
     power_cut: Annotated[
-        bool, typer.Option("--power-cut", help="Also discard records that were not synced to disk.")
+        bool, typer.Option("--power-cut", description="Also discard records that were not synced to disk.")
     ] = False,
 ) -> None:
     """Kill brokers and time the recovery.
@@ -86,9 +88,9 @@ def kill(
 def pause(
     targets: opt.Targets,
     for_: Annotated[
-        str, typer.Option("--for", metavar="DURATION", help="Resume automatically after this duration.")
+        str, typer.Option("--for", metavar="DURATION", description="Resume automatically after this duration.")
     ] = "",
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Do not wait for the recovery.")] = False,
+    no_wait: Annotated[bool, typer.Option("--no-wait", description="Do not wait for the recovery.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
 ) -> None:
@@ -108,7 +110,7 @@ def pause(
     _inject_and_report(verbs.pause(targets=targets, for_ms=for_ms, wait=not no_wait, within_ms=within_ms), as_json)
 
 
-def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
+def _inject_and_report(call: verbs.Call[FaultsReply], as_json: bool) -> None:
     """Inject a fault and print the recovery. On timeout, print the completed stages and exit with code 5.
 
     The supervisor does the work, in the function named like the request in `cluster/operations/faults.py`.
@@ -133,24 +135,20 @@ def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
         raise late
 
 
-def live_incident(client: "ControlClient", name: str, *, verbose: bool = False) -> "IncidentReport | None":
+def live_incident(client: ControlClient, name: str, *, verbose: bool = False) -> IncidentReport | None:
     """Return the incident of a fault or a stop, or None if the supervisor has just stopped."""
     with suppress(ClusterError):
         return client.call(verbs.incident(fault=name, verbose=verbose))
     return None
 
 
-def show_summary(faults: Sequence["FaultReport"], incident: "IncidentReport | None") -> None:
+def show_summary(faults: Sequence[FaultReport], incident: IncidentReport | None) -> None:
     """Print the summary of the faults of one command."""
-    from brokerdemo.observe.timeline import summary_of  # slow to import, and most commands do not need it
-
     show(summary_of(faults, incident), f"brokerdemo timeline {faults[0]['fault']}")
 
 
-def show_stop(report: "StopReport") -> None:
+def show_stop(report: StopReport) -> None:
     """Print the summary of a restart, or of a removal and its drain. Point to the incident if that has more."""
-    from brokerdemo.observe.timeline import summary_of  # slow to import
-
     incident = live_incident(opt.client(), report["stop"])
     stops = [stop for stop in incident["stops"] if not stop["is_sequel"]] if incident else []
     drains = [stop for stop in stops if stop["action"] == "drain" and set(stop["brokers"]) >= set(report["brokers"])]
@@ -159,10 +157,8 @@ def show_stop(report: "StopReport") -> None:
     show(summary_of(command), *([f"brokerdemo timeline {report['stop']}"] if has_more else []))
 
 
-def show(timeline: "Timeline", *more: str) -> None:
+def show(timeline: Timeline, *more: str) -> None:
     """Print a timeline, and suggest its repairs and `more` as the next commands."""
-    from brokerdemo.observe import waterfall
-
     look = screen.look()
     lines = waterfall.render(timeline, width=look.width, paint=look.paint, unicode=look.unicode)
     for line in lines + waterfall.render_next([*timeline.repair, *more], look.width):

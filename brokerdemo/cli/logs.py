@@ -43,20 +43,20 @@ def logs(
         list[str] | None,
         typer.Argument(
             metavar="[PROCESS]...",
-            help="A broker id, coordination or supervisor (default: all processes).",
+            description="A broker id, coordination or supervisor (default: all processes).",
             show_default=False,
         ),
     ] = None,
     level: Annotated[
-        str, typer.Option("--level", metavar="LEVEL", help="Minimum level: debug, info, warning or error.")
+        str, typer.Option("--level", metavar="LEVEL", description="Minimum level: debug, info, warning or error.")
     ] = "debug",
     grep: Annotated[
-        str, typer.Option("--grep", metavar="REGEX", help="Show only lines that match this regular expression.")
+        str, typer.Option("--grep", metavar="REGEX", description="Show only lines that match this regular expression.")
     ] = "",
-    tail: Annotated[str, typer.Option("--tail", metavar="N", help="Show only the last N lines.")] = "",
+    tail: Annotated[str, typer.Option("--tail", metavar="N", description="Show only the last N lines.")] = "",
     as_json: opt.Json = False,
     follow: Annotated[
-        bool, typer.Option("-f", "--follow", help="Keep printing new lines until the cluster stops.")
+        bool, typer.Option("-f", "--follow", description="Keep printing new lines until the cluster stops.")
     ] = False,
 ) -> None:
     """Show the logs of the cluster's processes.
@@ -169,7 +169,7 @@ def _clock_offset_ns(place: state_dir.StateDir) -> int:
         with place.events.open() as events:
             first = json.loads(events.readline())
         return int(datetime.fromisoformat(first["wall_time"]).timestamp() * 1e9) - int(first["t_ns"])
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return time.time_ns() - time.monotonic_ns()
 
 

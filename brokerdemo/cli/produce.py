@@ -48,17 +48,19 @@ def add(app: typer.Typer) -> None:
 
 
 def produce(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Topic to write to.", show_default=False)],
-    key: Annotated[str | None, typer.Option("-k", "--key", metavar="KEY", help="Use this key for all records.")] = None,
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", description="Topic to write to.", show_default=False)],
+    key: Annotated[
+        str | None, typer.Option("-k", "--key", metavar="KEY", description="Use this key for all records.")
+    ] = None,
     delimiter: Annotated[
         str,
         typer.Option(
-            "-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at this delimiter."
+            "-K", "--key-delimiter", metavar="TEXT", description="Split each line into key and value at this delimiter."
         ),
     ] = "",
     header: Annotated[
         list[str] | None,
-        typer.Option("-H", "--header", metavar="NAME=VALUE", help="Add a header to all records (repeatable)."),
+        typer.Option("-H", "--header", metavar="NAME=VALUE", description="Add a header to all records (repeatable)."),
     ] = None,
     partition: Annotated[
         str,
@@ -66,14 +68,14 @@ def produce(
             "-p",
             "--partition",
             metavar="N",
-            help=f"Write to this partition (default: chosen by key, or spread evenly in runs of "
+            description=f"Write to this partition (default: chosen by key, or spread evenly in runs of "
             f"up to {STICKY_LINES} lines).",
         ),
     ] = "",
-    null: Annotated[bool, typer.Option("-Z", "--null", help="Write empty keys and values as null.")] = False,
+    null: Annotated[bool, typer.Option("-Z", "--null", description="Write empty keys and values as null.")] = False,
     binary: Annotated[
         bool,
-        typer.Option("--binary", help="Keep all bytes except the LF between records, also NUL and CR."),
+        typer.Option("--binary", description="Keep all bytes except the LF between records, also NUL and CR."),
     ] = False,
     within: Annotated[str, opt.timeout("no limit")] = "",
     bootstrap: opt.Bootstrap = "",

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import typer
 
@@ -17,56 +17,61 @@ from brokerdemo.cluster.up_options import UpOptions, by_precedence
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.redaction import shown_command
 from brokerdemo.testing.judge.verdict import ACCEPTABLE, Verdict
-
-if TYPE_CHECKING:
-    from brokerdemo.testing.harness.programs.feed import Feed
-
+lazy from brokerdemo.testing.harness.programs.feed import Feed
+lazy from brokerdemo.testing.harness.programs.program import parse_command, uses_our_python
 
 COMMAND = typer.Argument(
     metavar="'COMMAND ...'",
-    help="Program to test. It gets the brokers' address as {bootstrap} and in $KAFKA_BOOTSTRAP_SERVERS.",
+    description="Program to test. It gets the brokers' address as {bootstrap} and in $KAFKA_BOOTSTRAP_SERVERS.",
     show_default=False,
 )
 Command = Annotated[str, COMMAND]
 FEED_FROM = typer.Option(
-    "--feed-from", metavar="PATH", help="Feed a file's lines, in which {n} is a counter, or a folder's files."
+    "--feed-from", metavar="PATH", description="Feed a file's lines, in which {n} is a counter, or a folder's files."
 )
 FeedCommand = Annotated[
-    str, typer.Option("--feed-command", metavar="COMMAND", help="Command that delivers the record on its stdin.")
+    str, typer.Option("--feed-command", metavar="COMMAND", description="Command that delivers the record on its stdin.")
 ]
-Once = Annotated[bool, typer.Option("--once", help="Fail if a record is written twice.")]
+Once = Annotated[bool, typer.Option("--once", description="Fail if a record is written twice.")]
 KeyDelimiter = Annotated[
-    str, typer.Option("-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at TEXT.")
+    str,
+    typer.Option("-K", "--key-delimiter", metavar="TEXT", description="Split each line into key and value at TEXT."),
 ]
 IdField = Annotated[
-    str, typer.Option("--id-field", metavar="NAME", help="JSON field that links an output to its input.")
+    str, typer.Option("--id-field", metavar="NAME", description="JSON field that links an output to its input.")
 ]
 Reads = Annotated[
     list[str] | None,
-    typer.Option("--reads", metavar="TOPIC[:PARTS]", help="Create the service's input, and feed it. Repeatable."),
+    typer.Option(
+        "--reads", metavar="TOPIC[:PARTS]", description="Create the service's input, and feed it. Repeatable."
+    ),
 ]
 Writes = Annotated[
     list[str] | None,
-    typer.Option("--writes", metavar="TOPIC[,DLQ]", help="Create its output, and count the records. Repeatable."),
+    typer.Option(
+        "--writes", metavar="TOPIC[,DLQ]", description="Create its output, and count the records. Repeatable."
+    ),
 ]
 Ids = Annotated[
     list[str] | None,
-    typer.Option("--id", metavar="[TOPIC=]PLACE", help="A record's id: key, value, header:NAME or field:PATH."),
+    typer.Option("--id", metavar="[TOPIC=]PLACE", description="A record's id: key, value, header:NAME or field:PATH."),
 ]
 Decode = Annotated[
-    str, typer.Option("--decode", metavar="COMMAND", help="Command that turns a record's value into text.")
+    str, typer.Option("--decode", metavar="COMMAND", description="Command that turns a record's value into text.")
 ]
 Encode = Annotated[
-    str, typer.Option("--encode", metavar="COMMAND", help="Command that turns an input's text into bytes.")
+    str, typer.Option("--encode", metavar="COMMAND", description="Command that turns an input's text into bytes.")
 ]
 Headers = Annotated[
-    list[str] | None, typer.Option("--header", metavar="NAME=VALUE", help="Give each input a header. Repeatable.")
+    list[str] | None,
+    typer.Option("--header", metavar="NAME=VALUE", description="Give each input a header. Repeatable."),
 ]
-Group = Annotated[str, typer.Option("--group", metavar="NAME", help="Consumer group of the service.")]
+Group = Annotated[str, typer.Option("--group", metavar="NAME", description="Consumer group of the service.")]
 Accept = Annotated[
-    list[str] | None, typer.Option("--accept", metavar="NAME", help=f"Tolerate {', '.join(ACCEPTABLE)}. Repeatable.")
+    list[str] | None,
+    typer.Option("--accept", metavar="NAME", description=f"Tolerate {', '.join(ACCEPTABLE)}. Repeatable."),
 ]
-Junit = Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")]
+Junit = Annotated[str, typer.Option("--junit", metavar="FILE", description="Also write JUnit XML to this file.")]
 
 
 class BehaviourFlags(NamedTuple):
@@ -74,7 +79,10 @@ class BehaviourFlags(NamedTuple):
 
     like_kafka: Annotated[bool | None, command_line_option("like-kafka")] = None
     session_timeout: Annotated[
-        str, typer.Option("--session-timeout", metavar="DURATION", help="Time until a silent broker is declared dead.")
+        str,
+        typer.Option(
+            "--session-timeout", metavar="DURATION", description="Time until a silent broker is declared dead."
+        ),
     ] = ""
     racks: Annotated[str, command_line_option("racks")] = ""
     certificates: Annotated[bool | None, command_line_option("certificates")] = None
@@ -93,8 +101,6 @@ class ListenerFlags(NamedTuple):
 
 def check_commands(command: str, *others: str) -> None:
     """Raise ClusterError (usage) if a command cannot be parsed, and warn if `python` would be uvx's interpreter."""
-    from brokerdemo.testing.harness.programs.program import parse_command, uses_our_python
-
     for line in filter(None, [command or " ", *others]):
         parse_command(line)
         if uses_our_python(line):
@@ -134,10 +140,8 @@ def cluster_options(
     return options
 
 
-def feed(path: str, key_delimiter: str) -> "Feed":
+def feed(path: str, key_delimiter: str) -> Feed:
     """Return the feed that `--feed-from` describes, or a feed of plain numbers. Raises ClusterError (usage)."""
-    from brokerdemo.testing.harness.programs.feed import Feed
-
     if key_delimiter and not path:
         raise opt.usage(
             "--key-delimiter describes the lines of a file, and there is none", "--feed-from orders.txt -K :"
@@ -148,7 +152,7 @@ def feed(path: str, key_delimiter: str) -> "Feed":
     return given
 
 
-def feeds(paths: Sequence[str], reads: Sequence[str], key_delimiter: str, headers: Sequence[str]) -> list["Feed"]:
+def feeds(paths: Sequence[str], reads: Sequence[str], key_delimiter: str, headers: Sequence[str]) -> list[Feed]:
     """Return the feeds that `--feed-from` and `--header` describe, for `ServiceSpec.parse`. Raises ClusterError."""
     paths = paths or [""]
     if len(",".join(reads).split(",")) == 1:

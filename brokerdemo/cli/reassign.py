@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import starmap
-from typing import TYPE_CHECKING, Annotated, NamedTuple
+from typing import Annotated, NamedTuple
 
 import typer
 
@@ -33,9 +33,7 @@ from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import KafkaError
 from coordination.text_files import FILE_BYTES_MAX, TextFileError, parse_json, read_bytes, read_stream
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import Status
+lazy from brokerdemo.cluster.replies import Status
 
 APPLY = "brokerdemo reassign plan | brokerdemo reassign apply -"
 PLAN = "brokerdemo reassign plan --help"
@@ -51,7 +49,9 @@ METADATA_WITHIN_MS = 3_000
 
 Partitions = Annotated[
     list[str] | None,
-    typer.Argument(metavar="[TOPIC[/PARTITION]]...", help="Topics or partitions (default: all).", show_default=False),
+    typer.Argument(
+        metavar="[TOPIC[/PARTITION]]...", description="Topics or partitions (default: all).", show_default=False
+    ),
 ]
 
 
@@ -66,7 +66,7 @@ def add(app: typer.Typer) -> None:
     reassign.command(epilog=opt.examples(APPLY, "brokerdemo reassign apply plan.json --within 1m"))(apply)
     reassign.command(epilog=opt.examples(STATUS))(status)
     reassign.command(epilog=opt.examples("brokerdemo reassign cancel", "brokerdemo reassign cancel orders/0"))(cancel)
-    app.add_typer(reassign, name="reassign", help="Move partition replicas between brokers.")
+    app.add_typer(reassign, name="reassign", description="Move partition replicas between brokers.")
     app.command(
         epilog=opt.examples(
             "brokerdemo elect",
@@ -80,11 +80,13 @@ def plan(
     brokers: Annotated[
         str,
         typer.Option(
-            "--brokers", metavar="IDS", help="Place replicas only on these brokers, such as 1-3,5 (default: all)."
+            "--brokers",
+            metavar="IDS",
+            description="Place replicas only on these brokers, such as 1-3,5 (default: all).",
         ),
     ] = "",
     topic: Annotated[
-        list[str] | None, typer.Option("--topic", metavar="TOPIC", help="Include only this topic (repeatable).")
+        list[str] | None, typer.Option("--topic", metavar="TOPIC", description="Include only this topic (repeatable).")
     ] = None,
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
@@ -197,7 +199,9 @@ def _int32(value: object) -> int:
 
 
 def apply(
-    file: Annotated[str, typer.Argument(metavar="FILE|-", help="Plan file, or - for stdin.", show_default=False)],
+    file: Annotated[
+        str, typer.Argument(metavar="FILE|-", description="Plan file, or - for stdin.", show_default=False)
+    ],
     throttle: reassign_throttle.Option = "",
     within: Annotated[str, opt.timeout("10m, and none with --throttle")] = "",
     bootstrap: opt.Bootstrap = "",
@@ -388,7 +392,7 @@ def elect(
         bool,
         typer.Option(
             "--unclean",
-            help="Run an unclean election for offline partitions instead. This may lose records.",
+            description="Run an unclean election for offline partitions instead. This may lose records.",
         ),
     ] = False,
     within: opt.Within = "",
@@ -444,7 +448,7 @@ async def _elect(admin: AdminClient, *, words: list[str] | None, unclean: bool) 
     return _Elections([where for where in errors if where not in rejected], rejected, offline)
 
 
-def _report_lost_records(partitions: list[str], before: "Status | None") -> None:
+def _report_lost_records(partitions: list[str], before: Status | None) -> None:
     """Warn of the records that unclean elections in these partitions have discarded.
 
     Only the supervisor of a cluster on this host knows their offsets. `before` is its status from before the elections,

@@ -7,7 +7,7 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -30,9 +30,7 @@ from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.fault_kinds import processes_are
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import Status
+lazy from brokerdemo.cluster.replies import Status
 
 SIZES_WITHIN_S: Final = 2.0
 RATE_WITHIN_S: Final = 1.0
@@ -41,7 +39,7 @@ RATE_WITHIN_S: Final = 1.0
 Moving = Mapping[PartitionKey, OngoingPartitionReassignment]
 
 
-def local_status(*, brief: bool = False) -> "Status | None":
+def local_status(*, brief: bool = False) -> Status | None:
     """Return the status of the selected cluster of this host, or None if there is none."""
     try:
         return opt.client().call(verbs.status(brief=brief))

@@ -37,7 +37,7 @@ Option = Annotated[
     typer.Option(
         "--throttle",
         metavar="RATE",
-        help="Limit what each broker sends and receives for the moves, such as 10MB/s. "
+        description="Limit what each broker sends and receives for the moves, such as 10MB/s. "
         "Apply the plan again to change the rate, or with none to lift it.",
     ),
 ]
@@ -45,7 +45,7 @@ Plan = Mapping[PartitionKey, list[int] | None]
 
 
 @contextmanager
-def throttling(text: str, bootstrap: str, client_config: str) -> Iterator["Throttle"]:
+def throttling(text: str, bootstrap: str, client_config: str) -> Iterator[Throttle]:
     """Yield the throttle that the option asks for, and afterwards undo its changes of Kafka's settings."""
     throttle = Throttle(_rate(text))
     try:

@@ -14,6 +14,8 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
+lazy from brokerdemo.cluster.processes.security_files import read_client_settings
+lazy from brokerdemo.testing.harness.fixtures.shell_fixture import STEADY_WITHIN, ShellFixture
 
 KAFKA_PORT = 9092
 
@@ -29,10 +31,13 @@ def add(app: typer.Typer) -> None:
 
 def reset(
     heal_only: Annotated[
-        bool, typer.Option("--heal-only", help="Only heal; keep topics, records, consumer groups and settings.")
+        bool, typer.Option("--heal-only", description="Only heal; keep topics, records, consumer groups and settings.")
     ] = False,
     yes: Annotated[
-        bool, typer.Option("-y", "--yes", help="Do not ask, and reset even a cluster with persistent data (up --data).")
+        bool,
+        typer.Option(
+            "-y", "--yes", description="Do not ask, and reset even a cluster with persistent data (up --data)."
+        ),
     ] = False,
     as_json: opt.Json = False,
     within: opt.Within = "",
@@ -62,8 +67,6 @@ def reset(
         question = f'Delete all records, consumer groups and settings of the cluster "{place.name}"?'
         opt.confirm(question, opt.command(*sys.argv[1:], "--yes"))
     began = time.monotonic()
-    from brokerdemo.testing.harness.fixtures.shell_fixture import STEADY_WITHIN, ShellFixture
-
     if heal_only:
         ShellFixture(place).heal(within or STEADY_WITHIN)
     else:
@@ -99,8 +102,6 @@ def _check_is_cluster_of_tests(place: state_dir.StateDir, bootstrap: str) -> Non
 
 def _has_address(place: state_dir.StateDir, bootstrap: str) -> bool:
     """Return True if an address in `bootstrap` belongs to any listener of one of the cluster's brokers."""
-    from brokerdemo.cluster.processes.security_files import read_client_settings
-
     secure = read_client_settings(place.security_dir).get("bootstrap.servers", "")
     status = opt.client(place.name).call(verbs.status())
     others = ",".join([secure, *status.get("listeners", {}).values()])
@@ -121,6 +122,6 @@ def _is_local(host: str) -> bool:
         family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
         with socket.socket(family, kind) as probe:
             probe.bind(address)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     return True

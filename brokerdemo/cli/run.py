@@ -28,6 +28,12 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes.host import check_ports_free
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
+lazy from brokerdemo.testing.harness.control.cluster import Cluster
+lazy from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
+lazy from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
+lazy from brokerdemo.testing.harness.zookeeper import members
+lazy from brokerdemo.testing.harness.zookeeper.fixture import zookeeper_server
+lazy from coordination.tools.process_group import run_group
 
 OWN_COMMANDS = ("brokerdemo", "coordination")
 LEFTOVERS_END_WITHIN_S = 2.0
@@ -52,11 +58,13 @@ def add(app: typer.Typer) -> None:
 @with_up_options({"name": "a unique one", "base-port": "auto", "load": "0", "log-requests": "always on"})
 def run(
     command: Annotated[
-        list[str], typer.Argument(metavar="-- COMMAND...", help="Test command and its arguments.", show_default=False)
+        list[str],
+        typer.Argument(metavar="-- COMMAND...", description="Test command and its arguments.", show_default=False),
     ],
     *,
     report: Annotated[
-        str, typer.Option("--report", metavar="DIR", help="Directory for the brokers' report if the command fails.")
+        str,
+        typer.Option("--report", metavar="DIR", description="Directory for the brokers' report if the command fails."),
     ] = "brokers-report",
     yes: opt.ManyBrokers = False,
     **given: str | bool | list[str] | None,
@@ -79,10 +87,6 @@ def run(
     if not yes:
         opt.confirm_many_brokers(len(options.ids))
     _check_exists(command)
-    from brokerdemo.testing.harness.control.cluster import Cluster
-    from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
-    from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
-
     with open_cluster(ClusterSpec(options), Cluster, patience_ms=0):
         fixture = ShellFixture(state_dir.layout(options.name))
         code = _execute(command, fixture.begin_run())
@@ -105,9 +109,6 @@ def run(
 
 def _run_without_brokers(command: list[str], settings: Mapping[str, Setting]) -> int:
     """Run the command against the coordination service of the `zookeeper` fixture, and return its exit code."""
-    from brokerdemo.testing.harness.zookeeper import members
-    from brokerdemo.testing.harness.zookeeper.fixture import zookeeper_server
-
     applied = {name: settings[name] for name in ("coordination", "observers", "base-port")}
     for name in sorted(settings.keys() - applied.keys() - {"brokers"}):
         if settings[name].origin == f"--{name}":
@@ -132,8 +133,6 @@ def _check_exists(command: list[str]) -> None:
 
 def _execute(command: list[str], environment: dict[str, str]) -> int:
     """Run the command in its own process group, end that group, and return the exit code."""
-    from coordination.tools.process_group import run_group
-
     if not all(map(shutil.which, OWN_COMMANDS)):  # the virtual environment is not activated
         environment = environment | {"PATH": os.pathsep.join([*os.get_exec_path(), sysconfig.get_path("scripts")])}
     try:

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NamedTuple
+from typing import Annotated, NamedTuple
 
 import typer
 
@@ -12,10 +12,11 @@ from brokerdemo.cli.up_settings import chosen_behaviour, command_line_option, pa
 from brokerdemo.cluster import state_dir
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.testing.judge.verdict import parse_accepted
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.external.commands import ExternalOptions
-    from brokerdemo.scenario.declare import Scenario
+lazy from brokerdemo.cli import scenario_run
+lazy from brokerdemo.cluster.external.commands import ExternalOptions
+lazy from brokerdemo.scenario import declare, external_run, runner
+lazy from brokerdemo.scenario.declare import Scenario, find
+lazy from brokerdemo.scenario.variants import parse_flags, variants_of
 
 
 def add(app: typer.Typer) -> None:
@@ -39,13 +40,11 @@ def add(app: typer.Typer) -> None:
             "    --restart 'docker restart kafka-{broker}'",
         )
     )(run)
-    app.add_typer(scenario, name="scenario", help="Run scripted failure scenarios.")
+    app.add_typer(scenario, name="scenario", description="Run scripted failure scenarios.")
 
 
 def list_(as_json: opt.Json = False) -> None:
     """List the built-in scenarios and those in ./scenarios."""
-    from brokerdemo.scenario import declare
-
     scenarios: list[Scenario] = []
     for path in declare.files():
         try:
@@ -62,12 +61,12 @@ def list_(as_json: opt.Json = False) -> None:
 
 
 def show(
-    name: Annotated[str, typer.Argument(metavar="NAME|FILE", help="Scenario name or Python file.", show_default=False)],
+    name: Annotated[
+        str, typer.Argument(metavar="NAME|FILE", description="Scenario name or Python file.", show_default=False)
+    ],
     as_json: opt.Json = False,
 ) -> None:
     """Show a scenario's description, cluster and thresholds."""
-    from brokerdemo.scenario.declare import find
-
     for scenario in find(name):
         if as_json:
             screen.emit(_described(scenario), schema="brokerdemo.scenario/1")
@@ -83,7 +82,7 @@ def show(
         screen.document(f"\n  {scenario.file}\n  run it: brokerdemo scenario run {scenario.name}")
 
 
-def _described(scenario: "Scenario") -> dict[str, object]:
+def _described(scenario: Scenario) -> dict[str, object]:
     return {
         "name": scenario.name,
         "title": scenario.title,
@@ -110,23 +109,29 @@ class ExperimentFlags(NamedTuple):
         typer.Option(
             "--vary",
             metavar="NAME=A,B",
-            help="Run with each value of a cluster option, a setting or a parameter of the function (repeatable).",
+            description="Run with each value of a cluster option, a setting or a parameter of the function "
+            "(repeatable).",
         ),
     ] = None
     against: Annotated[
-        str, typer.Option("--against", metavar="DIR", help="Take turns with the same scenario of another checkout.")
+        str,
+        typer.Option("--against", metavar="DIR", description="Take turns with the same scenario of another checkout."),
     ] = ""
     budget: Annotated[
-        str, typer.Option("--budget", metavar="DURATION", help="Add runs for this long while a ratio is undecided.")
+        str,
+        typer.Option("--budget", metavar="DURATION", description="Add runs for this long while a ratio is undecided."),
     ] = "10m"
     for_: Annotated[
-        str, typer.Option("--for", metavar="DURATION", help="Repeat the scenario on one cluster for this long.")
+        str, typer.Option("--for", metavar="DURATION", description="Repeat the scenario on one cluster for this long.")
     ] = ""
     markdown: Annotated[
-        str, typer.Option("--markdown", metavar="FILE", help="Append a summary in Markdown to this file.")
+        str, typer.Option("--markdown", metavar="FILE", description="Append a summary in Markdown to this file.")
     ] = ""
     plot: Annotated[
-        str, typer.Option("--plot", metavar="FILE", help="Save the picture as SVG, PNG or PDF (needs the extra plot).")
+        str,
+        typer.Option(
+            "--plot", metavar="FILE", description="Save the picture as SVG, PNG or PDF (needs the extra plot)."
+        ),
     ] = ""
 
 
@@ -134,53 +139,63 @@ class ExperimentFlags(NamedTuple):
 def run(
     names: Annotated[
         list[str],
-        typer.Argument(metavar="NAME|FILE...", help="Scenario names, Python files, or FILE::NAME.", show_default=False),
+        typer.Argument(
+            metavar="NAME|FILE...", description="Scenario names, Python files, or FILE::NAME.", show_default=False
+        ),
     ],
     repeat: Annotated[
         str,
         typer.Option(
-            "--repeat", metavar="N", help="Number of runs, each on a new cluster (default: set by the scenario)."
+            "--repeat", metavar="N", description="Number of runs, each on a new cluster (default: set by the scenario)."
         ),
     ] = "",
-    seed: Annotated[str, typer.Option("--seed", metavar="N", help="Random seed (default: set by the scenario).")] = "",
+    seed: Annotated[
+        str, typer.Option("--seed", metavar="N", description="Random seed (default: set by the scenario).")
+    ] = "",
     only_run: Annotated[
-        str, typer.Option("--only-run", metavar="K", help="Execute only run number K, to reproduce a failure.")
+        str, typer.Option("--only-run", metavar="K", description="Execute only run number K, to reproduce a failure.")
     ] = "",
     threshold: Annotated[
-        list[str] | None, typer.Option("--threshold", metavar="METRIC:EXPR", help="Add a threshold (repeatable).")
+        list[str] | None,
+        typer.Option("--threshold", metavar="METRIC:EXPR", description="Add a threshold (repeatable)."),
     ] = None,
     accept: Annotated[
         list[str] | None,
         typer.Option(
-            "--accept", metavar="NAME", help="Tolerate lost records or stuck writes: lost, stuck. Repeatable."
+            "--accept", metavar="NAME", description="Tolerate lost records or stuck writes: lost, stuck. Repeatable."
         ),
     ] = None,
     out: Annotated[
         str,
         typer.Option(
-            "--out", metavar="DIR", help="Directory for the result files (default: a new one in the state directory)."
+            "--out",
+            metavar="DIR",
+            description="Directory for the result files (default: a new one in the state directory).",
         ),
     ] = "",
     junit: Annotated[
-        str, typer.Option("--junit", metavar="FILE", help="Also write a JUnit XML report to this file.")
+        str, typer.Option("--junit", metavar="FILE", description="Also write a JUnit XML report to this file.")
     ] = "",
     self_test: Annotated[
-        bool, typer.Option("--self-test", help="Make all thresholds impossible, and exit with 0 only if they fail.")
+        bool,
+        typer.Option("--self-test", description="Make all thresholds impossible, and exit with 0 only if they fail."),
     ] = False,
     kafka_version: Annotated[
         str,
         typer.Option(
             "--kafka-version",
             metavar="3|4",
-            help="Use the transaction protocol and the limits of this version of Apache Kafka (default: set by the "
-            "scenario, or else as for up).",
+            description="Use the transaction protocol and the limits of this version of Apache Kafka (default: set by "
+            "the scenario, or else as for up).",
         ),
     ] = "",
     like_kafka: Annotated[bool | None, command_line_option("like-kafka")] = None,
     on: Annotated[
         str,
         typer.Option(
-            "--on", metavar="CLUSTER", help="Use this running cluster, and restore its settings and load afterwards."
+            "--on",
+            metavar="CLUSTER",
+            description="Use this running cluster, and restore its settings and load afterwards.",
         ),
     ] = "",
     *,
@@ -189,7 +204,8 @@ def run(
     dry_run: Annotated[
         bool,
         typer.Option(
-            "--dry-run", help="With --bootstrap: change nothing, and show the scenario's plan and what it would block."
+            "--dry-run",
+            description="With --bootstrap: change nothing, and show the scenario's plan and what it would block.",
         ),
     ] = False,
     as_json: opt.Json = False,
@@ -233,9 +249,6 @@ def run(
             Kubernetes may restart a broker during a wait, and a loop may end early. If stops that may overlap would be
             refused, the dry run says `MAY BE REFUSED`, and exits with 0.
     """
-    from brokerdemo.cli import scenario_run
-    from brokerdemo.scenario import declare, runner
-
     bootstrap = external_flags.bootstrap
     _refuse_combinations(
         on=on,
@@ -309,9 +322,7 @@ def _refuse_combinations(**given: object) -> None:
             raise opt.usage(f"{options} cannot be combined: {why}", "leave out one of the two options")
 
 
-def _variants(scenarios: "list[Scenario]", vary: list[str], running: str) -> "list[Scenario]":
-    from brokerdemo.scenario.variants import parse_flags, variants_of
-
+def _variants(scenarios: list[Scenario], vary: list[str], running: str) -> list[Scenario]:
     given = parse_flags(vary)
     try:
         return [variant for scenario in scenarios for variant in variants_of(scenario, given, running=running)]
@@ -319,7 +330,7 @@ def _variants(scenarios: "list[Scenario]", vary: list[str], running: str) -> "li
         raise opt.usage(f"--vary: {error}" if given else str(error), "brokerdemo scenario run --help") from None
 
 
-def _with_behaviour(scenarios: "list[Scenario]", kafka_version: str, like_kafka: bool | None) -> "list[Scenario]":
+def _with_behaviour(scenarios: list[Scenario], kafka_version: str, like_kafka: bool | None) -> list[Scenario]:
     """Return the scenarios with the Kafka version and the timing that each is to run with.
 
     An option on the command line overrides the argument of that name in a scenario's declaration. A value from the
@@ -337,10 +348,9 @@ def _with_behaviour(scenarios: "list[Scenario]", kafka_version: str, like_kafka:
     ]
 
 
-def _dry_run(scenario: "Scenario", external: "ExternalOptions", runs: int | None, as_json: bool) -> int:
+def _dry_run(scenario: Scenario, external: ExternalOptions, runs: int | None, as_json: bool) -> int:
     """Print what a scenario would find on an external cluster. Return the exit code."""
     from brokerdemo.cluster.external import dry_run
-    from brokerdemo.scenario import external_run
 
     result = external_run.foresee(scenario, external, runs)
     if as_json:

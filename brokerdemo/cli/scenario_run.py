@@ -155,7 +155,7 @@ class _Output:
     def _printing_results(self, experiment: Experiment) -> Iterator[None]:
         try:
             yield
-        except (KeyboardInterrupt, DrillInterrupted):
+        except KeyboardInterrupt, DrillInterrupted:
             self._print_results(experiment)
             raise
         self._print_results(experiment)

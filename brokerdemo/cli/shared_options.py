@@ -45,7 +45,7 @@ def complete_targets(incomplete: str) -> list[str]:
 
 def timeout(default: str) -> Any:
     """Return the `--within` option. `default` is shown in the help; the command or the supervisor applies it."""
-    return typer.Option("--within", metavar="DURATION", help=f"Give up after this time (default: {default}).")
+    return typer.Option("--within", metavar="DURATION", description=f"Give up after this time (default: {default}).")
 
 
 def _note_scope(parameter: typer.CallbackParam, value: str) -> str:
@@ -53,14 +53,14 @@ def _note_scope(parameter: typer.CallbackParam, value: str) -> str:
     return value
 
 
-Json = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
+Json = Annotated[bool, typer.Option("--json", description="Print the output as JSON.")]
 Targets = Annotated[
     list[str],
     typer.Argument(
         metavar="TARGET...",
-        help="A broker id (3), a range (1-3), controller (or master), worker (a broker that is not the controller),"
-        " leader:TOPIC/N, follower:TOPIC/N, coordinator:GROUP, rack:NAME, leader (the broker that leads the most"
-        " partitions), random, dead, all, or coordination (the coordination server)."
+        description="A broker id (3), a range (1-3), controller (or master), worker (a broker that is not the "
+        "controller), leader:TOPIC/N, follower:TOPIC/N, coordinator:GROUP, rack:NAME, leader (the broker that leads "
+        "the most partitions), random, dead, all, or coordination (the coordination server)."
         " Prefix a target with ! to exclude it.",
         show_default=False,
         autocompletion=complete_targets,
@@ -68,7 +68,7 @@ Targets = Annotated[
 ]
 Within = Annotated[str, timeout("30s")]
 ManyBrokers = Annotated[
-    bool, typer.Option("-y", "--yes", help=f"Skip the confirmation prompt above {LAPTOP_BROKERS_MAX} brokers.")
+    bool, typer.Option("-y", "--yes", description=f"Skip the confirmation prompt above {LAPTOP_BROKERS_MAX} brokers.")
 ]
 Bootstrap = Annotated[
     str,
@@ -76,7 +76,7 @@ Bootstrap = Annotated[
         "-b",
         "--bootstrap",
         metavar="HOST:PORT,...",
-        help="Connect to this Kafka cluster instead of the local one.",
+        description="Connect to this Kafka cluster instead of the local one.",
         callback=_note_scope,
     ),
 ]
@@ -86,7 +86,7 @@ ClientConfig = Annotated[
         "-F",
         "--client-config",
         metavar="FILE",
-        help="Read TLS and SASL settings from a client.properties or kcat.conf file.",
+        description="Read TLS and SASL settings from a client.properties or kcat.conf file.",
         callback=_note_scope,
     ),
 ]

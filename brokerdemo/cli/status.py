@@ -37,14 +37,16 @@ def add(app: typer.Typer) -> None:
             "brokerdemo status --json | jq -r .bootstrap",
         ),
     )(status)
-    app.command("ps", help="Show detailed status (same as `status --wide`).", hidden=True)(ps)
+    app.command("ps", description="Show detailed status (same as `status --wide`).", hidden=True)(ps)
 
 
 def status(
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Update the display after each change.")] = False,
-    check: Annotated[bool, typer.Option("--check", help="Exit with code 6 if the cluster is unhealthy.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", description="Update the display after each change.")] = False,
+    check: Annotated[
+        bool, typer.Option("--check", description="Exit with code 6 if the cluster is unhealthy.")
+    ] = False,
     wide: Annotated[
-        bool, typer.Option("--wide", help="Also show broker epochs, memory use, and all partitions.")
+        bool, typer.Option("--wide", description="Also show broker epochs, memory use, and all partitions.")
     ] = False,
     as_json: opt.Json = False,
 ) -> None:
@@ -60,7 +62,7 @@ def status(
         )
 
 
-def _problems(reply: "Status") -> list[str]:
+def _problems(reply: Status) -> list[str]:
     if not reply.get("external"):
         return health.problems(reply) + health.under_replicated(reply)
     down = (ProcessesAre((broker["id"],), broker["state"]) for broker in reply["brokers"] if broker["state"] != "live")
@@ -71,14 +73,14 @@ def ps(as_json: opt.Json = False) -> None:
     status(wide=True, as_json=as_json)
 
 
-def bootstrap(brokers: Sequence["BrokerProcess"]) -> str:
+def bootstrap(brokers: Sequence[BrokerProcess]) -> str:
     """Return `bootstrap.servers` for a Kafka client: the live brokers, or all brokers if none is live."""
     live = [broker for broker in brokers if broker.get("state") == "live"]
     addresses = [(broker["host"], broker["port"]) for broker in live or brokers]
     return ",".join(host_and_port(host, port) for host, port in addresses)
 
 
-def _show(reply: "Status", *, wide: bool, as_json: bool) -> None:
+def _show(reply: Status, *, wide: bool, as_json: bool) -> None:
     if as_json:
         screen.emit({**reply, "bootstrap": bootstrap(reply["brokers"])})
         return
@@ -114,7 +116,7 @@ def _follow(*, wide: bool, as_json: bool) -> None:
             _show(reply, wide=wide, as_json=False)  # leave the last status on the terminal
 
 
-def _lines(reply: "Status", *, wide: bool) -> list[str]:
+def _lines(reply: Status, *, wide: bool) -> list[str]:
     """Format the status as lines. `wide` adds broker columns and the partition table."""
     if reply.get("external"):
         return _external_lines(cast("ExternalStatus", reply), wide=wide)
@@ -138,7 +140,7 @@ def _lines(reply: "Status", *, wide: bool) -> list[str]:
     return lines + _moves(reply) + _next_steps(reply)
 
 
-def _headline(reply: "Status") -> str:
+def _headline(reply: Status) -> str:
     """Format the cluster's name, its uptime, its controller, and the number of brokers in each state."""
     paint, controller = screen.look().paint, reply["controller"]
     states = [health.state_of(broker) for broker in reply["brokers"]]
@@ -156,7 +158,7 @@ def _headline(reply: "Status") -> str:
     return f"{paint(reply['cluster'], 'strong')}   up {clock(reply['uptime_ms'])}   {who}   {counts}"
 
 
-def _health_line(reply: "Status", partitions: "dict[str, PartitionStatus]") -> str:
+def _health_line(reply: Status, partitions: dict[str, PartitionStatus]) -> str:
     """Format the numbers of degraded partitions, and the state of the coordination service."""
     paint, service = screen.look().paint, reply["coordination"]
     under, offline = health.degraded(partitions.values())
@@ -170,7 +172,7 @@ def _health_line(reply: "Status", partitions: "dict[str, PartitionStatus]") -> s
     return "   ".join(parts)
 
 
-def _prober_lines(reply: "Status") -> list[str]:
+def _prober_lines(reply: Status) -> list[str]:
     paint, prober = screen.look().paint, reply.get("prober")
     if not prober:
         return []
@@ -183,7 +185,7 @@ def _prober_lines(reply: "Status") -> list[str]:
     return [f"prober {rate}", *(paint(text, "bad") for text in health.lines_of(health.stalled(reply)))]
 
 
-def _next_steps(reply: "Status") -> list[str]:
+def _next_steps(reply: Status) -> list[str]:
     """Suggest the commands that repair this host's processes, except those that earlier lines have advice for."""
     covered = {due["broker"] for due in reply.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
     commands, harmful = health.next_steps(reply, covered), health.harmful_leaders(reply)
@@ -193,7 +195,7 @@ def _next_steps(reply: "Status") -> list[str]:
     return [screen.typeable(line) for line in lines]
 
 
-def _external_lines(reply: "ExternalStatus", *, wide: bool) -> list[str]:
+def _external_lines(reply: ExternalStatus, *, wide: bool) -> list[str]:
     """Format the status of an external cluster that a scenario or a test is using."""
     paint, controller = screen.look().paint, reply["controller"]
     partitions = health.partitions_of([*reply["topics"], *reply["internal_topics"]])
@@ -211,14 +213,14 @@ def _external_lines(reply: "ExternalStatus", *, wide: bool) -> list[str]:
     ]
 
 
-def _partition_lines(partitions: "dict[str, PartitionStatus]", racks: dict[int, str]) -> list[str]:
+def _partition_lines(partitions: dict[str, PartitionStatus], racks: dict[int, str]) -> list[str]:
     rows = [(name, *cells_of(partition), *rack_cells(partition, racks)) for name, partition in partitions.items()]
     header = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", *(["RACKS"] if racks else []))
     head, *lines = screen.table(header, rows, right=(1, 2))
     return ["", screen.look().paint(head, "dim"), *lines]
 
 
-def _role(member: "MemberStatus") -> str:
+def _role(member: MemberStatus) -> str:
     """Format the role of a coordination ensemble member, or its state if it is not live."""
     if member["state"] != "live":
         return str(member["state"])
@@ -226,7 +228,7 @@ def _role(member: "MemberStatus") -> str:
     return f"leader (epoch {member['epoch']})" if role == "leader" else role
 
 
-def _moves(reply: "Status") -> list[str]:
+def _moves(reply: Status) -> list[str]:
     """Describe the replica moves, and suggest how to bring back a lost broker before its replicas move."""
     paint = screen.look().paint
     lines = [paint(f"  {text}", "accent") for text in health.lines_of(health.planned(reply, health.as_model(reply)))]
@@ -236,14 +238,14 @@ def _moves(reply: "Status") -> list[str]:
     return lines
 
 
-def _repairs(reply: "Status", broker: int) -> list[str]:
+def _repairs(reply: Status, broker: int) -> list[str]:
     """Return the commands that would bring a lost broker back. There are none for a broker of another host."""
     local = [listed for listed in reply["brokers"] if listed["id"] == broker and listed.get("local", True)]
     states: dict[int | str, str] = {listed["id"]: health.state_of(listed) for listed in local}
     return health.repairs([broker], states, reply.get("faults", ()), health.harmful_leaders(reply))
 
 
-def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide: bool) -> list[str]:
+def _broker_lines(brokers: list[BrokerStatus], controller: int | None, *, wide: bool) -> list[str]:
     header = ["ID", "STATE", "ROLE", "LEADS", "FOLLOWS", "PID", "ADDRESS", "UPTIME"]
     has_racks = any(broker["rack"] for broker in brokers)
     if wide or has_racks:

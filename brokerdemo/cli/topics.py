@@ -12,6 +12,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import degraded, partitions_of
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
+lazy from brokerdemo.cli import kafka_admin
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import DescribedTopic
@@ -39,17 +40,23 @@ def add(app: typer.Typer) -> None:
     )(alter)
     topics.command(epilog=opt.examples("brokerdemo topics delete orders --yes"))(delete)
     topics.command(epilog=opt.examples("brokerdemo topics rebalance"))(rebalance)
-    app.add_typer(topics, name="topics", help="Manage topics.")
+    app.add_typer(topics, name="topics", description="Manage topics.")
 
 
 def create(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Topic name.", show_default=False)],
-    partitions: Annotated[str, typer.Option("-p", "--partitions", metavar="N", help="Number of partitions.")] = "6",
+    name: Annotated[str, typer.Argument(metavar="NAME", description="Topic name.", show_default=False)],
+    partitions: Annotated[
+        str, typer.Option("-p", "--partitions", metavar="N", description="Number of partitions.")
+    ] = "6",
     rf: Annotated[
-        str, typer.Option("-r", "--replication-factor", "--rf", metavar="N", help="Number of replicas per partition.")
+        str,
+        typer.Option(
+            "-r", "--replication-factor", "--rf", metavar="N", description="Number of replicas per partition."
+        ),
     ] = "3",
     config: Annotated[
-        list[str] | None, typer.Option("-c", "--config", metavar="KEY=VALUE", help="Set a topic setting (repeatable).")
+        list[str] | None,
+        typer.Option("-c", "--config", metavar="KEY=VALUE", description="Set a topic setting (repeatable)."),
     ] = None,
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
@@ -96,16 +103,16 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
     screen.print_table(("TOPIC", "PARTITIONS", "RF", "UNDER-REPLICATED", "OFFLINE"), rows, right=(1, 2, 3, 4))
 
 
-def _replication_factor(partitions: Collection["PartitionStatus"]) -> int:
+def _replication_factor(partitions: Collection[PartitionStatus]) -> int:
     return max((len(partition["replicas"]) for partition in partitions), default=0)
 
 
 def describe(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Topic name.", show_default=False)],
+    name: Annotated[str, typer.Argument(metavar="NAME", description="Topic name.", show_default=False)],
     style: Annotated[
         str,
         typer.Option(
-            "--format", metavar="table|kafka|json", help="Output format; kafka matches kafka-topics --describe."
+            "--format", metavar="table|kafka|json", description="Output format; kafka matches kafka-topics --describe."
         ),
     ] = "table",
     bootstrap: opt.Bootstrap = "",
@@ -144,13 +151,13 @@ def describe(
         screen.out(f"config {setting}")
 
 
-def cells_of(partition: "PartitionStatus") -> tuple[object, ...]:
+def cells_of(partition: PartitionStatus) -> tuple[object, ...]:
     """Return a partition's table cells: leader, leader epoch, replicas and ISR."""
     leader = partition["leader"] if partition["leader"] >= 0 else "none"
     return leader, partition["leader_epoch"], screen.ids(partition["replicas"]), screen.ids(partition["isr"])
 
 
-def rack_cells(partition: "PartitionStatus", racks: Mapping[int, str]) -> list[str]:
+def rack_cells(partition: PartitionStatus, racks: Mapping[int, str]) -> list[str]:
     """Return the cell with the racks of a partition's replicas, or no cell if the cluster has no racks."""
     return [",".join(racks.get(broker, "-") for broker in partition["replicas"])] if racks else []
 
@@ -161,7 +168,7 @@ def shared_rack(replicas: Collection[int], racks: Mapping[int, str]) -> str | No
     return used.pop() if len(replicas) > 1 and len(used) == 1 else None
 
 
-def _print_as_kafka(topic: "DescribedTopic", config: list[str]) -> None:
+def _print_as_kafka(topic: DescribedTopic, config: list[str]) -> None:
     """Print a topic in the format of `kafka-topics --describe`."""
     name, partitions = f"Topic: {topic['name']}", topic["partitions"]
     rf = f"ReplicationFactor: {_replication_factor(partitions)}"
@@ -174,15 +181,19 @@ def _print_as_kafka(topic: "DescribedTopic", config: list[str]) -> None:
 
 
 def alter(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Topic name.", show_default=False)],
+    name: Annotated[str, typer.Argument(metavar="NAME", description="Topic name.", show_default=False)],
     partitions: Annotated[
-        str, typer.Option("-p", "--partitions", metavar="N", help="New partition count; must exceed the current one.")
+        str,
+        typer.Option(
+            "-p", "--partitions", metavar="N", description="New partition count; must exceed the current one."
+        ),
     ] = "",
     config: Annotated[
-        list[str] | None, typer.Option("-c", "--config", metavar="KEY=VALUE", help="Set a topic setting (repeatable).")
+        list[str] | None,
+        typer.Option("-c", "--config", metavar="KEY=VALUE", description="Set a topic setting (repeatable)."),
     ] = None,
     unset: Annotated[
-        list[str] | None, typer.Option("--unset", metavar="KEY", help="Remove a topic setting (repeatable).")
+        list[str] | None, typer.Option("--unset", metavar="KEY", description="Remove a topic setting (repeatable).")
     ] = None,
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
@@ -201,12 +212,10 @@ def alter(
         call = verbs.config_set(scope=f"topic:{name}", settings=settings, within_ms=within_ms)
         reply["settings"] = ask(call, bootstrap, client_config)["settings"]
     if count:
-        from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
-
         reply["partitions"] = count
         what, do = f"topic {name} cannot get more partitions", opt.command("topics", "describe", name)
 
-        async def add_partitions(admin: "AdminClient") -> None:
+        async def add_partitions(admin: AdminClient) -> None:
             await admin.create_partitions(name, count)
             await kafka_admin.wait_led(admin, name, count, within_ms)
 
@@ -222,8 +231,8 @@ def alter(
 
 
 def delete(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Topic name.", show_default=False)],
-    yes: Annotated[bool, typer.Option("-y", "--yes", help="Skip the confirmation prompt.")] = False,
+    name: Annotated[str, typer.Argument(metavar="NAME", description="Topic name.", show_default=False)],
+    yes: Annotated[bool, typer.Option("-y", "--yes", description="Skip the confirmation prompt.")] = False,
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",

@@ -3,7 +3,7 @@
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -27,9 +27,9 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import UNSAFE
 from brokerdemo.common.redaction import shown_value
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import UpReply
+lazy from brokerdemo.broker.settings.assignments import shown_settings
+lazy from brokerdemo.cli import dashboard
+lazy from brokerdemo.cluster.replies import UpReply
 
 
 def add(app: typer.Typer) -> None:
@@ -53,15 +53,20 @@ def add(app: typer.Typer) -> None:
 @with_up_options()
 def up(
     *,
-    detach: Annotated[bool, typer.Option("-d", "--detach", help="Run the cluster in the background.")] = False,
-    with_dashboard: Annotated[bool, typer.Option("--dashboard", help="Open the dashboard in a browser.")] = False,
+    detach: Annotated[bool, typer.Option("-d", "--detach", description="Run the cluster in the background.")] = False,
+    with_dashboard: Annotated[
+        bool, typer.Option("--dashboard", description="Open the dashboard in a browser.")
+    ] = False,
     reopen: Annotated[
         bool,
-        typer.Option("--reopen", help="Start the data of --data, or the kept data, with the options that it last had."),
+        typer.Option(
+            "--reopen", description="Start the data of --data, or the kept data, with the options that it last had."
+        ),
     ] = False,
     yes: opt.ManyBrokers = False,
     print_config: Annotated[
-        bool, typer.Option("--print-config", help="Validate the options, print each value and its source, and exit.")
+        bool,
+        typer.Option("--print-config", description="Validate the options, print each value and its source, and exit."),
     ] = False,
     as_json: opt.Json = False,
     **given: str | bool | list[str] | None,
@@ -93,8 +98,6 @@ def up(
     if not (yes or reopen):
         opt.confirm_many_brokers(len(wanted.ids))
     if with_dashboard:
-        from brokerdemo.cli import dashboard
-
         dashboard.check_installed()  # before anything is started
     raise typer.Exit(_start(wanted, detach=detach, with_dashboard=with_dashboard, as_json=as_json))
 
@@ -125,8 +128,6 @@ def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bo
         if wanted.unsafe:
             screen.warn(f"--unsafe {wanted.unsafe}: {UNSAFE[wanted.unsafe]}.")
         if with_dashboard:
-            from brokerdemo.cli import dashboard
-
             try:
                 dashboard_url = dashboard.start(wanted.name)
             except ClusterError as error:  # the cluster is running even if the dashboard failed
@@ -169,7 +170,7 @@ def _print_step(step: dict[str, Any], as_json: bool) -> None:
     screen.say(f"{screen.paint_err(' ok ', 'good')} {step['name']:<14} {step['detail']:<{detail_w}}{took}")
 
 
-def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None, detach: bool) -> None:
+def _print_ready(wanted: UpOptions, result: UpReply, dashboard_url: str | None, detach: bool) -> None:
     sets = "a hung broker is replaced then, a dead one at once"
     if not wanted.certificates:
         sets = "a hung or dead broker is replaced after this time"
@@ -203,8 +204,6 @@ def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     state_dir.layout(wanted.name)  # validates the name
     warn_of_ignored_settings(wanted)
     if wanted.settings:
-        from brokerdemo.broker.settings.assignments import shown_settings  # `up` rarely needs the settings' definitions
-
         shown = shown_settings(dict(wanted.settings))
         settings["set"] = settings["set"]._replace(value="\n".join(map("=".join, shown.items())))
     for name, option in OPTIONS.items():

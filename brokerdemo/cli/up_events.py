@@ -21,6 +21,8 @@ from brokerdemo.common.events import describe_rejection, is_internal, partition_
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
 from brokerdemo.observe.fault_kinds import kind_of
+lazy from brokerdemo.observe.statements import types, wording
+lazy from brokerdemo.observe.timeline import role_of, summary_of
 
 if TYPE_CHECKING:
     from brokerdemo.observe.fault_report import FaultReport, IncidentReport
@@ -92,13 +94,13 @@ class EventPrinter:
             line = event_line.short_line(event, clock_of(event))
         screen.out(screen.look().paint(line, event_line.role_of(event)))
 
-    def _reports(self, fault: str) -> list["FaultReport"]:
-        def report_of(name: str) -> "FaultReport":
+    def _reports(self, fault: str) -> list[FaultReport]:
+        def report_of(name: str) -> FaultReport:
             return self._client.call(verbs.timeline(fault=name))
 
         return of_same_command(report_of(fault), report_of)
 
-    def _show_timeline(self, reports: list["FaultReport"]) -> None:
+    def _show_timeline(self, reports: list[FaultReport]) -> None:
         fault = reports[0]["fault"]
         is_recovered = all(
             report["recovered"] or (kind_of(report).part and not report["detected_by"]) for report in reports
@@ -111,7 +113,7 @@ class EventPrinter:
             self._said[fault] = set(_final_results(reports, incident))
             self._awaited.add(fault)
 
-    def _show_results(self, event: BaseEvent, reports: list["FaultReport"]) -> None:
+    def _show_results(self, event: BaseEvent, reports: list[FaultReport]) -> None:
         """Print a line for each result that has become known since the timeline was printed."""
         fault = reports[0]["fault"]
         if fault not in self._said:
@@ -125,11 +127,8 @@ class EventPrinter:
             self._awaited.discard(fault)
 
 
-def _final_results(reports: list["FaultReport"], incident: "IncidentReport | None") -> dict[object, tuple[str, str]]:
+def _final_results(reports: list[FaultReport], incident: IncidentReport | None) -> dict[object, tuple[str, str]]:
     """Return the text and the colour of each result that has a value. A result with a new key is worth a new line."""
-    from brokerdemo.observe.statements import types, wording  # slow to import
-    from brokerdemo.observe.timeline import role_of, summary_of
-
     results: dict[object, types.Statement] = {}
     for result in summary_of(reports, incident).results:
         is_harm = isinstance(result, types.RecordsLost | types.PartitionsOut | types.ProducerGap | types.GroupsOut)

@@ -126,7 +126,7 @@ def _output_pipe() -> list[int]:
         fd = sys.stdout.fileno()
         is_pipe = stat.S_ISFIFO(os.fstat(fd).st_mode)
         return [fd] if is_pipe and fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE == os.O_WRONLY else []
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 
@@ -160,7 +160,7 @@ def _keyboard() -> Iterator[list[int]]:
     try:
         fd = sys.stdin.fileno()
         in_front = os.isatty(fd) and os.tcgetpgrp(fd) == os.getpgrp()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         in_front = False
     if not in_front:
         yield []

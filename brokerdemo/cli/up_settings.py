@@ -6,7 +6,8 @@ import re
 import textwrap
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
+lazy import tomllib
 
 import typer
 
@@ -16,6 +17,10 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, UpOption, UpOptions, up_options
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError, Code
+lazy from brokerdemo.broker.settings.assignments import as_written, check_initial_settings, select, unreadable_error
+lazy from brokerdemo.broker.settings.model import CLUSTER
+lazy from brokerdemo.broker.settings.pasted import read_pasted, without_comments
+lazy from coordination.text_files import TextFileError, read_settings
 
 OPTIONS = {option.name: option for option in up_options().values()}
 """The cluster options by name. Each can be set on the command line, in the environment or in a file."""
@@ -29,16 +34,17 @@ _LONG_KEY = rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+)
 
 Given = Mapping[str, str | bool | list[str] | None]
 """The option values as typer passes them to a command, keyed by parameter name."""
-_Command = TypeVar("_Command", bound=Callable[..., None])
 
 
-def with_up_options(own_defaults: Mapping[str, str] | None = None) -> Callable[[_Command], _Command]:
+def with_up_options[Command: Callable[..., None]](
+    own_defaults: Mapping[str, str] | None = None,
+) -> Callable[[Command], Command]:
     """Return a decorator that adds the options of `up` to a command, which receives them in its `**given`.
 
     `own_defaults` has the text that `--help` shows for each default in which the command differs from `up`.
     """
 
-    def decorate(command: _Command) -> _Command:
+    def decorate(command: Command) -> Command:
         # typer derives the options from the function's signature, so replace the signature.
         declared = inspect.signature(command).parameters.values()
         own = [parameter for parameter in declared if parameter.kind is not parameter.VAR_KEYWORD]
@@ -69,7 +75,7 @@ def command_line_option(name: str, own_default: str = "") -> Any:
     if name == "wait":
         flags.append("--within")  # the name that all other commands use
     does = re.sub(r"( \(default: .*\))?\.$", f" (default: {own_default}).", option.does) if own_default else option.does
-    return typer.Option(*flags, metavar=option.metavar or None, help=does, show_default=False)
+    return typer.Option(*flags, metavar=option.metavar or None, description=does, show_default=False)
 
 
 class Setting(NamedTuple):
@@ -123,11 +129,6 @@ def _check_readable(settings: Mapping[str, Setting]) -> None:
     text, origin = settings.get("set", Setting("", ""))
     if not text:
         return
-    # These are imported late, because most commands do not need the definitions of the settings.
-    from brokerdemo.broker.settings.assignments import as_written, check_initial_settings, select, unreadable_error
-    from brokerdemo.broker.settings.model import CLUSTER
-    from brokerdemo.broker.settings.pasted import read_pasted
-
     pasted = read_pasted(text)
     if pasted.unreadable:
         options = parse_settings({name: settings[name] for name in settings.keys() & {"like-kafka", "kafka-version"}})
@@ -164,8 +165,6 @@ def _chosen_settings(given: Given, files: Mapping[Path, Mapping[str, str]]) -> d
         ]
         found = [Setting(value, origin) for origin, value in sources if value is not None]
         if name == "set" and found:
-            from brokerdemo.broker.settings.pasted import without_comments
-
             # Precedence applies to each key, so that one --set does not discard the other settings of a file.
             assignments = _text(name, [source.value for source in reversed(found) if source.value])
             # The text is printed and saved, and a comment may have a password.
@@ -224,10 +223,6 @@ def _read_files() -> dict[Path, dict[str, str]]:
 
 def _read_file(path: Path) -> dict[str, str]:
     """Return the options in a TOML file."""
-    import tomllib
-
-    from coordination.text_files import TextFileError, read_settings
-
     try:
         text = read_settings(path)
         if long_key := re.search(_LONG_KEY, text):
@@ -238,7 +233,7 @@ def _read_file(path: Path) -> dict[str, str]:
         raise opt.usage(str(error), _CORRECT_FILE) from None
     except tomllib.TOMLDecodeError as error:
         raise ClusterError(Code.USAGE, f"{path} is not valid TOML", str(error), _CORRECT_FILE) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise opt.usage(f"{path}: a key or a value is too large or nested too deeply", _CORRECT_FILE) from None
 
 

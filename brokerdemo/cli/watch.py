@@ -9,21 +9,25 @@ from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
 from brokerdemo.testing.judge.verdict import Verdict
+lazy from brokerdemo.testing.harness.clients.watch import parse_expect
+lazy from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 
 
 class WatchFlags(NamedTuple):
     """The options of `watch begin` and `watch end`, as a group for `with_option_groups`."""
 
     reads: Annotated[
-        list[str] | None, typer.Option("--reads", metavar="TOPIC", help="The service's input. Repeatable.")
+        list[str] | None, typer.Option("--reads", metavar="TOPIC", description="The service's input. Repeatable.")
     ] = None
     writes: Annotated[
         list[str] | None,
-        typer.Option("--writes", metavar="TOPIC[,DLQ]", help="Require an output here for each input. Repeatable."),
+        typer.Option(
+            "--writes", metavar="TOPIC[,DLQ]", description="Require an output here for each input. Repeatable."
+        ),
     ] = None
     expect: Annotated[
         list[str] | None,
-        typer.Option("--expect", metavar="OUTPUT=INPUT", help="The same as --reads INPUT --writes OUTPUT."),
+        typer.Option("--expect", metavar="OUTPUT=INPUT", description="The same as --reads INPUT --writes OUTPUT."),
     ] = None
     id_of: program_options.Ids = None
     id_field: program_options.IdField = ""
@@ -32,13 +36,12 @@ class WatchFlags(NamedTuple):
     once: program_options.Once = False
     accept: program_options.Accept = None
     drain: Annotated[
-        str, typer.Option("--drain", metavar="DURATION", help="Wait this long for all outputs; fail without them.")
+        str,
+        typer.Option("--drain", metavar="DURATION", description="Wait this long for all outputs; fail without them."),
     ] = ""
 
     def given(self) -> dict[str, Any]:
         """Return the options that are set, as arguments for `WatchOptions.parse`."""
-        from brokerdemo.testing.harness.clients.watch import parse_expect
-
         pairs = set(map(parse_expect, self.expect or ()))
         if len(dict(pairs)) < len(pairs):
             raise opt.usage("a watch can match an output topic to only one input topic", "name each output once")
@@ -48,7 +51,7 @@ class WatchFlags(NamedTuple):
 
 def add(app: typer.Typer) -> None:
     group = typer.Typer(
-        help="Check whether clients lose records during part of a test.",
+        description="Check whether clients lose records during part of a test.",
         epilog=opt.examples(
             "# With more brokers than replicas, some orders arrive in the outage.",
             "brokerdemo up -d -n 5 --like-kafka --log-requests \\",
@@ -82,8 +85,6 @@ def begin(*, flags: WatchFlags, as_json: opt.Json = False) -> None:
         --group: Fetch requests carry no group id, so without this option the service is taken to be the group whose
             commits follow the outputs. Each group is judged separately.
     """
-    from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
-
     place = state_dir.select()
     opening = ShellFixture(place).begin_watch(flags.given())
     screen.say(opening)
@@ -97,8 +98,6 @@ def end(*, flags: WatchFlags, as_json: opt.Json = False) -> None:
 
     Exits with 10 if records were lost or at risk or --drain ran out, and with 11 if it has seen too little.
     """
-    from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
-
     seen = ShellFixture(state_dir.select()).end_watch(flags.given())
     if as_json:
         screen.emit(seen.as_json(), schema="brokerdemo.watch/1")

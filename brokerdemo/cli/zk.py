@@ -27,7 +27,8 @@ def zk(
     words: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[COMMAND [ARG]...]", help="A zkCli.sh command, such as ls, get or set (default: open a shell)."
+            metavar="[COMMAND [ARG]...]",
+            description="A zkCli.sh command, such as ls, get or set (default: open a shell).",
         ),
     ] = None,
 ) -> None:

@@ -3,11 +3,8 @@
 import sys
 import traceback
 from collections.abc import Awaitable, Callable
-from typing import TypeVarTuple
 
 import trio
-
-_Arguments = TypeVarTuple("_Arguments")
 
 
 class Background:
@@ -16,7 +13,7 @@ class Background:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
 
-    def start_soon(self, task: Callable[[*_Arguments], Awaitable[object]], *arguments: *_Arguments) -> None:
+    def start_soon[*Arguments](self, task: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments) -> None:
         async def run() -> None:
             try:
                 await task(*arguments)

@@ -80,7 +80,7 @@ class ClusterState:
         """The replicas that each partition has once its reassignment, if any, is complete."""
         return {key: partition.target for key, partition in self.partitions.items()}
 
-    def users(self) -> "ClusterState":
+    def users(self) -> ClusterState:
         """Return a copy of this state without the internal topics."""
         partitions = {key: partition for key, partition in self.partitions.items() if key.topic not in OWN_TOPICS}
         topics = [topic for topic in self.topics if topic not in OWN_TOPICS]

@@ -48,6 +48,7 @@ from brokerdemo.common.events import NO_FENCE
 from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK, PLAINTEXT, format_endpoints
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
+lazy from brokerdemo.kafka.client import admin
 
 GRACE_S = 5.0
 """How long a process may take to exit after SIGTERM before it is killed."""
@@ -230,8 +231,6 @@ class ClusterContext:
 
     async def _coordinators(self, names: set[str]) -> dict[str, int]:
         """Look up the coordinator of each consumer group or transactional id. Unknown names are left out."""
-        from brokerdemo.kafka.client import admin  # few clusters need it
-
         host = LOOPBACK if self.options.plaintext_host in ALL_ADDRESSES else self.options.plaintext_host
         brokers = [b for b in self.brokers.by_id.values() if b.alive and not b.paused]
         async with admin.connected([(host, b.port) for b in brokers]) as client:

@@ -9,7 +9,6 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import replace
-from typing import TypeVar
 
 import trio
 
@@ -41,7 +40,6 @@ REREAD_PAUSE_S = 0.0002
 SMALL_CLUSTER_PARTITIONS = 100
 SOURCE = "znodes"
 """The `source` of events that are inferred from changed znodes."""
-_T = TypeVar("_T")
 
 
 class CoordinationClient:
@@ -393,7 +391,7 @@ class RemoteBrokers:
                     )
 
 
-def _decoded(decode: Callable[[bytes], _T], znode: tuple[bytes, coordination.Stat] | None) -> _T | None:
+def _decoded[T](decode: Callable[[bytes], T], znode: tuple[bytes, coordination.Stat] | None) -> T | None:
     """Decode a znode's value. Return None if the znode is missing or invalid; `status` reports invalid znodes."""
     if znode is None:
         return None

@@ -20,22 +20,19 @@ from contextlib import suppress
 from itertools import takewhile
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, Self, cast
+from typing import Protocol, Self, TypeForm, cast
 
 import trio
 
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.common.event_types import BaseEvent, Event, EventT, is_a, names_of
+from brokerdemo.common.event_types import BaseEvent, Event, is_a, names_of
 from brokerdemo.common.events import matches
 from brokerdemo.observe.fault_report import FaultReport, IncidentReport, Row
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.model.stop import Stop
-
-if TYPE_CHECKING:
-    from typing_extensions import TypeForm
 
 CAPACITY = 10_000
 BATCH_MAX = 500
@@ -82,7 +79,7 @@ class Record:
 class Follower:
     """An async iterator over the event log. It is a class because trio warns about unclosed async generators."""
 
-    def __init__(self, log: "EventLog", wanted: int) -> None:
+    def __init__(self, log: EventLog, wanted: int) -> None:
         self._log = log
         self._wanted = wanted
 
@@ -122,7 +119,7 @@ class EventLog:
         self._listeners_by_event: dict[str, list[_Listener]] = {}
         self._unheard: deque[tuple[BaseEvent, Update]] = deque()
 
-    def on(self, event_type: "TypeForm[EventT]", handler: Callable[[EventT], None]) -> None:
+    def on[EventT: BaseEvent](self, event_type: TypeForm[EventT], handler: Callable[[EventT], None]) -> None:
         """Add a listener for the events of one type, or of a union of types. It costs other events no time."""
 
         def listen(event: BaseEvent, _update: Update) -> None:
@@ -185,7 +182,7 @@ class EventLog:
         newest_first = takewhile(lambda record: record.event["seq"] > since, reversed(self._ring))
         return [record.event for record in newest_first][::-1]
 
-    def follow(self, since: int) -> "Follower":
+    def follow(self, since: int) -> Follower:
         """Return an endless iterator over the records after `since`, skipping any that are no longer in memory."""
         return Follower(self, max(since + 1, self.first_seq))
 

@@ -34,7 +34,7 @@ NAMED_MAX = 6
 """The maximum number of partitions listed in a suggested command. Above it, their topics are listed instead."""
 
 
-def partitions_of(topics: Iterable["TopicStatus"]) -> dict[str, "PartitionStatus"]:
+def partitions_of(topics: Iterable[TopicStatus]) -> dict[str, PartitionStatus]:
     """Return the partitions of these topics, keyed by `topic/partition`."""
     return {
         partition_name(topic["name"], partition["partition"]): partition
@@ -43,13 +43,13 @@ def partitions_of(topics: Iterable["TopicStatus"]) -> dict[str, "PartitionStatus
     }
 
 
-def degraded(partitions: Collection["PartitionStatus"]) -> tuple[int, int]:
+def degraded(partitions: Collection[PartitionStatus]) -> tuple[int, int]:
     """Return the number of under-replicated partitions and the number of offline partitions."""
     under = sum(1 for row in partitions if lagging_among(row["replicas"], row["isr"], row["adding"]))
     return under, sum(1 for partition in partitions if partition["leader"] < 0)
 
 
-def _topics_as_model(status: "Status") -> State:
+def _topics_as_model(status: Status) -> State:
     state = State()
     for topic in [*status["topics"], *status.get("internal_topics", ())]:
         min_isr = max((stored.get("min_isr", 1) for stored in topic["partitions"]), default=1)
@@ -60,7 +60,7 @@ def _topics_as_model(status: "Status") -> State:
     return state
 
 
-def as_model(status: "Status") -> State:
+def as_model(status: Status) -> State:
     """Return the model's state that a status shows, so that the model's rules apply."""
     state = _topics_as_model(status)
     if status.get("external"):  # Kafka's protocol shows neither processes nor a coordination service
@@ -83,14 +83,14 @@ def as_model(status: "Status") -> State:
     return state
 
 
-def _removed_brokers(status: "Status") -> frozenset[int]:
+def _removed_brokers(status: Status) -> frozenset[int]:
     """Return the brokers that have replicas, and that the status does not list."""
     rows = (row for topic in [*status["topics"], *status.get("internal_topics", ())] for row in topic["partitions"])
     holders = frozenset(broker for row in rows for broker in row["replicas"])
     return holders.difference(broker["id"] for broker in status["brokers"])
 
 
-def _suspect_process(broker: "BrokerStatus") -> Process:
+def _suspect_process(broker: BrokerStatus) -> Process:
     if broker["pid"] is None:
         return Process.DEAD
     if broker.get("stopping"):
@@ -98,7 +98,7 @@ def _suspect_process(broker: "BrokerStatus") -> Process:
     return Process.RUNNING if broker.get("fenced") else Process.STARTING
 
 
-def outages(status: "Status") -> dict[TopicPartition, Cause]:
+def outages(status: Status) -> dict[TopicPartition, Cause]:
     """Return why partitions take no writes with `acks=all`. The status of an external cluster shows fewer causes."""
     state = as_model(status)
     return {
@@ -106,7 +106,7 @@ def outages(status: "Status") -> dict[TopicPartition, Cause]:
     }
 
 
-def unhealthy(status: "Status", state: State) -> Iterator[t.Condition]:
+def unhealthy(status: Status, state: State) -> Iterator[t.Condition]:
     """Yield the reasons why a cluster is not healthy, apart from under-replication. `state` is from `as_model`."""
     yield from map(t.FaultActive, without_further_parts(status.get("faults", ())))
     yield from _of_processes(status, state)
@@ -117,7 +117,7 @@ def unhealthy(status: "Status", state: State) -> Iterator[t.Condition]:
         yield t.SettingRejected(tuple(rejected["broker"] for rejected in same), same[0])
 
 
-def _of_processes(status: "Status", state: State) -> Iterator[t.Condition]:
+def _of_processes(status: Status, state: State) -> Iterator[t.Condition]:
     """Yield the conditions of the processes, with what only the supervisor knows: why a broker is not running."""
     listed = {broker["id"]: broker for broker in status["brokers"]}
 
@@ -133,7 +133,7 @@ def _of_processes(status: "Status", state: State) -> Iterator[t.Condition]:
             yield condition
 
 
-def planned(status: "Status", state: State) -> Iterator[t.Condition]:
+def planned(status: Status, state: State) -> Iterator[t.Condition]:
     """Yield the replica moves that are scheduled or in progress, the scheduled ones first. They are no problems."""
     for due in status.get("replica_moves_due", ()):
         yield t.MovesDue(due["broker"], due["in_ms"], due["reason"] != "broker_joined", due["broker"] in state.removed)
@@ -152,7 +152,7 @@ def on_removed_brokers(state: State, brokers: Collection[int]) -> list[t.Partiti
     return [t.PartitionsAre(tuple(map(str, keys)), t.PartitionState.ON_REMOVED_BROKER, holders)] if keys else []
 
 
-def stalled(status: "Status") -> list[t.PartitionsAre]:
+def stalled(status: Status) -> list[t.PartitionsAre]:
     """Return the prober's stalls. They are no problem of their own, because it may be backing off after a repair."""
     prober = status.get("prober")
     names = tuple(partition_name(prober["topic"], number) for number in prober.get("stalled", ())) if prober else ()
@@ -194,12 +194,12 @@ def _advice_for_kafkas_election(offline: t.Offline, last_leader: LastLeader) -> 
             yield f"    another live replica may have more records; to elect the next one, stop broker {first} first"
 
 
-def harmful_leaders(status: "Status") -> dict[int, bool]:
+def harmful_leaders(status: Status) -> dict[int, bool]:
     """Return the brokers whose election would make other replicas delete records, and whether each is running."""
     return {broker["id"]: broker["pid"] is not None for broker in status["brokers"] if broker.get("endangers_records")}
 
 
-def orphan_lines(status: "Status") -> list[str]:
+def orphan_lines(status: Status) -> list[str]:
     """Say which partitions have replicas on removed brokers, and how to move them."""
     if not _removed_brokers(status):
         return []
@@ -211,28 +211,28 @@ def orphan_lines(status: "Status") -> list[str]:
     return [*lines_of(orphans), f"  to move the replicas now: {add}{REASSIGN}"]
 
 
-def problems(status: "Status") -> list[str]:
+def problems(status: Status) -> list[str]:
     """Return the reasons why the cluster is not healthy, one line each. `under_replicated` has the remaining ones."""
     return [*lines_of(unhealthy(status, as_model(status))), *status.get("stalls", ())]
 
 
-def under_replicated(status: "Status") -> list[str]:
+def under_replicated(status: Status) -> list[str]:
     return lines_of(conditions.under_replicated(_topics_as_model(status)))
 
 
-def paused_servers(status: "Status") -> list[str]:
+def paused_servers(status: Status) -> list[str]:
     """Return the names of the paused coordination servers. An external cluster has none."""
     service: JSON = status.get("coordination", {})
     members = [name for name, member in service.get("members", {}).items() if member["state"] == "paused"]
     return ["coordination"] if service.get("is_paused") else members
 
 
-def state_of(broker: "BrokerStatus") -> str:
+def state_of(broker: BrokerStatus) -> str:
     """Return the word for a broker's state. In JSON, the state of a fenced broker is `suspect`."""
     return "fenced" if broker.get("fenced") else CHANGING.get(broker.get("changed_by", ""), broker["state"])
 
 
-def returning_brokers(status: "Status") -> set[int]:
+def returning_brokers(status: Status) -> set[int]:
     """Return the brokers that will be live without a command: they are starting, or their faults have a timer."""
     servers = status["coordination"].get("members") or ["coordination"]
     lasting = [fault for fault in status.get("faults", ()) if "left_ms" not in fault]
@@ -245,7 +245,7 @@ def returning_brokers(status: "Status") -> set[int]:
     }
 
 
-def next_steps(status: "Status", skipped: Collection[int] = ()) -> list[str]:
+def next_steps(status: Status, skipped: Collection[int] = ()) -> list[str]:
     """Return the commands that repair this host's processes, except the `skipped` and those that a timer repairs."""
     faults = status.get("faults", ())
     timed = {fault["target"] for fault in faults if "left_ms" in fault}

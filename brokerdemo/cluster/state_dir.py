@@ -25,9 +25,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+lazy import shutil
 
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.version import SERIES
+lazy from brokerdemo.observe.event_upgrades import upgraded
+lazy from coordination.durable_file import replace_file
 
 DEFAULT_NAME = "default"
 SOCKET_PATH_MAX_BYTES = 103  # macOS; Linux has 107
@@ -36,7 +39,7 @@ OPTIONS_FILE = "brokerdemo-options.json"
 """The file beside a cluster's data that has its options (`stored_options.py`)."""
 OPTIONS_UNKNOWN = "An earlier release has stored it, so add the other options that it had, such as --sasl and --tls"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,40}")
-_pinned: dict[str, "StateDir"] = {}
+_pinned: dict[str, StateDir] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,8 +99,6 @@ class StateDir:
 
     def remove_data(self) -> None:
         """Remove the data of the brokers and of the coordination server."""
-        import shutil  # most commands do without it
-
         for data in (self.coordination_dir, *(self.state_dir / "brokers").glob("*/data")):
             shutil.rmtree(data, ignore_errors=True)
         (self.state_dir / OPTIONS_FILE).unlink(missing_ok=True)
@@ -320,8 +321,6 @@ def select_of_any_release(name: str | None = None) -> StateDir:
 
 def recorded_events(place: StateDir) -> list[dict[str, Any]]:
     """Return the events that the cluster's supervisor has written to events.ndjson so far, in today's shape."""
-    from brokerdemo.observe.event_upgrades import upgraded  # most commands read no recording
-
     try:
         lines = place.events.read_bytes().splitlines()
     except OSError:
@@ -373,13 +372,11 @@ def read_cluster_json(place: StateDir) -> dict[str, Any]:
     """Return the contents of cluster.json, or an empty dict if the file is missing or corrupt."""
     try:
         content = json.loads(place.cluster_json.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return content if isinstance(content, dict) else {}
 
 
 def write_cluster_json(place: StateDir, content: dict[str, Any]) -> None:
     """Replace cluster.json. Raises OSError."""
-    from coordination.durable_file import replace_file  # only the supervisor needs it
-
     replace_file(place.cluster_json, json.dumps(content), sync=False, mode=0o600)

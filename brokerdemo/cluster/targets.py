@@ -15,18 +15,18 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal, Protocol, TypeAlias, TypeVar
+from typing import Literal, Protocol
 
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.topic_partition import TopicPartition
 
-Coordination: TypeAlias = str
+type Coordination = str
 """The name of a coordination server: `coordination`, or `coordination:2` for a member of an ensemble."""
-Target: TypeAlias = int | Coordination
+type Target = int | Coordination
 COORDINATION: Coordination = "coordination"
 
-Kind: TypeAlias = Literal[
+Kind = Literal[
     "ids",
     "controller",
     "worker",
@@ -60,13 +60,11 @@ _RACK = "rack:"
 _RANGE = re.compile(r"(\d{1,6})(?:-(\d{1,6}))?")
 ELECTION_S = 5.0
 
-_T = TypeVar("_T")
-
 
 class Chooser(Protocol):
     """The method of `random.Random` that the target `random` uses. `up --seed` seeds the supervisor's generator."""
 
-    def choice(self, seq: Sequence[_T], /) -> _T: ...
+    def choice[T](self, seq: Sequence[T], /) -> T: ...
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_OPTIONS, SHUTDOWN_DELAY_S
 from brokerdemo.cluster import state_dir
@@ -21,10 +21,17 @@ from brokerdemo.common.listeners import (
     secure_listener,
 )
 from brokerdemo.common.plurals import plural
-
-if TYPE_CHECKING:
-    from brokerdemo.broker.settings.assignments import Selection
-    from brokerdemo.broker.settings.model import Value
+lazy from brokerdemo.broker.settings.assignments import (
+    Selection,
+    as_written,
+    check_initial_settings,
+    parse_assignments,
+    select,
+)
+lazy from brokerdemo.broker.settings.definitions import chosen_defaults
+lazy from brokerdemo.broker.settings.model import Value
+lazy from brokerdemo.broker.settings.rejected import explain, shortened
+lazy from brokerdemo.broker.znodes import PARTITIONS_MAX
 
 DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
@@ -58,7 +65,7 @@ class TopicSpec:
     """True if the user has left out the replication factor."""
 
     @classmethod
-    def parse(cls, text: str) -> "TopicSpec":
+    def parse(cls, text: str) -> TopicSpec:
         """Parse `orders`, `orders:6` or `orders:6:3`. Raise a usage error for anything else."""
         parsed = re.fullmatch(r"([A-Za-z0-9._-]{1,249})(?::(\d{1,30}))?(?::(\d{1,30}))?", text)
         if not parsed or parsed[1] in (".", "..") or int(parsed[2] or 1) == 0 or int(parsed[3] or 1) == 0:
@@ -70,7 +77,7 @@ class TopicSpec:
             )
         return cls(name=parsed[1], partitions=int(parsed[2] or 6), rf=int(parsed[3] or 3), has_default_rf=not parsed[3])
 
-    def on(self, brokers: int) -> "TopicSpec":
+    def on(self, brokers: int) -> TopicSpec:
         """Return this topic for a cluster of so many brokers, which caps the default replication factor."""
         return replace(self, rf=min(self.rf, brokers)) if self.has_default_rf else self
 
@@ -193,10 +200,6 @@ def _topics(text: str) -> tuple[TopicSpec, ...]:
 
 
 def _assignments(text: str) -> tuple[tuple[str, str], ...]:
-    from brokerdemo.broker.settings.assignments import (
-        parse_assignments,  # most commands do not need the settings' definitions
-    )
-
     return tuple(parse_assignments(text).items())
 
 
@@ -391,9 +394,6 @@ class UpOptions:
 
     def _topic_errors(self) -> _Errors:
         if self.topics:
-            # This is imported late, because most commands do not need the znode codecs.
-            from brokerdemo.broker.znodes import PARTITIONS_MAX
-
             partitions = sum(topic.partitions for topic in self.topics)
             if partitions > PARTITIONS_MAX:
                 why = f"the limit is {PARTITIONS_MAX:,} for all --topic options together"
@@ -488,10 +488,6 @@ class UpOptions:
 
         `stored` has the cluster settings of an earlier start. With None, the checks that depend on them are skipped.
         """
-        # These are imported late, because most commands do not need the definitions of the settings.
-        from brokerdemo.broker.settings.assignments import as_written, check_initial_settings
-        from brokerdemo.broker.settings.rejected import explain, shortened
-
         invalid = check_initial_settings(self.selected_settings.config, self.default_settings, stored)
         rejected = as_written(invalid, dict(self.settings))
         if len(rejected) > 1:
@@ -504,21 +500,17 @@ class UpOptions:
             )
 
     @property
-    def default_settings(self) -> "dict[str, Value]":
+    def default_settings(self) -> dict[str, Value]:
         """The defaults of the cluster settings that these options choose."""
-        from brokerdemo.broker.settings.definitions import chosen_defaults
-
         return chosen_defaults(self.kafka_version, like_kafka=self.like_kafka)
 
     @property
-    def selected_settings(self) -> "Selection":
+    def selected_settings(self) -> Selection:
         """The `settings` to store, and a note about those that have no effect."""
         return self.select_settings("cluster", dict(self.settings))
 
-    def select_settings(self, scope: str, settings: Mapping[str, Any]) -> "Selection":
+    def select_settings(self, scope: str, settings: Mapping[str, Any]) -> Selection:
         """Return those settings of a kind of scope that this cluster stores, and a note about any without effect."""
-        from brokerdemo.broker.settings.assignments import select
-
         return select(scope, settings, like_kafka=self.like_kafka)
 
     @property
@@ -620,7 +612,7 @@ class UpOptions:
         return asdict(self)
 
     @classmethod
-    def from_json(cls, payload: dict[str, Any]) -> "UpOptions":
+    def from_json(cls, payload: dict[str, Any]) -> UpOptions:
         """Deserialise the result of `to_json`."""
         topics = payload.get("topics")
         ids = payload.get("broker_ids")

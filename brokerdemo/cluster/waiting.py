@@ -7,7 +7,7 @@ and an event only makes the next check happen sooner.
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import trio
 
@@ -20,8 +20,7 @@ OBSTACLE_S = 0.5
 """How long an obstacle must last to end a wait. Another command may be about to remove it."""
 NO_RESPONSE = "the cluster to respond"
 
-_T = TypeVar("_T")
-Check: TypeAlias = Callable[[], Awaitable[str]]
+Check = Callable[[], Awaitable[str]]
 """Returns what is still missing, to follow the words "waiting for", or an empty string once the condition holds."""
 
 
@@ -44,7 +43,7 @@ class Timeout:
         self,
         given_ms: float | None,
         default_ms: float = 0,
-        announce: "Callable[[Obstacle], None]" = lambda obstacle: None,
+        announce: Callable[[Obstacle], None] = lambda obstacle: None,
     ) -> None:
         self.is_given = given_ms is not None
         self.announce = announce
@@ -127,15 +126,15 @@ async def wait_until(
             return Unmet(missing, obstacle, timeout.ms if now >= timeout.deadline else None)
 
 
-async def retry(
+async def retry[T](
     events: Events,
-    call: Callable[[], Awaitable[_T]],
+    call: Callable[[], Awaitable[T]],
     error: type[Exception],
     timeout: Timeout,
     find_obstacle: Callable[[], Obstacle | None] = lambda: None,
-) -> _T:
+) -> T:
     """Return the result of `call`. While it raises `error`, retry as `wait_until` does, and finally let it raise."""
-    results: list[_T] = []
+    results: list[T] = []
 
     async def check() -> str:
         with suppress(error):

@@ -6,7 +6,7 @@ A copy fills a new replica from its partition's leader. Its progress is the size
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
-from typing import Final, NamedTuple, TypeAlias, TypedDict
+from typing import Final, NamedTuple, TypedDict
 
 from brokerdemo.common.plurals import plural, some
 
@@ -15,7 +15,7 @@ RATE_OVER_S: Final = 4.0
 FIRST_PAUSE_S, PAUSE_MAX_S = 0.9, 4.9
 """The pauses between two printed lines. They end just before a measurement, of which there is one each second."""
 
-Sizes: TypeAlias = Mapping[tuple[str, int], int]
+type Sizes = Mapping[tuple[str, int], int]
 """The bytes in each log that could be measured, by partition and broker."""
 
 

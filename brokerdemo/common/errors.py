@@ -65,7 +65,7 @@ class ClusterError(Exception):
         return payload
 
     @classmethod
-    def from_json(cls, said: Mapping[str, Any]) -> "ClusterError":
+    def from_json(cls, said: Mapping[str, Any]) -> ClusterError:
         """Deserialize the output of `to_json`. Missing fields get defaults."""
         return cls(
             int(said.get("code", Code.BUG)),

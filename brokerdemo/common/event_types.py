@@ -14,13 +14,10 @@ controller, role changes by the broker that takes the role. A partition in a lis
 Readers must ignore events and fields that they do not know.
 """
 
-from typing import TYPE_CHECKING, Any, Final, Literal, NotRequired, TypeAlias, TypedDict, TypeGuard, TypeVar, get_args
+from typing import Any, Final, Literal, NotRequired, ReadOnly, TypedDict, TypeForm, TypeGuard, get_args
 
 from brokerdemo.common.copy_progress import Progress
 from brokerdemo.common.samples import Sample
-
-if TYPE_CHECKING:
-    from typing_extensions import ReadOnly, TypeForm
 
 
 class Stamped(TypedDict):
@@ -192,10 +189,10 @@ class PartitionStatus(TypedDict):
     """`lose-disk` or `power-cut`, if `kill` has done that to `last_leader` since it led the partition."""
 
 
-LostBy: TypeAlias = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]
-Action: TypeAlias = Literal["restart", "remove", "pause", "drain", "reassign", "elect"]
+LostBy = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]
+Action = Literal["restart", "remove", "pause", "drain", "reassign", "elect"]
 """`pause` is by another program. The last three are moves, and `elect` is the return of preferred leaders."""
-OutageEffect: TypeAlias = Literal["offline", "rejecting", "waiting"]
+OutageEffect = Literal["offline", "rejecting", "waiting"]
 
 
 class Outage(TypedDict):
@@ -241,7 +238,7 @@ class Lost(TypedDict):
     """True if the records remain, but their transaction's commit marker is lost, so `read_committed` omits them."""
 
 
-Ack: TypeAlias = tuple[float, float, int]
+Ack = tuple[float, float, int]
 """An acknowledged batch: when its first record was due (ms), when it was acknowledged (ms), and its record count."""
 
 
@@ -1140,7 +1137,7 @@ class Mark(Attributable):
     label: str
 
 
-SupervisorEvent: TypeAlias = (
+SupervisorEvent = (
     ClusterStarting
     | ClusterReady
     | ClusterStopping
@@ -1172,10 +1169,10 @@ SupervisorEvent: TypeAlias = (
     | MoveEnded
     | ReplicasCopying
 )
-ElectionEvent: TypeAlias = (
+ElectionEvent = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving
 )
-BrokerEvent: TypeAlias = (
+BrokerEvent = (
     BrokerRegistered
     | SessionTimeoutChanged
     | BrokerFenced
@@ -1201,7 +1198,7 @@ BrokerEvent: TypeAlias = (
     | ShareGroupRejected
     | ReadReplicaChosen
 )
-ControllerEvent: TypeAlias = (
+ControllerEvent = (
     BrokerLost
     | AssignmentPlanned
     | AssignmentWritten
@@ -1211,12 +1208,10 @@ ControllerEvent: TypeAlias = (
     | UncleanElection
     | TopicDeleted
 )
-ProberEvent: TypeAlias = (
-    FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed | LoadLimited | RecordsChecked
-)
-RunnerEvent: TypeAlias = ScenarioStarted | ScenarioEnded | ClientChecked | Mark
+ProberEvent = FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed | LoadLimited | RecordsChecked
+RunnerEvent = ScenarioStarted | ScenarioEnded | ClientChecked | Mark
 
-Event: TypeAlias = SupervisorEvent | ElectionEvent | BrokerEvent | ControllerEvent | ProberEvent | RunnerEvent
+Event = SupervisorEvent | ElectionEvent | BrokerEvent | ControllerEvent | ProberEvent | RunnerEvent
 
 BY_SOURCE: Final[dict[str, object]] = {
     "supervisor": SupervisorEvent,
@@ -1228,7 +1223,7 @@ BY_SOURCE: Final[dict[str, object]] = {
 }
 """The union of the event types that each kind of process emits."""
 
-EventName: TypeAlias = Literal[
+EventName = Literal[
     "assignment_planned",
     "assignment_written",
     "broker_continued",
@@ -1313,11 +1308,8 @@ EventName: TypeAlias = Literal[
 class BaseEvent(Stamped):
     """An event whose type is not known yet. Every `Event` is assignable to it."""
 
-    event: "ReadOnly[EventName]"
-    fault: NotRequired["ReadOnly[str]"]
-
-
-EventT = TypeVar("EventT", bound=BaseEvent)
+    event: ReadOnly[EventName]
+    fault: NotRequired[ReadOnly[str]]
 
 
 def name_of(event_type: type) -> str:
@@ -1333,7 +1325,7 @@ def names_of(event_type: object) -> frozenset[str]:
 _names: dict[object, frozenset[str]] = {}
 
 
-def is_a(event: BaseEvent, event_type: "TypeForm[EventT]") -> TypeGuard[EventT]:
+def is_a[EventT: BaseEvent](event: BaseEvent, event_type: TypeForm[EventT]) -> TypeGuard[EventT]:
     """Return True if an event has the name of this type, or of one in a union such as `BrokerLost | BrokerRemoved`."""
     try:
         return event["event"] in _names[event_type]

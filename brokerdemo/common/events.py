@@ -1,12 +1,12 @@
 """Functions that match events, and that name and describe what is in them."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.plurals import some
 
-JSON: TypeAlias = Mapping[str, Any]
+JSON = Mapping[str, Any]
 """A JSON object that has no more specific type, such as a line read from a recorded event log."""
 
 EVERY: Final = ("event", "t_ns", "source")

@@ -5,13 +5,13 @@ while a page is open, and around each fault for its replay. A partition is writt
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Final, Literal, NotRequired, TypeAlias, TypedDict
+from typing import Final, Literal, NotRequired, TypedDict
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.moments import STALL_NS
 from brokerdemo.common.topic_partition import TopicPartition
 
-LogSample: TypeAlias = tuple[int, int, int, list[tuple[int, int]]]
+LogSample = tuple[int, int, int, list[tuple[int, int]]]
 """A replica's log start offset, log end offset and high watermark, and its latest `[leader epoch, start offset]`."""
 EPOCHS_MAX: Final = 6
 NAMED_PARTITIONS_MAX: Final = 50
@@ -100,7 +100,7 @@ def is_final(gap: Gap) -> bool:
     return not gap.get("is_ongoing") and not gap.get("may_grow")
 
 
-SilenceState: TypeAlias = Literal["ended", "ongoing", "cut_off", "disconnected"]
+SilenceState = Literal["ended", "ongoing", "cut_off", "disconnected"]
 
 
 class Silence(TypedDict):
@@ -223,7 +223,7 @@ class BrokerSample(TypedDict):
     """Those of all users' clients that have one."""
 
 
-DemoClientState: TypeAlias = Literal["live", "paused", "dead"]
+DemoClientState = Literal["live", "paused", "dead"]
 
 
 class DemoClient(TypedDict):

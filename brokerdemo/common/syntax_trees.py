@@ -32,7 +32,7 @@ def nodes_of(filename: str) -> tuple[ast.AST, ...]:
 def _parse(source: str) -> tuple[ast.AST, ...]:
     try:
         return tuple(ast.walk(ast.parse(source)))
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return ()
 
 

@@ -1,8 +1,8 @@
 """The identity of a partition. Kafka counterpart: TopicPartition."""
 
-from typing import NamedTuple, Self, TypeAlias
+from typing import NamedTuple, Self
 
-PartitionKey: TypeAlias = tuple[str, int]
+PartitionKey = tuple[str, int]
 """A topic's name and a partition's number, as a plain pair or a `TopicPartition`. Equal ones have the same hash."""
 
 

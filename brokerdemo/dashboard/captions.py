@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
@@ -59,7 +59,7 @@ _FREQUENT: Final = (t.ProcessChanged, t.ReplicaChanged, t.LeaderChanged, t.Trunc
 _NEVER_SHOWN: Final = (t.SlowWrites, ProcessStep.STARTED, ProcessStep.DISCONNECTED, WritesStep.RESUMED)
 _SHOWN_IN_RESTART: Final = (t.FaultBegan, t.RecordsLost, WritesStep.TOO_FEW_IN_SYNC)
 
-_Captioned: TypeAlias = tuple[BaseEvent, t.Statement]
+type _Captioned = tuple[BaseEvent, t.Statement]
 """A statement, and the event at which the replay shows it."""
 
 

@@ -128,7 +128,7 @@ class _Routes:
             asked = json.loads(body)
             verb, target = str(asked["verb"]), str(asked["target"])
             is_late = "by_ms" in asked and time.monotonic_ns() / 1e6 > asked["by_ms"]
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             return _error(400, "a command is {verb, target}")
         if is_late:
             return _error(409, "the command arrived too late, so nothing was done")

@@ -4,11 +4,10 @@ import functools
 import re
 import textwrap
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
-if TYPE_CHECKING:
-    from markdown_it import MarkdownIt
-    from markdown_it.rules_inline import StateInline
+lazy from markdown_it import MarkdownIt
+lazy from markdown_it.rules_inline import StateInline
 
 _NOT_EMPHASIS = re.compile(r"_+|(?<=[\w)])\*+(?=[\w(])")
 """Matches what CommonMark would take for emphasis in `__consumer_offsets__` or `2*3*4`."""
@@ -24,15 +23,13 @@ class Block(NamedTuple):
 
 
 @functools.cache
-def _parser() -> "MarkdownIt":
-    from markdown_it import MarkdownIt  # this takes 40 ms
-
+def _parser() -> MarkdownIt:
     parser = MarkdownIt("zero").enable(["list", "code", "fence", "backticks", "emphasis"])
     parser.inline.ruler.before("emphasis", "not_emphasis", _keep_as_text)
     return parser
 
 
-def _keep_as_text(state: "StateInline", _silent: bool) -> bool:
+def _keep_as_text(state: StateInline, _silent: bool) -> bool:
     if match := _NOT_EMPHASIS.match(state.src, state.pos):
         state.pending += match[0]
         state.pos = match.end()

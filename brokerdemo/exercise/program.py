@@ -98,7 +98,7 @@ def load_with(clocks: ModuleType, file: Path) -> ModuleType:
 
     class Datetime(datetime.datetime):
         @classmethod
-        def now(cls, tz: datetime.tzinfo | None = None) -> "Datetime":
+        def now(cls, tz: datetime.tzinfo | None = None) -> Datetime:
             return cls.fromtimestamp(clocks.time(), tz)
 
     datetime.datetime = Datetime  # type: ignore[misc]

@@ -144,7 +144,7 @@ class Exercise:
             raise self.error(f"the section '## Verdicts' has no line '- {name}: ...'")
         try:
             return sentences[name].format(**values)
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             names = ", ".join(f"{{{value}}}" for value in values) or "no values"
             raise self.error(f"the verdict '{name}' can use {names}; write {{{{ and }}}} for other braces") from None
 

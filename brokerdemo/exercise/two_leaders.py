@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import trio
+lazy from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.state_dir import StateDir
@@ -90,8 +91,6 @@ async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], 
 
 def _read(settings: dict[str, Any], topic: str) -> set[bytes | None]:
     """Return the values of all records in partition 0."""
-    from confluent_kafka import Consumer, KafkaError, TopicPartition
-
     consumer = Consumer({**settings, "group.id": "two-leaders", "enable.partition.eof": True})
     consumer.assign([TopicPartition(topic, 0, 0)])
     values: set[bytes | None] = set()

@@ -2,7 +2,7 @@
 
 import struct
 from collections import deque
-from typing import Any, TypeVar
+from typing import Any
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.errors import ProtocolError
@@ -17,8 +17,6 @@ from brokerdemo.kafka.frames import (
     skip_tagged_fields,
 )
 
-RequestT = TypeVar("RequestT")
-
 
 class ClientConnection:
     """Frames requests with correlation ids, and reads each response with the schema of its request."""
@@ -31,7 +29,7 @@ class ClientConnection:
         self._last_correlation_id = 0
         self._awaited: deque[tuple[int, Api[Any, Any], int]] = deque()
 
-    def request(
+    def request[RequestT](
         self, api: Api[RequestT, Any], body: RequestT, version: int | None = None, *, answered: bool = True
     ) -> bytes:
         """Encode a request as a frame, by default in the API's `sent_version`.
@@ -76,6 +74,6 @@ class ClientConnection:
             position = RESPONSE_HEADERS[0].size
             if api.response_header_version(version) == 1:
                 position = skip_tagged_fields(frame, position)
-        except (IndexError, struct.error):
+        except IndexError, struct.error:
             raise ProtocolError(f"a frame of {len(frame)} bytes is too short for a response header") from None
         return api.read_response(version, frame, position)

@@ -15,7 +15,7 @@ class ProtocolError(Exception):
 class KafkaError(Exception):
     """A request, or one partition of it, failed with an error code of the protocol."""
 
-    def __init__(self, code: "ErrorCode", message: str = "") -> None:
+    def __init__(self, code: ErrorCode, message: str = "") -> None:
         super().__init__(message or code.message)
         self.code = code
 
@@ -27,7 +27,7 @@ class KafkaError(Exception):
 class InvalidRecordsError(KafkaError):
     """A batch was rejected because of individual records. `reasons` maps each one's index to its error message."""
 
-    def __init__(self, code: "ErrorCode", reasons: dict[int, str]) -> None:
+    def __init__(self, code: ErrorCode, reasons: dict[int, str]) -> None:
         super().__init__(code, next(iter(reasons.values())))
         self.reasons = reasons
 
@@ -46,7 +46,7 @@ class ErrorCode(IntEnum):
         return self
 
     @classmethod
-    def _missing_(cls, value: object) -> "ErrorCode":
+    def _missing_(cls, value: object) -> ErrorCode:
         return cls.UNKNOWN_SERVER_ERROR
 
     UNKNOWN_SERVER_ERROR = -1, "The server encountered an unexpected error."

@@ -63,7 +63,7 @@ class Action(StrEnum):
     OFFSET_GAP = "offset_gap"
 
     @property
-    def traits(self) -> "ActionTraits":
+    def traits(self) -> ActionTraits:
         return ACTIONS[self]
 
 
@@ -83,7 +83,7 @@ class ActionTraits:
     holds: bool = False
     """True if it holds a request or its response until another process releases it."""
     kills_broker: bool = False
-    help: tuple["HelpRow", ...] = ()
+    help: tuple[HelpRow, ...] = ()
     """Its rows in `brokerdemo on --help`. An action that only `explore` can take has none."""
 
     def sentence(self, *, after: bool) -> str | None:

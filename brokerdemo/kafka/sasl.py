@@ -95,7 +95,7 @@ class Exchange:
             if self.mechanism == PLAIN:
                 return self._plain(token)
             return (self._scram_final if self._first else self._scram_first)(token.decode()).encode()
-        except (UnicodeDecodeError, binascii.Error):
+        except UnicodeDecodeError, binascii.Error:
             raise AuthenticationError("malformed SASL token") from None
 
     def _plain(self, token: bytes) -> bytes:
@@ -151,7 +151,7 @@ class ClientExchange:
         self._first = f"n={user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
         self._nonce = nonce
 
-    def tokens(self) -> Generator[bytes, bytes, None]:
+    def tokens(self) -> Generator[bytes, bytes]:
         """Yield the client's tokens, receiving each broker reply through `send`.
 
         Raise `AuthenticationError` if the broker cannot prove that it knows the password.

@@ -14,9 +14,7 @@ first flexible version decides), `| None` means nullable, and a number is annota
 """
 
 from collections.abc import Sized
-from typing import Annotated, Any, TypeVar, cast, dataclass_transform
-
-T = TypeVar("T")
+from typing import Annotated, Any, cast, dataclass_transform
 
 # A fixed-size type is annotated with its character in the `struct` module.
 Int8 = Annotated[int, "b"]
@@ -63,17 +61,17 @@ class Field:
         self.written_null = written_null
 
 
-def since(version: int, default: T, *, until: int = LATEST, nullable: int = 0) -> T:
+def since[T](version: int, default: T, *, until: int = LATEST, nullable: int = 0) -> T:
     """Declare a field that exists from `version` to `until`, and may be null from version `nullable` on."""
     return cast("T", Field(default, since=version, until=until, nullable_since=nullable))
 
 
-def until(version: int, default: T) -> T:
+def until[T](version: int, default: T) -> T:
     """Declare a field that exists up to and including `version`."""
     return cast("T", Field(default, until=version))
 
 
-def tagged(tag: int, version: int, default: T) -> T:
+def tagged[T](tag: int, version: int, default: T) -> T:
     """Declare a tagged field that exists from `version` on. It is written only if it differs from its default."""
     return cast("T", Field(default, since=version, tag=tag))
 
@@ -84,7 +82,7 @@ def tagged_null(tag: int) -> Any:
 
 
 @dataclass_transform(kw_only_default=True)
-def message(cls: type[T]) -> type[T]:
+def message[T](cls: type[T]) -> type[T]:
     """Turn an annotated class into a message, with slots, a keyword-only constructor, equality and a repr.
 
     The standard library's `dataclass` takes 0.4 ms per class for this, against 0.01 ms here, where the constructor is

@@ -212,7 +212,7 @@ class ServerConnection:
                 position += client_id_bytes
             if api.flexible(version):
                 position = skip_tagged_fields(frame, position)
-        except (IndexError, struct.error):
+        except IndexError, struct.error:
             raise ProtocolError(f"a frame of {len(frame)} bytes is too short for a request header") from None
         if api is ALTER_PARTITION_REASSIGNMENTS and len(frame) > REASSIGNMENT_BYTES_MAX:
             return Answer(Request(api, version, correlation_id, client_id, None).frame(oversized_reassignment()))

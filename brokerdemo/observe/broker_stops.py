@@ -1,13 +1,13 @@
 """The row that a report has for each stop of a broker: its times, and the outages while it was away."""
 
 from collections.abc import Sequence
-from typing import Literal, TypeAlias, TypedDict
+from typing import Literal, TypedDict
 
 from brokerdemo.common.durations import readable_ms
 from brokerdemo.common.event_types import OutageEffect
 from brokerdemo.common.plurals import some
 
-StopAction: TypeAlias = Literal["kill", "stop", "pause", "restart", "remove"]
+StopAction = Literal["kill", "stop", "pause", "restart", "remove"]
 _EFFECTS: dict[OutageEffect, str] = {"offline": "offline", "rejecting": "rejecting writes", "waiting": "stalled"}
 
 

@@ -15,6 +15,7 @@ from brokerdemo.common.moments import REPLICATED, SERVING
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, lasting_fault, process_name, processes_name
+lazy from brokerdemo.observe.statements import conditions, wording
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
 _CAUSES_OF_LOSS = {
@@ -90,7 +91,7 @@ def _sentence(event: JSON) -> str | None:
             or _about_the_rest(typed)
         )
     # any client of the control socket can emit a malformed event
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         return None
 
 
@@ -195,8 +196,6 @@ def _checked(event: ev.RecordsChecked) -> str:
 
 
 def _outages(outages: list[Outage]) -> str:
-    from brokerdemo.observe.statements import conditions, wording  # slow to import
-
     return "; ".join(map(wording.say, conditions.of_outages(outages)))
 
 

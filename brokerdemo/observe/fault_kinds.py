@@ -5,13 +5,11 @@ Declare a new kind here. The code that applies network and disk faults inside a 
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from brokerdemo.common.events import JSON
 from brokerdemo.common.plurals import listed, noun_for
-
-if TYPE_CHECKING:
-    from brokerdemo.common.event_types import FaultDetails
+lazy from brokerdemo.common.event_types import FaultDetails
 
 LOSE_DISK: Final = "lose-disk"
 POWER_CUT: Final = "power-cut"
@@ -206,7 +204,7 @@ def is_znode_deletion(fault: JSON) -> bool:
     return "znode" in fault
 
 
-def details_of(fault: JSON) -> "FaultDetails":
+def details_of(fault: JSON) -> FaultDetails:
     """Return the fields of a fault that say what exactly is broken."""
     return cast("FaultDetails", {name: fault[name] for name in DETAILS if name in fault})
 

@@ -3,7 +3,7 @@
 Unless a field says otherwise, a time in milliseconds counts from just before the fault's signal was sent.
 """
 
-from typing import Final, NotRequired, TypeAlias, TypedDict, final
+from typing import Final, NotRequired, TypedDict, final
 
 from brokerdemo.common.event_types import (
     Action,
@@ -219,8 +219,8 @@ class Reassignment(TypedDict):
 class IncidentReport(TypedDict):
     """Faults and stops that overlap, and the changes from the first of them to the next incident."""
 
-    reports: list["FaultReport"]
-    stops: NotRequired[list["StopReport"]]
+    reports: list[FaultReport]
+    stops: NotRequired[list[StopReport]]
     reassignments: NotRequired[list[Reassignment]]
     changes: list[Row]
     is_complete: bool
@@ -353,4 +353,4 @@ class FaultReport(FaultIdentity, ClientReport, FaultDetails):
     """For a triggered request fault only: the `seq` of the last event before the fault."""
 
 
-MemberReport: TypeAlias = FaultReport | StopReport
+MemberReport = FaultReport | StopReport

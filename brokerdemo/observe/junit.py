@@ -1,13 +1,13 @@
 """Formats the results of scenarios, `explore` and `certify` as JUnit XML."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 from xml.etree import ElementTree
 
 from brokerdemo.common.visible_text import visible_lines
 
-CaseResult: TypeAlias = Literal["", "failure", "skipped", "error"]
-Total: TypeAlias = Literal["time", "tests", "failures", "errors", "skipped"]
+CaseResult = Literal["", "failure", "skipped", "error"]
+Total = Literal["time", "tests", "failures", "errors", "skipped"]
 
 
 class Case(NamedTuple):

@@ -50,11 +50,11 @@ class Clusters:
         self.undone: list[str] = []
         """What the cleanups have deleted or restored on an external cluster."""
 
-    def get(self, **shape: Any) -> "Lifecycle":
+    def get(self, **shape: Any) -> Lifecycle:
         """Return the cluster for these marker arguments, starting it if necessary."""
         return self._get(self._key(shape), shape)
 
-    def for_session(self, **shape: Any) -> "Lifecycle":
+    def for_session(self, **shape: Any) -> Lifecycle:
         """Return the cluster for a test that depends on `session_brokers`.
 
         That fixture's cluster keeps its records between tests, so the tests that expect empty topics do not share it.
@@ -74,7 +74,7 @@ class Clusters:
     def _key(self, shape: Mapping[str, Any]) -> str:
         return repr(sorted(by_precedence(declared=shape, environment=self._choices).items()))
 
-    def _get(self, key: str, shape: Mapping[str, Any]) -> "Lifecycle":
+    def _get(self, key: str, shape: Mapping[str, Any]) -> Lifecycle:
         if key not in self._by_shape:
             self._by_shape[key] = self.start(**by_precedence(declared=shape, environment=self._choices))
         return self._by_shape[key][0]
@@ -95,7 +95,7 @@ class Clusters:
         kafka_version: int | None = None,
         like_kafka: bool | None = None,
         **more: Any,
-    ) -> tuple["Lifecycle", ExitStack]:
+    ) -> tuple[Lifecycle, ExitStack]:
         """Start a cluster. The parameters are the arguments of `@pytest.mark.brokers`.
 
         Args:
@@ -171,7 +171,7 @@ class Clusters:
             brokers.steady(leaders=False)  # `up` does not wait for full ISRs
             return Lifecycle(brokers, isolate=isolate, load_per_s=described.load_per_s), stack.pop_all()
 
-    def clean_up(self, cluster: "Lifecycle") -> str:
+    def clean_up(self, cluster: Lifecycle) -> str:
         """Clean up a cluster after a test, and return an error message or an empty string.
 
         If the cleanup fails, or the test has removed a broker, the cluster is discarded so that the next test gets a
@@ -192,7 +192,7 @@ class Clusters:
     def fail_teardown(self, text: str) -> None:
         pytest.fail(text, pytrace=False)
 
-    def _forget(self, cluster: "Lifecycle") -> None:
+    def _forget(self, cluster: Lifecycle) -> None:
         (shape,) = (shape for shape, (known, _) in self._by_shape.items() if known is cluster)
         self._by_shape.pop(shape)[1].close()
 
@@ -203,7 +203,7 @@ class Clusters:
             stack.close()
 
 
-def _open(stack: ExitStack, spec: "ClusterSpec", **arguments: Any) -> "Brokers":
+def _open(stack: ExitStack, spec: ClusterSpec, **arguments: Any) -> Brokers:
     from brokerdemo.testing.harness.control.asyncio_bridge import AnyLoopCluster
     from brokerdemo.testing.harness.control.cluster_spec import open_cluster
     from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
@@ -212,11 +212,11 @@ def _open(stack: ExitStack, spec: "ClusterSpec", **arguments: Any) -> "Brokers":
     return Brokers(spec.options.name, aio=aio)
 
 
-def _has_killed_or_paused(cluster: "Lifecycle") -> bool:
+def _has_killed_or_paused(cluster: Lifecycle) -> bool:
     """Return True if the current test has killed or paused a broker, which takes Kafka 9 s to notice."""
     try:
         events = cluster.brokers.events(since=cluster.test_start.seq)
-    except (ClusterError, OSError):
+    except ClusterError, OSError:
         return False  # the cleanup reports what has happened to the supervisor
     faults = (event for event in events if event["event"] == "fault_injected" and isinstance(event["target"], int))
     return any(fault.get("signal") in ("KILL", "STOP") for fault in faults)
@@ -228,7 +228,7 @@ class ExternalClusters(Clusters):
     A test is skipped if it needs something that the cluster does not offer.
     """
 
-    def __init__(self, options: "ExternalOptions", config: pytest.Config, *, isolate: bool = True) -> None:
+    def __init__(self, options: ExternalOptions, config: pytest.Config, *, isolate: bool = True) -> None:
         super().__init__(isolate=isolate)
         self._config = config
         self._warn = partial(summary.warn_now, config)
@@ -237,7 +237,7 @@ class ExternalClusters(Clusters):
         self._stack = ExitStack()
         self._cluster: ExternalLifecycle | None = None
 
-    def get(self, **shape: Any) -> "Lifecycle":
+    def get(self, **shape: Any) -> Lifecycle:
         from brokerdemo.cluster.external.requirements import APPLIED_OPTIONS, IGNORED_OPTIONS
         from brokerdemo.testing.harness.control.cluster_arguments import describe
 
@@ -271,10 +271,10 @@ class ExternalClusters(Clusters):
                 "  try: leave out --brokers-dedicated if others use it"
             )
 
-    def for_session(self, **shape: Any) -> "Lifecycle":
+    def for_session(self, **shape: Any) -> Lifecycle:
         return self.get(**shape)
 
-    def _supervise(self, seed: int, *, is_dedicated: bool) -> "ExternalLifecycle":
+    def _supervise(self, seed: int, *, is_dedicated: bool) -> ExternalLifecycle:
         from brokerdemo.cluster.external import drill_report
         from brokerdemo.cluster.external.supervisor import Needs
         from brokerdemo.common.plurals import some
@@ -297,7 +297,7 @@ class ExternalClusters(Clusters):
             self._warn(f"these topics have one replica, so {effect}: {some(topics)}")
         return ExternalLifecycle(brokers, self._options)
 
-    def clean_up(self, cluster: "Lifecycle") -> str:
+    def clean_up(self, cluster: Lifecycle) -> str:
         assert cluster is self._cluster
         trouble = cluster.clean_up()
         if cluster.aborted:  # the test has not had the fault that it asked for, so it must not pass

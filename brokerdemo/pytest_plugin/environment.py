@@ -71,7 +71,7 @@ def require_sockets(*, unix: bool) -> None:
         if unix:
             with suppress(OSError), socket.socket(socket.AF_UNIX) as client:
                 client.connect("")
-    except (plugin.SocketBlockedError, plugin.SocketConnectBlockedError, Warning):  # it warns before it raises
+    except plugin.SocketBlockedError, plugin.SocketConnectBlockedError, Warning:  # it warns before it raises
         raise pytest.fail.Exception(
             "pytest-socket blocks the connections to brokerdemo's local processes\n"
             "  try: pytest --allow-hosts=127.0.0.1 --allow-unix-socket, or mark the test with `enable_socket`",

@@ -83,9 +83,9 @@ class _Options:
     """The input topic of a service. With `reads` or `writes`, the body of each run is also judged as by `watch`."""
     writes: Iterable[str] | str = ()
     """The topics that must each have an output for every input."""
-    id_of: "Iterable[str] | str | IdOf" = ()
+    id_of: Iterable[str] | str | IdOf = ()
     """The id of a record, as `watch` takes it."""
-    decode: "str | Decode" = ""
+    decode: str | Decode = ""
     """Turns the value of each input and output into text, or into data that is treated as JSON."""
     once: bool = False
     """Fail if an output is written twice."""
@@ -93,20 +93,20 @@ class _Options:
 
 @dataclass(slots=True)
 class _TestRun:
-    point: "Point | None"
+    point: Point | None
     options: _Options
-    history: "ProgramHistory"
-    destination: "ProxiedDestination | None" = None
+    history: ProgramHistory
+    destination: ProxiedDestination | None = None
     environment: ExitStack = field(default_factory=ExitStack)
     reports: list[pytest.TestReport] = field(default_factory=list)
     has_service: bool = False
-    watches: "list[Seen]" = field(default_factory=list)
+    watches: list[Seen] = field(default_factory=list)
     """The results of the watches that have ended in the test."""
     crashes: list[str] = field(default_factory=list)
     has_completed_body: bool = False
-    marker_watch: "Seen | None" = None
+    marker_watch: Seen | None = None
     """The watch that the arguments of the marker describe, if any."""
-    failed_watch: "Seen | None" = None
+    failed_watch: Seen | None = None
     """The watch that has failed the test, if any."""
     failed_subtests: list[pytest.TestReport] = field(default_factory=list)
     is_in_body: bool = False
@@ -230,7 +230,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 
 
 @contextmanager
-def _watched(brokers: "Brokers", run: _TestRun) -> Iterator[None]:
+def _watched(brokers: Brokers, run: _TestRun) -> Iterator[None]:
     """Judge the block by the watch that the arguments of the marker describe, if any. Raises ClusterError (usage)."""
     from brokerdemo.testing.explore.outcomes import split_accepted
     from brokerdemo.testing.harness.clients.watch import Watch
@@ -316,7 +316,7 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
     return clean.reports
 
 
-def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[_Options, list["Point"]]:
+def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[_Options, list[Point]]:
     """Return the arguments of the marker, and the points that are named. Raises an error for a wrong one."""
     from brokerdemo.kafka.request_faults import Point
     from brokerdemo.testing.explore.destination import DESTINATION, DestinationPoint, parse_destination
@@ -330,7 +330,7 @@ def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[_Options, l
     return options, [(DestinationPoint if text.startswith(DESTINATION) else Point).parse(text) for text in texts]
 
 
-def _opening(results: "Results[_TestRun]", options: _Options) -> str:
+def _opening(results: Results[_TestRun], options: _Options) -> str:
     from brokerdemo.common.plurals import some
     from brokerdemo.testing.judge.result import opening_line
 
@@ -350,7 +350,7 @@ def _print_progress(item: pytest.Item, text: str) -> None:
         reporter.flush()
 
 
-def _try_points(item: pytest.Item, results: "Results[_TestRun]", options: _Options, call: pytest.TestReport) -> None:
+def _try_points(item: pytest.Item, results: Results[_TestRun], options: _Options, call: pytest.TestReport) -> None:
     """Run the test once per fault point, and add the time that this takes to the report `call`."""
     from brokerdemo.common.durations import NS_PER_S
     from brokerdemo.testing.explore.progress import ProgressEstimator
@@ -372,7 +372,7 @@ def _try_points(item: pytest.Item, results: "Results[_TestRun]", options: _Optio
             _print_progress(item, line)
 
 
-def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options: _Options, left_out: str) -> None:
+def _add_outcomes(call: pytest.TestReport, results: Results[_TestRun], options: _Options, left_out: str) -> None:
     """Add the outcomes to the report of the clean run, and let it fail unless the exploration has passed."""
     rows = []
     for outcome in results.outcomes:
@@ -400,7 +400,7 @@ def _add_outcomes(call: pytest.TestReport, results: "Results[_TestRun]", options
         call.outcome, call.longrepr = "failed", displayed([f"not judged: {results.doubt}", *rows])
 
 
-def _result(results: "Results[_TestRun]", left_out: str) -> "Result":
+def _result(results: Results[_TestRun], left_out: str) -> Result:
     """Return the result of an explored test. Each count is the highest that a watch has seen in a run."""
     from brokerdemo.testing.judge.result import Result
 
@@ -420,7 +420,7 @@ def _result(results: "Results[_TestRun]", left_out: str) -> "Result":
     )
 
 
-def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Results[_TestRun]") -> "Outcome[_TestRun]":
+def _attempt(item: pytest.Item, point: Point, options: _Options, results: Results[_TestRun]) -> Outcome[_TestRun]:
     from brokerdemo.testing.judge.known_bugs import known_bug
     from brokerdemo.testing.judge.verdict import Evidence
 
@@ -442,14 +442,14 @@ def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Res
     return results.outcome(point, evidence, run, bug)
 
 
-def _may_exit(point: "Point") -> bool:
+def _may_exit(point: Point) -> bool:
     """Return whether a correct service may exit at a point, as in `brokerdemo explore`."""
     from brokerdemo.kafka.request_faults import SIGNALS_CLIENT
 
     return point.is_lasting or point.action in SIGNALS_CLIENT
 
 
-def _run(item: pytest.Item, point: "Point | None", options: _Options) -> _TestRun:
+def _run(item: pytest.Item, point: Point | None, options: _Options) -> _TestRun:
     from brokerdemo.testing.judge.history import ProgramHistory
 
     run = item.stash[_RUN] = _TestRun(point, options, ProgramHistory(time.time_ns() - time.monotonic_ns()))

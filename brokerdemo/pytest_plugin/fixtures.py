@@ -14,15 +14,15 @@ Pytest loads this module wherever brokerdemo is installed, so it imports the har
 fixture. The `Brokers` class is in `brokerdemo.testing.harness.fixtures.synchronous_cluster`.
 """
 
-import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.signatures import signature_of
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from brokerdemo.pytest_plugin.lifecycle import Lifecycle
     from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 
-_T = TypeVar("_T")
 _HEALED = pytest.StashKey["Lifecycle"]()
 """The cluster of `session_brokers`, if `_session_brokers_healed` cleans it up after this test."""
 _SESSION_ZOOKEEPER = pytest.StashKey[ZooKeeper]()
@@ -44,8 +43,8 @@ _SESSION_ZOOKEEPER = pytest.StashKey[ZooKeeper]()
 
 @pytest.fixture
 def brokers(
-    request: pytest.FixtureRequest, _broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]
-) -> Iterator["Brokers"]:
+    request: pytest.FixtureRequest, _broker_clusters: Clusters, brokers_arguments: Mapping[str, Any]
+) -> Iterator[Brokers]:
     """A running, healthy cluster, as a `Brokers` object.
 
     Configure it with `@pytest.mark.brokers(...)`. Tests with the same marker arguments share a cluster.
@@ -85,8 +84,8 @@ def brokers_arguments() -> Mapping[str, Any]:
 
 @pytest.fixture(scope="session")
 def session_brokers(
-    request: pytest.FixtureRequest, _broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]
-) -> Iterator["Brokers"]:
+    request: pytest.FixtureRequest, _broker_clusters: Clusters, brokers_arguments: Mapping[str, Any]
+) -> Iterator[Brokers]:
     """A `Brokers` object for session-scoped fixtures, such as a service that is slow to start.
 
     The cluster is healed after each test that depends on this fixture. Topics and consumer groups that existed before
@@ -125,7 +124,7 @@ def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
 
 
-def _session_value(request: pytest.FixtureRequest, name: str, key: pytest.StashKey[_T]) -> _T | None:
+def _session_value[T](request: pytest.FixtureRequest, name: str, key: pytest.StashKey[T]) -> T | None:
     """Return the object of one of our session-scoped fixtures, or None if the test does not use that fixture."""
     if name not in request.fixturenames or not is_of_plugin(request.node, name):
         return None
@@ -147,7 +146,7 @@ def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Gen
 
 
 @pytest.fixture(scope="session")
-def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
+def _broker_clusters(request: pytest.FixtureRequest) -> Iterator[Clusters]:
     external = external_options(request.config, "brokers")
     keep = request.config.getoption("--brokers-keep")
     isolate = request.config.getini("brokers_isolate")
@@ -179,7 +178,7 @@ def _shape_of(marker: pytest.Mark | None, defaults: Mapping[str, Any]) -> dict[s
         shape |= {"n" if name == "brokers" else name: value for name, value in given.items()}
     try:
         dict(shape.get("settings") or {})
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         mistake = "@pytest.mark.brokers(settings=...): give names and values, as in {'min.insync.replicas': '2'}"
         raise pytest.fail.Exception(mistake, pytrace=False) from None
     return shape
@@ -189,7 +188,7 @@ def _wrong_name(arguments: Mapping[str, Any]) -> str:
     """Return a message if the marker does not take arguments with these names, and otherwise an empty string."""
     from brokerdemo.testing.harness.control.cluster_arguments import check_names
 
-    _self, *own, _more = inspect.signature(Clusters.start).parameters
+    _self, *own, _more = signature_of(Clusters.start).parameters
     try:
         check_names(arguments, others=own)
     except ValueError as error:
@@ -213,7 +212,7 @@ def _naming_the_marker(shape: Mapping[str, Any]) -> Iterator[None]:
         raise pytest.fail.Exception(message, pytrace=False) from None
 
 
-def _cluster_of(shape: Mapping[str, Any], clusters: "Clusters", *, uses_session: bool) -> "Lifecycle":
+def _cluster_of(shape: Mapping[str, Any], clusters: Clusters, *, uses_session: bool) -> Lifecycle:
     """Return the cluster that has these marker arguments. Fail the test with a short message if they are invalid."""
     require_trio()
     require_sockets(unix=True)
@@ -221,7 +220,7 @@ def _cluster_of(shape: Mapping[str, Any], clusters: "Clusters", *, uses_session:
         return clusters.for_session(**shape) if uses_session else clusters.get(**shape)
 
 
-def _one_test(cluster: "Lifecycle", clusters: "Clusters") -> Iterator["Brokers"]:
+def _one_test(cluster: Lifecycle, clusters: Clusters) -> Iterator[Brokers]:
     """Yield the cluster to one test, and undo the test's changes afterwards."""
     require_sockets(unix=True)
     with stable_home():
@@ -239,8 +238,8 @@ def _one_test(cluster: "Lifecycle", clusters: "Clusters") -> Iterator["Brokers"]
 
 @pytest.fixture
 def certify(
-    request: pytest.FixtureRequest, _broker_clusters: "Clusters", tmp_path_factory: pytest.TempPathFactory
-) -> "Certify":
+    request: pytest.FixtureRequest, _broker_clusters: Clusters, tmp_path_factory: pytest.TempPathFactory
+) -> Certify:
     """A `Certify` object, which takes a service through faults and counts its outputs.
 
     Call it as `certify("shop --bootstrap {bootstrap}", reads="orders", writes="invoices")`.
@@ -252,7 +251,7 @@ def certify(
     from brokerdemo.pytest_plugin.certify_fixture import Certify
 
     @contextmanager
-    def new_cluster(shape: Mapping[str, Any]) -> Iterator["Brokers"]:
+    def new_cluster(shape: Mapping[str, Any]) -> Iterator[Brokers]:
         with stable_home(), ExitStack() as stack:
             if not isinstance(_broker_clusters, ExternalClusters):
                 with _naming_the_marker(shape):

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 # --- scenarios as tests
 
 
-def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> "ScenarioFile | None":
+def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> ScenarioFile | None:
     """Collect Python files in folders called `scenarios` that import `brokerdemo.scenario`."""
     if file_path.suffix != ".py" or file_path.parent.name != "scenarios":
         return None
@@ -32,7 +32,7 @@ def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> "ScenarioF
 class ScenarioFile(pytest.File):
     """Collects each scenario in a file as a test."""
 
-    def collect(self) -> Iterable["ScenarioItem"]:
+    def collect(self) -> Iterable[ScenarioItem]:
         from brokerdemo.common.errors import ClusterError
         from brokerdemo.scenario.declare import load_file
         from brokerdemo.scenario.variants import variants_of
@@ -53,7 +53,7 @@ class ScenarioFile(pytest.File):
 class ScenarioItem(pytest.Item):
     """A pytest item that runs one variant of a scenario, and evaluates its thresholds."""
 
-    def __init__(self, *, scenario: "Scenario", place: int, **kwargs: Any) -> None:
+    def __init__(self, *, scenario: Scenario, place: int, **kwargs: Any) -> None:
         super().__init__(**kwargs)
         self.scenario, self._place = scenario, place
         # Other plugins inspect the function of every item: pytest-trio needs to see a synchronous one.

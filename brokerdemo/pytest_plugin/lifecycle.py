@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 
 import trio
 
@@ -21,8 +20,6 @@ from brokerdemo.testing.harness.fixtures.synchronous_cluster import __tracebackh
 from coordination.exception_groups import first_leaf
 
 SERVICE_STOPS_WITHIN = "5s"
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 class Lifecycle:
@@ -49,7 +46,7 @@ class Lifecycle:
         self._change_zxid = 0
         self._services_before = 0
 
-    def _run(self, work: Callable[_P, Awaitable[_T]], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def _run[**P, T](self, work: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
         return self.brokers._run(partial(work, *args, **kwargs))
 
     def keep(self) -> None:

@@ -30,9 +30,9 @@ if UNSUPPORTED:
     pytest_plugins = ["brokerdemo.pytest_plugin.unsupported"]
 else:
     pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("summary", "hooks", "fixtures", "explore_marker")]
-    IN_USE: "pytest.StashKey[Lifecycle]" = pytest.StashKey()
+    IN_USE: pytest.StashKey[Lifecycle] = pytest.StashKey()
     """The cluster of a test, and in the session's stash that of `session_brokers`."""
-    ZOOKEEPER_IN_USE: "pytest.StashKey[ZooKeeper]" = pytest.StashKey()
+    ZOOKEEPER_IN_USE: pytest.StashKey[ZooKeeper] = pytest.StashKey()
     """The coordination service of a test."""
     CRASHES = pytest.StashKey[list[str]]()
     """A description of each crash of a service in the body of a test."""
@@ -46,7 +46,7 @@ _MARKER = (
 _COMMANDS = ("kill", "stop", "restart", "pause", "resume")
 
 
-def pytest_addoption(parser: "pytest.Parser") -> None:
+def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini(
         "brokers_isolate", "Restore topics, consumer groups and settings after each test", type="bool", default=True
     )
@@ -116,17 +116,17 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
             )
 
 
-def pytest_configure(config: "pytest.Config") -> None:
+def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", _MARKER)
 
 
-def suite_choices(config: "pytest.Config") -> "dict[str, bool]":
+def suite_choices(config: pytest.Config) -> dict[str, bool]:
     """Return the arguments that the suite has chosen for all `brokers` markers and scenarios."""
     chosen = config.getoption("--brokers-like-kafka") or config.getini("brokers_like_kafka")
     return {"like_kafka": chosen} if isinstance(chosen, bool) else {}  # pytest 7 returns [] for a missing value
 
 
-def external_options(config: "pytest.Config", prefix: str) -> "ExternalOptions | None":
+def external_options(config: pytest.Config, prefix: str) -> ExternalOptions | None:
     """Return the external cluster given by the `--brokers-*` or `--scenario-*` options, or None if there is none."""
     if not (bootstrap := config.getoption(f"--{prefix}-bootstrap")):
         return None

@@ -5,7 +5,7 @@ import pytest
 from brokerdemo.pytest_plugin.plugin import UNSUPPORTED
 
 
-def pytest_configure(config: "pytest.Config") -> None:
+def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "explore: not available here")
 
 

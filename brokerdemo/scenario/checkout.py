@@ -206,7 +206,7 @@ class CheckoutRunner(Runner):
             theirs = json.loads((directory / "result.json").read_text(encoding="utf-8"))
             run = Run.from_json(theirs["runs"][0])
             result.environment["brokerdemo"] = theirs["environment"]["brokerdemo"]
-        except (OSError, ValueError, LookupError):
+        except OSError, ValueError, LookupError:
             message = f"its brokerdemo has not run the scenario\n{self._checkout.last_lines()}"
             run = Run(number, result.seed, trouble=Trouble("could_not_run", "setup", message))
         if our_module:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping,
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Concatenate, cast, get_args
+from typing import Any, Concatenate, cast, get_args
 
 from brokerdemo.cluster.external.requirements import NEEDS
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, by_precedence, parse_load
@@ -28,9 +28,7 @@ from brokerdemo.testing.harness.control.cluster_arguments import FIELDS, check_n
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.testing.judge.verdict import parse_accepted
 from coordination.text_files import TextFileError, read_text
-
-if TYPE_CHECKING:
-    from brokerdemo.testing.harness.control.cluster import Cluster
+lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
 Story = Callable[Concatenate["Cluster", ...], Awaitable[None]]
 TIMEOUT = "2m"
@@ -93,7 +91,7 @@ class Scenario:
         except ClusterError as error:
             raise ValueError(reason_of(error)) from None
 
-    def with_behaviour(self, *, defaults: Mapping[str, Any], overrides: Mapping[str, Any]) -> "Scenario":
+    def with_behaviour(self, *, defaults: Mapping[str, Any], overrides: Mapping[str, Any]) -> Scenario:
         """Return a copy with further `up_fields`. The `defaults` yield to the declaration, and it to `overrides`."""
         if not by_precedence(command_line=overrides, declared=self.up_fields, environment=defaults).get("like_kafka"):
             # The timing of the environment only adjusts Kafka's.
@@ -188,7 +186,7 @@ class Scenario:
         """Return the kind of a custom or built-in metric. Raise KeyError if the metric is unknown."""
         return self.metrics[metric] if metric in self.metrics else BUILT_IN[metric].kind
 
-    def __call__(self, cluster: "Cluster | EllipsisType" = ..., **arguments: Any) -> Coroutine[Any, Any, None]:
+    def __call__(self, cluster: Cluster | EllipsisType = ..., **arguments: Any) -> Coroutine[Any, Any, None]:
         """Call the scenario's function with a running cluster, and any further `arguments`. Await the result.
 
         Raises:
@@ -353,7 +351,7 @@ def _check_varied(varied: Mapping[str, object]) -> None:
 def _topic_specs(topics: Mapping[str, tuple[int, int]]) -> tuple[TopicSpec, ...]:
     try:
         return tuple(TopicSpec(name=name, partitions=count, rf=rf) for name, (count, rf) in topics.items())
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         raise ValueError(f"topics={topics!r}: give partitions and replicas, as in {{'orders': (6, 3)}}") from None
 
 
@@ -363,7 +361,8 @@ def _topic_specs(topics: Mapping[str, tuple[int, int]]) -> tuple[TopicSpec, ...]
 def load_file(path: Path) -> list[Scenario]:
     """Import a file and return its scenarios in order. Raise ClusterError if the import fails."""
     name = f"brokerdemo_scenarios.{path.stem}_{abs(hash(str(path.resolve()))):x}"
-    spec = importlib.util.spec_from_file_location(name, path, loader=ExplainingLoader(name, str(path)))
+    loader: Any = ExplainingLoader(name, str(path))  # typeshed still demands `load_module`, which Python has removed
+    spec = importlib.util.spec_from_file_location(name, path, loader=loader)
     assert spec is not None, path
     assert spec.loader is not None, path
     module = importlib.util.module_from_spec(spec)

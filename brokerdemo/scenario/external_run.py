@@ -57,7 +57,7 @@ def last_result(external: ExternalOptions, scenario: Scenario, directory: Path) 
     for place in places:
         try:
             result = json.loads((place / "result.json").read_text(encoding="utf-8"))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if (result.get("schema"), result.get("name")) != (SCHEMA, scenario.name):
             continue

@@ -17,7 +17,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import CoroutineType
 
+from brokerdemo.common.signatures import signature_of
 from brokerdemo.testing.harness.observation.unentered import UnenteredFaultWarning
+lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
 _ADVICE = {
     r"'coroutine' object|coroutine.* is not": "an `await` is missing in this line or before it",
@@ -64,11 +66,7 @@ def advice_for(error: BaseException) -> str:
     if isinstance(error, NameError) and error.name in ("trio", "time", "random"):
         return f"add `import {error.name}`"
     if isinstance(error, TypeError) and (call := re.match(r"(?:Scenario)?Cluster(?:Observer)?\.(\w+)\(\)", str(error))):
-        from brokerdemo.testing.harness.control.cluster import (
-            Cluster,  # it imports trio, which listing scenarios does not need
-        )
-
-        _self, *parameters = inspect.signature(getattr(Cluster, call[1])).parameters.values()
+        _self, *parameters = signature_of(getattr(Cluster, call[1])).parameters.values()
         plain = inspect.Signature([parameter.replace(annotation=parameter.empty) for parameter in parameters])
         return f"the call is `cluster.{call[1]}{plain}`"
     return ""

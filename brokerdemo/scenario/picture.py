@@ -4,7 +4,11 @@ import importlib.util
 import io
 import warnings
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy import matplotlib
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
 
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.scenario import comparison
@@ -12,10 +16,6 @@ from brokerdemo.scenario.fault_names import FAULT_KINDS, STAGES
 from brokerdemo.scenario.intervals import CONFIDENCE_MIN
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.table import MISSING, Column, Row, Table, tables_of
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
 FORMATS: Final = ("svg", "png", "pdf")
 _COLOURS: Final = ("#e69f00", "#cc79a7", "#009e73", "#0072b2", "#56b4e9", "#d55e00", "#f0e442", "#999999", "#7b2fb5")
@@ -44,9 +44,6 @@ def colour_of(stage: str) -> str:
 
 def drawn(results: Sequence[Result], file_format: str) -> bytes:
     """Return the picture of these results in one of the `FORMATS`."""
-    import matplotlib
-    from matplotlib.figure import Figure
-
     content = io.BytesIO()
     with matplotlib.rc_context(_STYLE), warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Glyph .* missing from font")  # an SVG viewer uses its own fonts
@@ -66,7 +63,7 @@ def drawn(results: Sequence[Result], file_format: str) -> bytes:
     return content.getvalue()
 
 
-def _draw_tables(figure: "Figure", tables: Sequence[Table]) -> None:
+def _draw_tables(figure: Figure, tables: Sequence[Table]) -> None:
     panels = [(table, name, rows) for table in tables for name, rows in table.by_scenario().items()]
     heights_in = [_PANEL_IN + _ROW_IN * len(rows) for _, _, rows in panels]
     figure.set_size_inches(_WIDTH_IN, sum(heights_in) + 0.3)
@@ -86,7 +83,7 @@ def _draw_tables(figure: "Figure", tables: Sequence[Table]) -> None:
             axes.set_xlim(left=0)
 
 
-def _draw_row(axes: "Axes", at: int, row: Row, table: Table) -> None:
+def _draw_row(axes: Axes, at: int, row: Row, table: Table) -> None:
     if row.stages and table.metric in comparison.STAGE_METRICS:
         began_ms = 0.0
         stages = STAGES[:-1] if table.metric == "recovery_ms" else STAGES
@@ -122,7 +119,7 @@ def _caption(row: Row, table: Table) -> str:
     return "\n".join(lines)
 
 
-def _draw_soaks(figure: "Figure", results: Sequence[Result]) -> None:
+def _draw_soaks(figure: Figure, results: Sequence[Result]) -> None:
     figure.set_size_inches(_WIDTH_IN, 0.4 + 3 * len(results))
     for axes, result in zip(figure.subplots(len(results), squeeze=False)[:, 0], results, strict=True):
         soak = result.soak

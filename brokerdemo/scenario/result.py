@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 import brokerdemo
 from brokerdemo.cluster.external.drill_report import DrillReport
@@ -27,9 +27,7 @@ from brokerdemo.scenario.run import INTERRUPTED, Kind, Run, Trouble
 from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, ThresholdVerdict, judge, shown, summary, unit_of
 from brokerdemo.testing.judge.verdict import Verdict
 from coordination.durable_file import replace_file
-
-if TYPE_CHECKING:
-    from brokerdemo.scenario.soak import Soak
+lazy from brokerdemo.scenario.soak import Soak
 
 SCHEMA = "brokerdemo.result/1"
 _PRECEDENCE: Final[tuple[Kind, ...]] = ("could_not_run", "assertion", "finding", "threshold", "not_judged")
@@ -56,11 +54,11 @@ class Result:
     """The declared thresholds that `external_thresholds` has replaced."""
     not_restored: str = ""
     """What the run has left changed on an external cluster, with the commands that restore it."""
-    baseline: "Result | None" = None
+    baseline: Result | None = None
     """What a `ratio` refers to."""
     checkout: str = ""
     """The directory of the other checkout, if these are its runs. They are only measured, and not judged."""
-    soak: "Soak | None" = None
+    soak: Soak | None = None
     is_interrupted: bool = False
 
     @property

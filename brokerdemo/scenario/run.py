@@ -36,7 +36,7 @@ class Trouble:
         return ", ".join(line.strip() for line in rest) if first == _NO_MESSAGE and rest else first
 
     @classmethod
-    def of(cls, error: Exception, file: Path) -> "Trouble":
+    def of(cls, error: Exception, file: Path) -> Trouble:
         """Classify an exception from the scenario in `file`. Only an AssertionError is a failure of the cluster."""
         leaves = exception_groups.leaves(error)
         if all(isinstance(leaf, AssertionError) for leaf in leaves):

@@ -215,7 +215,7 @@ class Runner:
                 return
             past = past.after(course.events, course.ended_ns)
 
-    async def _run_story(self, run: Run, cluster: ScenarioCluster, course: "_Course | None" = None) -> None:
+    async def _run_story(self, run: Run, cluster: ScenarioCluster, course: _Course | None = None) -> None:
         """Call the scenario's function once, and measure the run. A soak passes a `course`, to have it filled."""
         scenario = self.result.scenario
         try:

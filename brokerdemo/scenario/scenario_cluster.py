@@ -63,7 +63,7 @@ class Past(NamedTuple):
     t_ns: int | None = None
     """When the previous run ended."""
 
-    def after(self, events: Sequence[Event], t_ns: int) -> "Past":
+    def after(self, events: Sequence[Event], t_ns: int) -> Past:
         state = ClusterModel(events, self.state.copy()).state
         return Past(state, events[-1]["seq"] if events else self.seq, t_ns)
 
@@ -89,7 +89,7 @@ class ScenarioCluster(Cluster):
         self._last_load: tuple[int, str | None] | None = None
         """The rate and the topic of the last call of `load`. That load continues in the next run of a soak."""
 
-    def _for_next_run(self, past: Past, **options: Any) -> "ScenarioCluster":
+    def _for_next_run(self, past: Past, **options: Any) -> ScenarioCluster:
         """Return a new handle to the same cluster, which has forgotten the faults and measurements of this run."""
         shared = {"patience_ms": self._patience_ms, "client_settings": self._client_settings}
         other = ScenarioCluster(self._client, **shared, **options)
@@ -97,7 +97,7 @@ class ScenarioCluster(Cluster):
         other._past, other._last_load = past, self._last_load
         return other
 
-    async def _ask(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
+    async def _ask[Reply](self, call: verbs.Call[Reply]) -> Reply:
         earlier_records.check(call, self._protected_topics)
         if call.verb in balance.DISTURBANCES and not self._is_cleaning_up:
             self._disturbed_ns = time.monotonic_ns()

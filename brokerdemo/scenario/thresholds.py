@@ -97,7 +97,7 @@ class Threshold:
     def is_met_by(self, value: float) -> bool:
         return _OPERATORS[self.op](value, self.limit)
 
-    def impossible(self) -> "Threshold":
+    def impossible(self) -> Threshold:
         """Return a copy with a limit that no value can meet, for `--self-test`."""
         op, limit = (">", math.inf) if self.op in (">", ">=") else ("<", -math.inf)
         return replace(self, expr=f"{self.aggregation}{op}{limit}", op=op, limit=limit)

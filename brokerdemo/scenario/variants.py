@@ -8,21 +8,22 @@ import inspect
 import json
 import math
 import typing
+from annotationlib import ForwardRef
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 from brokerdemo.cluster.up_options import UpOptions, up_options
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.redaction import HIDDEN_VALUE
+from brokerdemo.common.signatures import signature_of
 from brokerdemo.testing.harness.control.cluster_arguments import FIELDS, reason_of
-
-if TYPE_CHECKING:
-    from brokerdemo.scenario.declare import Scenario
+lazy from brokerdemo.broker.settings.assignments import as_texts, shown_settings
+lazy from brokerdemo.scenario.declare import Scenario
 
 Axes = Mapping[str, Sequence[Any]]
 """The values for each name that is varied."""
@@ -50,7 +51,7 @@ def parse_flags(texts: Iterable[str]) -> dict[str, list[str]]:
     return axes
 
 
-def variants_of(scenario: "Scenario", given: Axes, *, running: str = "") -> "list[Scenario]":
+def variants_of(scenario: Scenario, given: Axes, *, running: str = "") -> list[Scenario]:
     """Return a scenario for each combination of the values. A `given` name replaces the one that is declared.
 
     `running` is the option that names an existing cluster, if any. Raises ValueError.
@@ -69,14 +70,14 @@ def variants_of(scenario: "Scenario", given: Axes, *, running: str = "") -> "lis
     return [_variant(scenario, dict(zip(axes, values, strict=True))) for values in product(*axes.values())]
 
 
-def varies_topics(variant: "Scenario") -> bool:
+def varies_topics(variant: Scenario) -> bool:
     """Return True if a variant has its own number of partitions or replicas."""
     return any(_key(name) in _OF_TOPICS and _key(name) not in variant.arguments for name in variant.variant)
 
 
-def parameters_of(scenario: "Scenario") -> dict[str, inspect.Parameter]:
+def parameters_of(scenario: Scenario) -> dict[str, inspect.Parameter]:
     """Return the named parameters of a scenario's function, after the cluster."""
-    parameters = list(inspect.signature(scenario.story).parameters.values())[1:]
+    parameters = list(signature_of(scenario.story).parameters.values())[1:]
     return {it.name: it for it in parameters if it.kind in (it.POSITIONAL_OR_KEYWORD, it.KEYWORD_ONLY)}
 
 
@@ -92,7 +93,7 @@ def _label(value: object) -> str:
     return getattr(value, "__name__", None) or str(value)
 
 
-def _check_name(scenario: "Scenario", name: str, running: str) -> None:
+def _check_name(scenario: Scenario, name: str, running: str) -> None:
     key, parameters = _key(name), parameters_of(scenario)
     if key in parameters or _is_setting(name):
         return
@@ -110,7 +111,7 @@ def _is_setting(name: str) -> bool:
     return "." in name or name.isupper()
 
 
-def _variant(scenario: "Scenario", values: Mapping[str, Any]) -> "Scenario":
+def _variant(scenario: Scenario, values: Mapping[str, Any]) -> Scenario:
     parameters = parameters_of(scenario)
     arguments, options, settings, of_topics = {}, {}, {}, {}
     labels = {name: _label(value) for name, value in values.items()}
@@ -140,7 +141,7 @@ def _variant(scenario: "Scenario", values: Mapping[str, Any]) -> "Scenario":
     return replace(variant, variant=labels, arguments=arguments, settings=_merged(scenario.settings, settings))
 
 
-def _with_topics(scenario: "Scenario", options: Mapping[str, Any], of_topics: Mapping[str, int]) -> dict[str, Any]:
+def _with_topics(scenario: Scenario, options: Mapping[str, Any], of_topics: Mapping[str, int]) -> dict[str, Any]:
     """Return the field `topics` if their partitions or replicas vary. The default topic depends on the `options`."""
     if not of_topics:
         return {}
@@ -162,8 +163,6 @@ def _check_settings(settings: Mapping[str, str]) -> None:
     """Raise ValueError for a setting that is invalid, would show a secret in every report, or changes nothing."""
     if not settings:
         return
-    from brokerdemo.broker.settings.assignments import shown_settings  # listing scenarios does not need the definitions
-
     try:
         options = UpOptions(settings=tuple(settings.items()))
     except ClusterError as error:
@@ -178,12 +177,10 @@ def _merged(declared: Mapping[str, str], varied: Mapping[str, str]) -> Mapping[s
     """Return both sets of settings under their stored names, because one setting can be written in several ways."""
     if not varied:
         return declared
-    from brokerdemo.broker.settings.assignments import as_texts
-
     return as_texts(declared) | as_texts(varied)
 
 
-def _argument(scenario: "Scenario", parameter: inspect.Parameter, value: object) -> object:
+def _argument(scenario: Scenario, parameter: inspect.Parameter, value: object) -> object:
     """Convert a text to the type of a parameter, which its annotation gives, or else its default."""
     if not isinstance(value, str):
         return value
@@ -193,6 +190,8 @@ def _argument(scenario: "Scenario", parameter: inspect.Parameter, value: object)
             wanted = eval(wanted, scenario.story.__globals__)
         except NameError:
             wanted = parameter.empty
+    if isinstance(wanted, ForwardRef):
+        wanted = parameter.empty
     if wanted is parameter.empty and parameter.default not in (parameter.empty, None):
         wanted = type(parameter.default)
     return _converted(value, wanted)
@@ -200,7 +199,7 @@ def _argument(scenario: "Scenario", parameter: inspect.Parameter, value: object)
 
 def _converted(text: str, wanted: Any) -> object:
     container, items = typing.get_origin(wanted) or wanted, typing.get_args(wanted)
-    if container in (UnionType, typing.Union) and len(others := [it for it in items if it is not NoneType]) == 1:
+    if container is UnionType and len(others := [it for it in items if it is not NoneType]) == 1:
         return None if text.lower() == "none" else _converted(text, others[0])
     if container in (tuple, list, Sequence):
         converted = [_converted(item, items[0] if items else None) for item in text.split(ITEM_SEPARATOR)]

@@ -20,6 +20,7 @@ from coordination.errors import InvalidACLError, MarshallingError, NoAuthError
 from coordination.secret import Secret
 from coordination.wire.opcodes import PERM_ADMIN
 from coordination.wire.records import NO_ID, OPEN_ACL, Acl
+lazy from coordination.auth import distinguished_name
 
 SUPER_SCHEME = "super"  # passes every check; an ACL cannot contain this scheme
 ENSEMBLE = "ensemble"  # lets a client state which ensemble it expects; it grants no identity
@@ -228,8 +229,6 @@ class X509Scheme(Scheme):
     def prove(self, peer: Peer, credential: bytes) -> tuple[Identity, ...]:
         if peer.certificate is None:
             return ()
-        from coordination.auth import distinguished_name  # only a server with a secure port needs it
-
         try:
             subject = distinguished_name.subject(peer.certificate)
         except ValueError:
@@ -240,8 +239,6 @@ class X509Scheme(Scheme):
         return (identity,)
 
     def is_valid(self, id_: str) -> bool:
-        from coordination.auth import distinguished_name
-
         return distinguished_name.is_name(id_)
 
     def matches(self, id_: str, expression: str) -> bool:

@@ -10,7 +10,7 @@ requests in ZooKeeperServer.processPacket.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from coordination.auth.acl import (
     DIGEST_ALGORITHMS,
@@ -27,10 +27,8 @@ from coordination.auth.acl import (
 )
 from coordination.errors import AuthFailedError, SessionClosedRequireSaslAuthError
 from coordination.secret import Secret
-
-if TYPE_CHECKING:
-    from coordination.auth.sasl import DigestMd5Server
-
+lazy from coordination.auth import sasl
+lazy from coordination.auth.sasl import DONE, DigestMd5Server, SaslError
 
 # --- settings, read from zoo.cfg and the properties at startup
 #
@@ -163,8 +161,6 @@ def _scheme(name: str, properties: Mapping[str, str]) -> Scheme:
 
 
 def _sasl_users(properties: Mapping[str, str], jaas_text: str) -> dict[str, Secret]:
-    from coordination.auth import sasl  # only a server with a JAAS file needs it
-
     section = properties.get("zookeeper.sasl.serverconfig", "Server")
     try:
         users = sasl.digest_users(jaas_text, section)
@@ -290,8 +286,6 @@ class ConnectionAuth:
         users = self._settings.sasl_users
         if users is None:
             return AuthResult()  # like ZooKeeper without a JAAS file: an empty reply and no identity
-        from coordination.auth.sasl import DONE, DigestMd5Server, SaslError  # imported lazily: rarely used
-
         if self._sasl is None:
             self._sasl = DigestMd5Server(users, self._nonce)
         try:

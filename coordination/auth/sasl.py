@@ -272,7 +272,7 @@ def digest_users(text: str, section: str = "Server") -> dict[str, Secret]:
     return users
 
 
-def _module(tokens: "_Tokens") -> LoginModule:
+def _module(tokens: _Tokens) -> LoginModule:
     class_name = tokens.expect("word", description="a login module's class")
     flag = tokens.expect("word", description=f"one of {', '.join(FLAGS)}")
     if flag.text.lower() not in FLAGS:

@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from kazoo.protocol import serialization
@@ -49,8 +49,6 @@ from coordination.exception_groups import leaves
 from coordination.secret import Secret
 from coordination.wire.opcodes import ANY_VERSION, CONTAINER, PERSISTENT_SEQUENTIAL
 
-T = TypeVar("T")
-
 
 @asynccontextmanager
 async def connect(
@@ -64,7 +62,7 @@ async def connect(
     tls: ssl.SSLContext | None = None,
     sasl: tuple[str, str | Secret] | None = None,
     jute_maxbuffer: int | None = None,
-) -> AsyncIterator["Client"]:
+) -> AsyncIterator[Client]:
     """Open a session, and close it when the `async with` block exits.
 
     Closing the session deletes its ephemeral znodes immediately.
@@ -697,7 +695,7 @@ class Client:
 
     # --- internals
 
-    def _watch(self, path: str, look: watches.Look[T]) -> WatchStream[T]:
+    def _watch[T](self, path: str, look: watches.Look[T]) -> WatchStream[T]:
         return WatchStream(self._session, paths.validate(path), look)
 
     async def _read(self, path: str, request: Any, *fields: Any) -> Any:

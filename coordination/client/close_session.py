@@ -60,7 +60,7 @@ async def close_session(
         with trio.move_on_after(max(share_s, 0)):
             try:
                 outcome = await _close_at(host, port, session_id, secret, tls)
-            except (OSError, trio.BrokenResourceError, RemoteProtocolError):
+            except OSError, trio.BrokenResourceError, RemoteProtocolError:
                 continue
             if outcome is not CloseOutcome.UNREACHABLE:
                 return outcome

@@ -11,14 +11,12 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum
-from typing import Generic, NamedTuple, Self, TypeVar, cast
+from typing import NamedTuple, Self, cast
 
 import trio
 
-T = TypeVar("T")
 
-
-class Changes(Generic[T]):
+class Changes[T]:
     """An async iterator that yields changes in order. It ends when its source ends, and need not be closed.
 
     Unread changes are buffered without limit, so a slow reader misses none.
@@ -52,7 +50,7 @@ class Changes(Generic[T]):
         return self._unread.popleft()
 
 
-class Publisher(Generic[T]):
+class Publisher[T]:
     """Broadcasts each change to all subscribed iterators and callbacks."""
 
     def __init__(self) -> None:

@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from uuid import uuid4
 from weakref import WeakKeyDictionary
 
@@ -41,8 +41,6 @@ from coordination.errors import (
     SessionExpiredError,
     ThrottledOpError,
 )
-
-T = TypeVar("T")
 
 COUNTERS = "/exactly_once"
 WITHDRAWN = b"withdrawn"  # the value of a counter that was advanced without the operations
@@ -152,7 +150,7 @@ async def _create(zk: Client, counter: _Counter) -> _Counter:
         except NoNodeError:
             await zk.ensure_path(COUNTERS, container=True)
             continue
-        except (ConnectionLossError, OperationTimeoutError):
+        except ConnectionLossError, OperationTimeoutError:
             await zk.wait_for(ConnectionState.CONNECTED)
             continue
         return counter
@@ -180,7 +178,7 @@ async def _execute(
                 counter.version = 0
                 continue
             # The counter's version has advanced, so an earlier attempt succeeded after all.
-        except (ConnectionLossError, OperationTimeoutError):
+        except ConnectionLossError, OperationTimeoutError:
             await zk.sync(counter.path)  # the new server may lag behind the one that applied the write
         except RequestTooLargeError as error:
             too_large = error  # raised below, unless the counter shows that the write was applied
@@ -224,7 +222,7 @@ async def _find_created(zk: Client, operations: Sequence[Operation], zxid: int) 
     return create.path
 
 
-async def uninterrupted(
+async def uninterrupted[T](
     zk: Client, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
 ) -> T:
     """Run `work` to completion even if the caller is cancelled, and return its result.
@@ -333,7 +331,7 @@ class RetryPolicy:
             yield min(pause_ms, self.max_ms) * (1 - self.jitter * chance())
             pause_ms *= self.growth
 
-    async def call(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def call[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Call `operation` until it succeeds, and return its result.
 
         ConnectionLossError, OperationTimeoutError and ThrottledOpError are retried, and raised only from the last

@@ -20,7 +20,7 @@ import math
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import outcome
 import trio
@@ -57,8 +57,6 @@ from coordination.errors import (
 from coordination.secret import Secret
 from coordination.wire.jute import FRAME_BYTES_MAX
 
-T = TypeVar("T")
-
 # The reconnect backoff, in seconds: quick after a server restart, slower while a server stays down.
 PAUSES = {"max_tries": -1, "delay": 0.015, "max_delay": 0.200, "backoff": 1.6, "max_jitter": 0.2}
 # Extra time after the close deadline for joining the connection thread.
@@ -90,7 +88,7 @@ class _Call:
     def fail(self, error: BaseException) -> None:
         self._wake(outcome.Error(error))
 
-    def _wake(self, what: "outcome.Outcome[Any]") -> None:
+    def _wake(self, what: outcome.Outcome[Any]) -> None:
         task, self.task = self.task, None
         if task is not None:
             trio.lowlevel.reschedule(task, what)
@@ -125,7 +123,7 @@ class KazooSession:
         sasl: tuple[str, Secret] | None,
         jute_maxbuffer: int | None,
         states: ConnectionStateManager,
-        began: "Callable[[KazooSession], None]",
+        began: Callable[[KazooSession], None],
     ) -> None:
         self.session_id = 0
         self.session_password = Secret(bytes(16))
@@ -293,7 +291,7 @@ class KazooSession:
                 "(if the server failed instead, the request may have been executed)",
             ) from None
 
-    async def until_answered(self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+    async def until_answered[T](self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         """Call `call(*arguments)`, and retry after each lost connection until it returns or the session ends.
 
         Use this only for idempotent requests, because a request whose reply was lost may have been executed. Retrying a
@@ -302,7 +300,7 @@ class KazooSession:
         while True:
             try:
                 return await call(*arguments)
-            except (ConnectionLossError, OperationTimeoutError):
+            except ConnectionLossError, OperationTimeoutError:
                 await self._states.wait_until(lambda now: now is not ConnectionState.SUSPENDED)
                 self.raise_if_over()
 

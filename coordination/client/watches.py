@@ -7,7 +7,7 @@ connection, so every iterator reads again after a reconnect.
 """
 
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 import trio
 from kazoo.protocol.serialization import Exists, GetChildren2, GetData
@@ -17,8 +17,6 @@ from coordination.client.operations import AddWatch, RemoveWatches, Stat
 from coordination.connect_string import ConnectString
 from coordination.errors import NoNodeError
 from coordination.wire import opcodes
-
-T = TypeVar("T")
 
 ONCE = -1  # the mode of a one-shot watch; lower than all addWatch modes
 DATA, CHILDREN = "data", "children"  # the two kinds of one-shot watches
@@ -35,11 +33,11 @@ class Session(Protocol):
     """The part of `KazooSession` that watches use."""
 
     @property
-    def watches(self) -> "WatchTable": ...
+    def watches(self) -> WatchTable: ...
 
     async def call(self, path: str, request: Any, *fields: Any) -> Any: ...
 
-    async def until_answered(self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T: ...
+    async def until_answered[T](self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T: ...
 
     def raise_if_over(self, path: str = "") -> None: ...
 
@@ -149,11 +147,11 @@ class WatchTable:
 
 # A function that reads a znode and sets a watch. It returns the item (None if the znode is missing) and a marker that
 # changes whenever the znode does.
-Look = Callable[[Session, str], Awaitable[tuple[T | None, Hashable]]]
+type Look[T] = Callable[[Session, str], Awaitable[tuple[T | None, Hashable]]]
 _NO_MARK = object()
 
 
-class WatchStream(Generic[T]):
+class WatchStream[T]:
     """An async context manager and iterator that yields the state of a znode now and after each change.
 
     Create one with `Client.watch_data`, `Client.watch_exists` or `Client.watch_children`, and iterate over it inside
@@ -193,7 +191,7 @@ class WatchStream(Generic[T]):
         """Make the stream read the znode again. It yields an item only if the znode has changed."""
         self._stale.set()
 
-    async def __aenter__(self) -> "WatchStream[T]":
+    async def __aenter__(self) -> WatchStream[T]:
         self._session.watches.enter(self)
         self._entered = True
         self._stale.set()
@@ -204,7 +202,7 @@ class WatchStream(Generic[T]):
         self._left = True
         self._stale.set()  # ends the loop of any task that is still iterating
 
-    def __aiter__(self) -> "WatchStream[T]":
+    def __aiter__(self) -> WatchStream[T]:
         return self
 
     @property
@@ -341,7 +339,7 @@ class TreeWatch:
     async def __aexit__(self, *_exc: object) -> None:
         self._session.watches.leave(self)
 
-    def __aiter__(self) -> "TreeWatch":
+    def __aiter__(self) -> TreeWatch:
         return self
 
     async def __anext__(self) -> set[str] | None:

@@ -194,7 +194,7 @@ class ServiceDiscovery(Block):
         async def read(path: str) -> ServiceInstance | None:
             try:
                 return decode((await self.zk.get(path))[0])
-            except (NoNodeError, NoAuthError, ValueError):  # one unreadable znode must not hide the others
+            except NoNodeError, NoAuthError, ValueError:  # one unreadable znode must not hide the others
                 return None
 
         results = await all_at_once(read, [paths.join(directory, name) for name in names])

@@ -210,5 +210,5 @@ async def _serve_tcp(ask: Callable[..., bytes | None], stream: trio.SocketStream
                 if response is None:
                     return
                 await stream.send_all(struct.pack(">H", len(response)) + response)
-    except (trio.BrokenResourceError, trio.TooSlowError):
+    except trio.BrokenResourceError, trio.TooSlowError:
         pass

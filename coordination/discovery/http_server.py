@@ -49,7 +49,7 @@ def shown(instance: ServiceInstance) -> dict[str, Any]:
     try:
         text = json.dumps(fields, ensure_ascii=False).encode(errors="replace")  # replaces lone surrogates
         return dict(check_json(json.loads(text, parse_constant=lambda _constant: None)))
-    except (ValueError, RecursionError):  # nested too deeply
+    except ValueError, RecursionError:  # nested too deeply
         return shown(replace(instance, payload=None))
 
 
@@ -101,7 +101,7 @@ def _with_error_responses(zk: Client, handler: Handler) -> Handler:
             return _error(str(error))
         except NoAuthError as error:
             return _error(str(error), 403)
-        except (ConnectionLossError, SessionExpiredError):
+        except ConnectionLossError, SessionExpiredError:
             pass
         return _error("the coordination service does not answer; try again", 503)
 

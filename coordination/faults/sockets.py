@@ -115,7 +115,7 @@ def _is_here(host: str) -> bool:
     try:
         with socket.socket() as probe:
             probe.bind((str(IPv4Address(host)), 0))
-    except (ValueError, OSError):
+    except ValueError, OSError:
         return host == "localhost"
     return True
 
@@ -147,7 +147,7 @@ class TcpSocket(socket.socket):
 
     peer: int | str = CLIENTS
     """Identifies the peer: its port for an outgoing connection, or its `source` for an accepted one."""
-    held: "HeldOutput | None" = None
+    held: HeldOutput | None = None
     """The output that is held back by a fault, or None if there is no fault."""
 
     def send(self, data: Any, flags: int = 0) -> int:
@@ -188,7 +188,7 @@ class HeldOutput:
     `_finished`.
     """
 
-    def __init__(self, connection: TcpSocket, network: "Network") -> None:
+    def __init__(self, connection: TcpSocket, network: Network) -> None:
         self._connection: socket.socket = connection
         self._network = network
         self.peer = connection.peer
@@ -298,7 +298,7 @@ class Network:
         link = self._links.get(peer, HEALTHY)
         if is_one_client(peer):
             shared = self._links.get(CLIENTS, HEALTHY)
-            return Link(*map(max, astuple(link), astuple(shared)))
+            return Link(*map(max, astuple(link), astuple(shared), strict=True))
         return link
 
     def apply(self, faults: list[dict[str, Any]] | None) -> None:

@@ -93,7 +93,7 @@ class ChangeRecord:
     data_length: int
     acl: tuple[Acl, ...]
 
-    def __init__(self, zxid: int, path: str, before: "Node | ChangeRecord | None") -> None:
+    def __init__(self, zxid: int, path: str, before: Node | ChangeRecord | None) -> None:
         """Copy the fields of `before`, the znode's previous state. If it is None, record that the znode is absent."""
         self.zxid = zxid
         self.path = path

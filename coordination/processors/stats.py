@@ -38,7 +38,7 @@ class Histogram:
         buckets = self._buckets
         buckets[value] = buckets.get(value, 0) + times
 
-    def copy(self) -> "Histogram":
+    def copy(self) -> Histogram:
         other = Histogram()
         other.count, other.total, other.min, other.max = self.count, self.total, self.min, self.max
         other._buckets = dict(self._buckets)

@@ -4,7 +4,7 @@ ZooKeeper counterparts: WatchManager, and the calls of triggerWatch in DataTree.
 """
 
 from collections.abc import KeysView
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from coordination.auth.acl import AccessControl, Identities
 from coordination.processors.stats import Counters
@@ -28,14 +28,12 @@ class Watcher(Protocol):
     events_sent: int
 
 
-W = TypeVar("W", bound=Watcher)
-
 ONE_SHOT = 1
 PERSISTENT = 2
 RECURSIVE = 4
 
 
-class WatchTable(Generic[W]):
+class WatchTable[W: Watcher]:
     """A set of watches, indexed by path and by watcher.
 
     * A one-shot watch is removed when it is triggered.
@@ -167,7 +165,7 @@ This lets the server notice when events pile up for a client that does not read.
 """
 
 
-class WatchManager(Generic[W]):
+class WatchManager[W: Watcher]:
     """All watches of a server: `data` holds the data and exists watches, and `children` holds the child watches.
 
     * A client with both a data watch and a child watch on a znode gets one event when the znode is deleted.

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
 from types import TracebackType
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 import trio
 
@@ -37,8 +37,6 @@ from coordination.errors import (
     SessionExpiredError,
 )
 from coordination.exception_groups import first_leaf, leaves
-
-T = TypeVar("T")
 
 _NUMBERED = re.compile(rf".*[0-9]{{{paths.SEQUENCE_DIGITS}}}", re.DOTALL)
 _digits_of = itemgetter(slice(-paths.SEQUENCE_DIGITS, None))
@@ -75,7 +73,7 @@ class Block(ABC):
         return await mine[-1].manager.__aexit__(kind, error, traceback)
 
 
-async def in_each_session(zk: Client, work: Callable[[], Awaitable[T]]) -> T:
+async def in_each_session[T](zk: Client, work: Callable[[], Awaitable[T]]) -> T:
     """Run `work` and return its result, restarting it in a new session whenever the session is lost."""
     while True:
         try:
@@ -83,7 +81,7 @@ async def in_each_session(zk: Client, work: Callable[[], Awaitable[T]]) -> T:
             return await work()
         except ConnectionClosedError:
             raise
-        except (SessionExpiredError, NotConnectedError):
+        except SessionExpiredError, NotConnectedError:
             pass  # no backoff needed: ensure_session has already waited for the connect timeout
 
 
@@ -172,7 +170,7 @@ async def values_below(zk: Client, directory: str, names: Iterable[str]) -> dict
     return {paths.name_of(path): value for path, value in values if value is not None}
 
 
-async def all_at_once(read: Callable[[str], Awaitable[T]], wanted: list[str]) -> list[tuple[str, T]]:
+async def all_at_once[T](read: Callable[[str], Awaitable[T]], wanted: list[str]) -> list[tuple[str, T]]:
     """Call `read` concurrently for every path, and return (path, result) pairs in order. Raise the first error."""
     results: dict[str, T] = {}
     errors: list[Exception] = []
@@ -213,7 +211,7 @@ class OwnZnode:
     @classmethod
     async def create(
         cls, zk: Client, path: str, value: bytes = b"", *, ephemeral: bool = True, sequence: bool = False
-    ) -> "OwnZnode":
+    ) -> OwnZnode:
         """Create a znode exactly once and return its handle. Raise NodeExistsError if it already exists.
 
         Missing parents are created as containers, which the server deletes once they are empty.
@@ -232,7 +230,7 @@ class OwnZnode:
         return await uninterrupted(zk, create_with_parents, cls._take_back)
 
     @classmethod
-    async def put(cls, zk: Client, path: str, value: bytes, *, ephemeral: bool = True) -> "OwnZnode":
+    async def put(cls, zk: Client, path: str, value: bytes, *, ephemeral: bool = True) -> OwnZnode:
         """Create a znode, replacing any existing znode at `path`, and return its handle.
 
         The new znode gets a different version from the old one, so that a concurrent versioned delete of the old znode
@@ -250,18 +248,18 @@ class OwnZnode:
                     continue
                 operations: list[Operation] = [Delete(path, old.version), Create(path, value, ephemeral=ephemeral)]
                 return await cls.made_by(zk, operations if old.version else [*operations, Set(path, value)])
-            except (NodeExistsError, NoNodeError, BadVersionError):
+            except NodeExistsError, NoNodeError, BadVersionError:
                 pass  # lost a race with another client: retry
 
     @classmethod
-    async def made_by(cls, zk: Client, operations: Sequence[Operation]) -> "OwnZnode":
+    async def made_by(cls, zk: Client, operations: Sequence[Operation]) -> OwnZnode:
         """Apply `operations` and return a handle to the znode that they create.
 
         If the caller is cancelled, the znode is deleted again.
         """
         is_ephemeral = any(isinstance(operation, Create) and operation.ephemeral for operation in operations)
 
-        def own(executed: Executed) -> "OwnZnode":
+        def own(executed: Executed) -> OwnZnode:
             return cls(zk, executed.created, executed.zxid, executed.session_id if is_ephemeral else None)
 
         return own(await exactly_once(zk, operations, lambda executed: own(executed)._take_back()))

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from enum import Enum
 from functools import partial
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -22,8 +22,6 @@ from coordination.client.connection_state import Changes, Publisher
 from coordination.client.operations import Stat
 from coordination.errors import NoAuthError, NoNodeError
 from coordination.recipes.base import Block, all_at_once, background_task, in_each_session
-
-T = TypeVar("T")
 
 
 class Kind(Enum):
@@ -187,7 +185,7 @@ class TreeCache(Block):
         async def read(path: str) -> Znode | None:
             try:
                 return Znode(path, *await self._zk.get(path))
-            except (NoNodeError, NoAuthError):
+            except NoNodeError, NoAuthError:
                 return None
 
         return dict(await all_at_once(read, wanted))
@@ -196,7 +194,7 @@ class TreeCache(Block):
         async def read(path: str) -> list[str]:
             try:
                 return await self._zk.children(path)
-            except (NoNodeError, NoAuthError):
+            except NoNodeError, NoAuthError:
                 return []
 
         return await all_at_once(read, parents)
@@ -236,7 +234,7 @@ class ChildrenCache(TreeCache):
         return {paths.name_of(znode.path): znode for znode in self if znode.path != self.path}
 
 
-class CacheView(Block, Generic[T]):
+class CacheView[T](Block):
     """The base class of recipes that derive their state from a cache. Entering the recipe starts the cache."""
 
     def __init__(self, cache: TreeCache) -> None:
@@ -254,7 +252,7 @@ class CacheView(Block, Generic[T]):
                 yield
 
 
-class ConfigWatcher(CacheView[T]):
+class ConfigWatcher[T](CacheView[T]):
     """Keeps a parsed copy of a configuration znode, and retains the last valid value if the znode is missing or
     invalid.
 

@@ -34,7 +34,7 @@ def term_of(value: bytes, written_at_ms: int) -> tuple[object, int]:
     try:
         lease = json.loads(value)
         return lease["holder"], written_at_ms + min(int(lease["duration_ms"]), 1 << 63)
-    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+    except ValueError, LookupError, TypeError, OverflowError, RecursionError:
         return None, 0
 
 

@@ -283,11 +283,11 @@ class ReadWriteLock:
         self._zk = zk
         self._path = paths.validate(path)
 
-    def read(self) -> "ReadLock":
+    def read(self) -> ReadLock:
         """Return a new `Lock` object for shared access."""
         return ReadLock(self._zk, self._path)
 
-    def write(self) -> "WriteLock":
+    def write(self) -> WriteLock:
         """Return a new `Lock` object for exclusive access."""
         return WriteLock(self._zk, self._path)
 

@@ -229,7 +229,7 @@ class MasterWorker(Block):
             await exactly_once(
                 self._zk, [Create(path, value) if present is None else Set(path, value, present.stat.version)]
             )
-        except (BadVersionError, NodeExistsError, NoNodeError):
+        except BadVersionError, NodeExistsError, NoNodeError:
             pass
 
     def _publish_mine(self) -> None:
@@ -269,5 +269,5 @@ def _decode(znode: Znode | None) -> Stored:
             worker: tasks if isinstance(tasks, dict) else dict.fromkeys(map(str, tasks))
             for worker, tasks in stored.items()
         }
-    except (ValueError, AttributeError, TypeError, RecursionError):
+    except ValueError, AttributeError, TypeError, RecursionError:
         return {}

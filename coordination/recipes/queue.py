@@ -462,7 +462,7 @@ class LockingQueue:
         try:
             checks = [Check(self._entries, parent.version), Check(entry)]
             own = await OwnZnode.made_by(self._zk, [*checks, Create(claim, ephemeral=True)])
-        except (NodeExistsError, BadVersionError):
+        except NodeExistsError, BadVersionError:
             return None  # another consumer claimed it first
         except NoNodeError as error:
             if error.path != claim:

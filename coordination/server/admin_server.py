@@ -146,7 +146,7 @@ def start_admin_ports(
     config: Config,
     listeners: list[tuple[str, socket.socket]],
     stats: ServerStats,
-    take_snapshot: "TakeSnapshot | None",
+    take_snapshot: TakeSnapshot | None,
     server_log: ServerLog,
 ) -> None:
     """Start the admin server ("admin") and /metrics ("metrics") on their listeners. Their errors are only logged."""

@@ -9,7 +9,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from queue import SimpleQueue
-from typing import TypeAlias
 
 from coordination.processors.connection import Connection
 from coordination.server.tls_socket import ReloadedContext, TlsSocket
@@ -22,7 +21,7 @@ from coordination.server.tls_socket import ReloadedContext, TlsSocket
 #
 # Polling is level-triggered: a socket that still has unread input is reported again.
 
-ReadySockets: TypeAlias = list[tuple[int, int]]
+type ReadySockets = list[tuple[int, int]]
 """(descriptor, events) pairs, where the events are READABLE, WRITABLE or both."""
 
 RECEIVE_BYTES = 65536

@@ -8,7 +8,7 @@ ZooKeeper counterparts: FourLetterCommands and the package server.command; Comma
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from coordination.processors.session_tracker import java_hex
 from coordination.server.server_metrics import monitor
@@ -183,7 +183,7 @@ def _date(wall_ms: int) -> str:
 
 # --- admin server commands: dicts with ZooKeeper's field names. The `restore` command is not implemented.
 
-Fields: TypeAlias = dict[str, Any]
+type Fields = dict[str, Any]
 
 ACTIONS: Final = (
     ("connection_stat_reset", "crst"),

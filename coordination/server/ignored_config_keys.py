@@ -8,6 +8,7 @@ ZooKeeper counterparts: QuorumPeerConfig.parseProperties, and the settings in th
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+lazy import difflib
 
 from coordination import tls
 from coordination.auth import authentication
@@ -181,8 +182,6 @@ def has_no_effect(key: str) -> bool:
 
 def nearest(key: str, read: Iterable[str]) -> str | None:
     """Return the known key that is most similar to `key`, or None. `read` lists the keys that this server reads."""
-    import difflib  # imported lazily: it slows down startup and is rarely needed
-
     if key in _GUIDE_NAMES:
         return _GUIDE_NAMES[key]
     by_lower = {each.lower(): each for each in (*read, *tls.KEYS, *authentication.KEYS, *IGNORED, *EXPLAINED)}

@@ -44,6 +44,7 @@ from coordination.server.tls_socket import load_member_certificates
 from coordination.storage import LogWriteError, MemoryLog, StorageError, TxnSnapLog
 from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Address
+lazy from coordination.server.admin_server import start_admin_ports
 
 EXIT_OK, EXIT_SETTINGS, EXIT_STORAGE, EXIT_PORT = 0, 2, 5, 6
 
@@ -205,8 +206,6 @@ class _Server:
             if config.purge_interval_h > 0:
                 nursery.start_soon(snapshotter.purge_every, config.purge_interval_h)
         if admin_listeners:
-            from coordination.server.admin_server import start_admin_ports
-
             take_snapshot = None if snapshotter is None else snapshotter.take_snapshot
             start_admin_ports(nursery, config, admin_listeners, self._stats, take_snapshot, server_log)
         report_reach(self._listeners, config, server_log)

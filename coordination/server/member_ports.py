@@ -37,7 +37,7 @@ class MemberSocket:
     def __init__(
         self,
         sock: socket.socket,
-        sockets: "MemberSockets",
+        sockets: MemberSockets,
         on_data: Callable[[bytes], None] = lambda data: None,
         on_close: Callable[[], None] = lambda: None,
         *,

@@ -27,6 +27,7 @@ from coordination.processors.audit import AUDIT
 from coordination.processors.session_tracker import java_hex
 from coordination.properties import ConfigError
 from coordination.server.admin_config import AuditSettings, LogSettings
+lazy from coordination.server.log_file import LogFile
 
 LEVELS = ("debug", "info", "warning", "error", "off")
 _EVENTS = {
@@ -127,7 +128,7 @@ class ServerLog:
         for sink in enabled:
             try:
                 sink.write(sink.render(line) + "\n")
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass  # stderr was closed, or the disk is full
 
 
@@ -195,8 +196,6 @@ def open_server_log(
 
 
 def _file_sink(level: str, path: Path, bytes_max: int, count: int, keys: str) -> Sink:
-    from coordination.server.log_file import LogFile
-
     try:
         return Sink(LEVELS.index(level), as_json, LogFile(path, bytes_max, count).write)
     except OSError as error:

@@ -9,7 +9,7 @@ ZooKeeper counterparts: ServerMetrics, MonitorCommand and DefaultMetricsProvider
 import os
 import resource
 from collections.abc import Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from coordination.errors import MarshallingError
 from coordination.processors.stats import Histogram
@@ -25,7 +25,7 @@ ADVANCED: Final = "summary with percentiles"
 GAUGE_SET: Final = "gauges by namespace"
 COUNTER_SET: Final = "counters by namespace"
 PERCENTILES = (("p50", 0.5), ("p95", 0.95), ("p99", 0.99), ("p999", 0.999))
-Number: TypeAlias = int | float
+type Number = int | float
 LOOPBACK_V6 = "0:0:0:0:0:0:0:1"
 CONNECT_RESPONSE_BYTES = 41  # including the length prefix
 

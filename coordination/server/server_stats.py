@@ -313,5 +313,5 @@ def _memory() -> list[tuple[str, int]]:
         page = os.sysconf("SC_PAGE_SIZE")
         total = os.sysconf("SC_PHYS_PAGES") * page
         return [("free", os.sysconf("SC_AVPHYS_PAGES") * page), ("max", total), ("total", total)]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []

@@ -30,7 +30,7 @@ from itertools import islice
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from struct import Struct
-from typing import Self, TypeAlias
+from typing import Self
 from zlib import adler32
 
 import cramjam
@@ -39,19 +39,19 @@ from coordination.durable_file import datasync, fsync, rename
 from coordination.faults import disk
 from coordination.storage.errors import SnapshotDamagedError, StorageError, check_version
 
-Buffer: TypeAlias = bytes | mmap
-AclEntry: TypeAlias = tuple[int, str, str]
+type Buffer = bytes | mmap
+type AclEntry = tuple[int, str, str]
 """One ACL entry: (permission bits, scheme, id)."""
-PersistedStat: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
+type PersistedStat = tuple[int, int, int, int, int, int, int, int, int]
 """A znode's Stat as stored: (czxid, mzxid, ctime, mtime, version, cversion, aversion, ephemeral owner, pzxid).
 
 Times are in ms. The stored cversion counts only the children ever created. The cversion that clients see counts creates
 and deletes, and equals `2 * created - number of children`.
 """
-SnapshotNode: TypeAlias = tuple[str, bytes | None, int, PersistedStat]
+type SnapshotNode = tuple[str, bytes | None, int, PersistedStat]
 """A znode as stored in a snapshot: (path, data, ACL id, stat). The root's path is "/"."""
 
-ZxidDigest: TypeAlias = tuple[int, int, int]
+ZxidDigest = tuple[int, int, int]
 """A tree digest in a snapshot: (zxid, unsigned digest after that txn, version of the digest algorithm)."""
 
 OPEN_ACL_ID = -1

@@ -96,7 +96,7 @@ class TxnLog:
         prealloc_bytes: int = DEFAULT_PREALLOC_BYTES,
         file_bytes_max: int = 0,
         data_dir: Path | None = None,
-    ) -> "TxnLog":
+    ) -> TxnLog:
         """Open the log in `log_dir`/version-2, creating the directory if necessary.
 
         A torn tail is truncated and an empty newest file is deleted; `repairs` lists both. Only the newest file is

@@ -129,7 +129,7 @@ class TxnSnapLog:
         retain_count: int = MIN_RETAIN_COUNT,
         log_bytes_max: int = 0,
         compression: str = "",
-    ) -> "TxnSnapLog":
+    ) -> TxnSnapLog:
         """Lock and open `data_dir` (dataDir) and, if it is separate, `log_dir` (dataLogDir).
 
         `retain_count` is autopurge.snapRetainCount, with a minimum of 3 as in ZooKeeper. `log_bytes_max` is passed to

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+lazy import trio
+
 from coordination.secret import Secret
 from coordination.testing.process import Process
 
@@ -61,8 +63,6 @@ Victim, hold = EphemeralOwner, start  # the names in release 41f4bd1
 
 def main(arguments: list[str]) -> None:
     """Run the client process: connect, create the znode, report the session through the pipe, and sleep forever."""
-    import trio
-
     from coordination.client.client import connect
 
     hosts, path, session_timeout_ms, then_timeout_ms, ready_fd = arguments

@@ -16,14 +16,15 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 from itertools import chain
-from typing import TYPE_CHECKING, Any, NoReturn, TextIO
+from typing import Any, NoReturn, TextIO
+lazy import ssl
 
 from coordination.durations import parse_ms
 from coordination.properties import JAVA_INT_MAX, PORT_MAX, parse_properties
 from coordination.text_files import LineSplitter, TextFileError, read_bytes, read_settings, without_bom
-
-if TYPE_CHECKING:
-    import ssl
+lazy from coordination import tls
+lazy from coordination.auth.acl import DIGEST_ALGORITHMS, generate_digest
+lazy from coordination.storage.errors import DirectoryLockedError, StorageError
 
 # Maps each command to its entry point and its summary. An entry point takes argv and returns the exit code.
 COMMANDS = {
@@ -158,15 +159,13 @@ def add_tls_options(parser: argparse.ArgumentParser) -> None:
     option("--tls-no-hostname", action="store_true", help="do not verify the host name in the server's certificate")
 
 
-def tls_context(options: Namespace) -> "ssl.SSLContext | None":
+def tls_context(options: Namespace) -> ssl.SSLContext | None:
     """Build an SSLContext from the --tls options, or return None if TLS is off.
 
     Raises `TextFileError` if a certificate or key file is invalid.
     """
     if not (options.tls or options.tls_ca or options.tls_cert):
         return None
-    import ssl
-
     files = filter(None, (options.tls_ca, options.tls_cert, options.tls_key))
     pem = {name: without_bom(read_bytes(name)).decode("ascii", "ignore") for name in files}  # ssl's errors name no file
     try:
@@ -196,14 +195,12 @@ def stdin_lines() -> Iterator[str]:
     return (os.fsdecode(line) for chunk in chunks for line in splitter.feed(chunk))
 
 
-def context_of_file(path: str) -> "ssl.SSLContext | None":
+def context_of_file(path: str) -> ssl.SSLContext | None:
     """Build an SSLContext from a zkCli `-client-configuration` file.
 
     Return None unless the file sets `zookeeper.client.secure=true`. Raise ValueError or OSError if the file, or one
     that it refers to, is invalid.
     """
-    from coordination import tls
-
     properties = parse_properties(read_settings(path))
     values = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
     if values.get("client.secure", "false").lower() != "true":
@@ -253,8 +250,6 @@ def run(name: str, argv: list[str]) -> int:
 
 def run_on_files(action: Callable[[Namespace], int], options: Namespace, help_hint: str) -> int:
     """Run an action of `log` or `snapshot`, and convert its exceptions to messages and exit codes."""
-    from coordination.storage.errors import DirectoryLockedError, StorageError
-
     try:
         return action(options)
     except FileNotFoundError as error:
@@ -286,8 +281,6 @@ def digest(argv: list[str]) -> int:
     The credentials may come from stdin, which keeps them out of `ps`. ZooKeeper counterpart: the main method of
     DigestAuthenticationProvider.
     """
-    from coordination.auth.acl import DIGEST_ALGORITHMS, generate_digest
-
     description = "Hash a user name and password for use in a digest ACL or the superDigest setting."
     parser = Parser("coordination digest", description, _DIGEST)
     parser.add_argument(

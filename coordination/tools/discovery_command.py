@@ -14,6 +14,8 @@ from coordination.properties import PORT_MAX
 from coordination.text_files import TextFileError, parse_json
 from coordination.tools import recipe_commands
 from coordination.tools.commands import Exit, fail, port_number
+lazy from coordination.discovery import dns_server, http_server
+lazy from coordination.discovery.instance import check_json
 
 _EXAMPLES = """\
   coordination discovery register shop 10.0.0.1:80 -- ./shop     # registered while ./shop runs
@@ -67,8 +69,6 @@ def run(argv: list[str]) -> int:
 
 
 def _payload(text: str) -> object:
-    from coordination.discovery.instance import check_json
-
     try:
         return check_json(parse_json(os.fsencode(text), "--payload"))
     except ValueError as error:
@@ -126,15 +126,11 @@ async def _list(options: argparse.Namespace, zk: coordination.Client) -> int:
 
 
 async def _dns(options: argparse.Namespace, zk: coordination.Client) -> int:
-    from coordination.discovery import dns_server
-
     serve = partial(dns_server.serve, zk, domain=options.domain, ttl_s=options.ttl)
     return await _serve(options, serve, f"dns://{options.host}:")
 
 
 async def _http(options: argparse.Namespace, zk: coordination.Client) -> int:
-    from coordination.discovery import http_server
-
     return await _serve(options, partial(http_server.serve, zk), "")
 
 

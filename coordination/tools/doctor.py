@@ -13,7 +13,6 @@ import stat
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from coordination.storage.directory_lock import LOCK_FILE
 from coordination.storage.errors import NewerFormatError, repair_command
@@ -23,7 +22,6 @@ from coordination.tools import log_scan
 from coordination.tools.commands import Exit, Parser, fail
 from coordination.tools.log_scan import LogReport, SnapshotReport
 
-Report = TypeVar("Report", LogReport, SnapshotReport)
 OK, WARN, FAIL = "OK", "WARN", "FAIL"
 _FREE_BYTES_FAIL = 128 << 20  # a log file grows by 64 MiB at a time
 _FREE_BYTES_WARN = 1 << 30
@@ -109,7 +107,9 @@ def _examine(data_dir: Path, log_dir: Path | None) -> Iterator[Finding]:
     yield from _epochs(data_dir, logs)
 
 
-def _reports(scan: Callable[[Path], Report], paths: list[Path]) -> Iterator[Report]:
+def _reports[Report: (LogReport, SnapshotReport)](
+    scan: Callable[[Path], Report], paths: list[Path]
+) -> Iterator[Report]:
     for path in paths:
         try:
             yield scan(path)
@@ -153,7 +153,7 @@ def _lock(directory: Path) -> Finding:
 def _is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
-    except (ProcessLookupError, OverflowError):
+    except ProcessLookupError, OverflowError:
         return False
     except PermissionError:
         pass  # the process belongs to another user
@@ -163,7 +163,7 @@ def _is_running(pid: int) -> bool:
 def _pid_in(path: Path) -> int | None:
     try:
         text = path.read_text().strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return None
     return int(text) if _NUMBER.fullmatch(text) else None
 

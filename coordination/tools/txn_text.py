@@ -58,7 +58,7 @@ def time_text(ms: int) -> str:
     """Format milliseconds since the Unix epoch as an ISO 8601 time in UTC."""
     try:
         return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.") + f"{ms % 1000:03d}Z"
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return f"{ms}ms"
 
 

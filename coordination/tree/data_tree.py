@@ -167,7 +167,7 @@ class DataTree:
             owner = header.client_id if body.ephemeral else 0  # type: ignore[union-attr]
             try:
                 self._create(header, body.path, body.data, body.acl, owner, body.parent_cversion, None, with_stat=False)  # type: ignore[union-attr]
-            except (NoNodeError, NodeExistsError):
+            except NoNodeError, NodeExistsError:
                 pass
         elif kind is not ErrorTxn:
             self.apply(header, body, [])

@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from struct import Struct
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from zlib import crc32
 
 from coordination.tree.data_tree import DataTree
@@ -52,7 +52,7 @@ _LONG = (1 << 64) - 1
 _RECENT_MAX = 4096
 _STAT = Struct(">qqqqqiiiq")
 
-DigestStat: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
+type DigestStat = tuple[int, int, int, int, int, int, int, int, int]
 """A Stat in digest order: (czxid, mzxid, pzxid, ctime, mtime, version, creations, aversion, owner)."""
 
 assert QUOTA_ROOT.startswith(_LEFT_OUT)

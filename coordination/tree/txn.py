@@ -171,7 +171,7 @@ class ErrorTxn:
 
 @dataclass(slots=True)
 class MultiTxn:
-    parts: list[tuple[int, "TxnBody"]]
+    parts: list[tuple[int, TxnBody]]
     """The (opcode, body) pair of each operation in the multi."""
 
     def encode(self) -> bytes:

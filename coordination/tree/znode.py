@@ -8,7 +8,6 @@ ZooKeeper counterparts: DataNode, StatPersisted and EphemeralType.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from coordination.errors import NoNodeError
 from coordination.wire.records import OPEN_ACL, STAT, Acl
@@ -105,9 +104,9 @@ class Node:
         return encoded
 
 
-StoredStat: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
+type StoredStat = tuple[int, int, int, int, int, int, int, int, int]
 """A Stat as stored in a snapshot: (czxid, mzxid, ctime, mtime, version, creations, aversion, owner, pzxid)."""
-StoredNode: TypeAlias = tuple[str, bytes | None, int, StoredStat]
+type StoredNode = tuple[str, bytes | None, int, StoredStat]
 """A znode as stored in a snapshot: (path, data, ACL number, Stat)."""
 
 
@@ -156,7 +155,7 @@ class OwnedNodes:
         self.ttls.clear()
 
 
-AclList: TypeAlias = tuple[Acl, ...]
+type AclList = tuple[Acl, ...]
 
 OPEN_ACL_NUMBER = -1
 

@@ -14,7 +14,7 @@ requests are the exception: the server replies to them as soon as it reads them,
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from coordination.errors import RemoteProtocolError
 from coordination.wire import opcodes
@@ -28,8 +28,6 @@ REPLY_BYTES_MAX = 64 << 20
 CONNECT_RESPONSE_BYTES_MAX = 1024
 XID_MAX = 0x7FFFFFFF
 
-T = TypeVar("T")
-
 
 class Reply(NamedTuple):
     """The reply to one request. `err` is ZooKeeper's error code; if it is 0, `body` holds the encoded result."""
@@ -41,7 +39,7 @@ class Reply(NamedTuple):
     context: Any = None
     """The `context` that was passed to `ClientConnection.request`."""
 
-    def decode(self, decoder: Callable[[bytes, int, int], T]) -> T:
+    def decode[T](self, decoder: Callable[[bytes, int, int], T]) -> T:
         """Decode the body with one of the decoders in `coordination.wire.replies`."""
         return decoder(self.body, 0, len(self.body))
 

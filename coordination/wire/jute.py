@@ -11,11 +11,8 @@ bytes before any memory is allocated, assuming at least four bytes per vector it
 
 from collections.abc import Callable, Iterator, Sequence
 from struct import Struct
-from typing import TypeVar
 
 from coordination.errors import RemoteProtocolError
-
-T = TypeVar("T")
 
 INT = Struct(">i")
 LONG = Struct(">q")
@@ -122,7 +119,9 @@ def get_count(buf: bytes, pos: int, end: int) -> tuple[int, int]:
     return count, after
 
 
-def get_vector(buf: bytes, pos: int, end: int, item: Callable[[bytes, int, int], tuple[T, int]]) -> tuple[list[T], int]:
+def get_vector[T](
+    buf: bytes, pos: int, end: int, item: Callable[[bytes, int, int], tuple[T, int]]
+) -> tuple[list[T], int]:
     count, pos = get_count(buf, pos, end)
     values = []
     for _ in range(count):
@@ -152,7 +151,7 @@ def put_nullable_string(value: str | None) -> bytes:
     return NULL if value is None else put_string(value)
 
 
-def put_vector(items: Sequence[T], item: Callable[[T], bytes]) -> bytes:
+def put_vector[T](items: Sequence[T], item: Callable[[T], bytes]) -> bytes:
     return pack_int(len(items)) + b"".join([item(each) for each in items])
 
 

@@ -6,7 +6,7 @@ Source: zookeeper.jute (org.apache.zookeeper.data and .proto).
 from collections.abc import Callable
 from functools import cache
 from struct import Struct
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from coordination.errors import RemoteProtocolError
 from coordination.wire.jute import (
@@ -251,10 +251,7 @@ def get_fields(layout: Layout, buf: bytes, pos: int, end: int) -> tuple[list[Any
     return values, pos
 
 
-R = TypeVar("R")
-
-
-def decoder_of(
+def decoder_of[R](
     record: Callable[..., R], *, opcode: int | None = None, layout: Layout | None = None
 ) -> Callable[[int, bytes, int, int], R]:
     """Return a function `(xid, buf, pos, end)` that decodes a request of the class `record`.

@@ -52,7 +52,7 @@ class SnapshotScanner:
         """Return the complete snapshot, without its signature."""
         return bytes(self._bytes)
 
-    def _find_end(self) -> Generator[None, None, None]:
+    def _find_end(self) -> Generator[None]:
         """Scan the buffer for the end of the snapshot, yielding whenever more bytes are needed."""
         buffer = self._bytes
         pos = 0

@@ -267,7 +267,7 @@ class OptionRecorder:
     def __init__(self) -> None:
         self.rows: list[tuple[str, str]] = []
 
-    def getgroup(self, *_: str) -> "OptionRecorder":
+    def getgroup(self, *_: str) -> OptionRecorder:
         return self
 
     def addoption(self, name: str, **option: Any) -> None:

@@ -110,10 +110,10 @@ class Module:
         arguments = node.args
         positional = [*arguments.posonlyargs, *arguments.args]
         defaults = [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults
-        parameters = list(map(parameter, positional, defaults))
+        parameters = list(map(parameter, positional, defaults, strict=True))
         if arguments.vararg or arguments.kwonlyargs:
             parameters.append("*" + (parameter(arguments.vararg) if arguments.vararg else ""))
-        parameters += map(parameter, arguments.kwonlyargs, arguments.kw_defaults)
+        parameters += map(parameter, arguments.kwonlyargs, arguments.kw_defaults, strict=True)
         if arguments.kwarg:
             parameters.append("**" + parameter(arguments.kwarg))
         return Function(

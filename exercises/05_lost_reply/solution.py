@@ -11,5 +11,5 @@ async def add_one(zk):
         count = coordination.Set("/visitors", b"%d" % (int(value) + 1), stat.version)
         try:
             await zk.multi([count, coordination.Create(name)])
-        except (coordination.MultiError, coordination.ConnectionLossError):
+        except coordination.MultiError, coordination.ConnectionLossError:
             pass  # the other door was faster, or the outcome is unknown: check for the znode

@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -38,8 +38,6 @@ POLL_S = 0.2
 FETCH_BY_NAME = 12  # the last version without topic ids
 LEADER_NOT_READY = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 Described = Mapping[PartitionKey, metadata.DescribeTopicPartitionsResponsePartition]
 
 
@@ -50,7 +48,9 @@ class Cluster:
     bootstrap: str
     apply: Callable[[Step], None]
 
-    def ask(self, broker: int, api: Api[Request, Response], request: Request, version: int | None = None) -> Response:
+    def ask[Request, Response](
+        self, broker: int, api: Api[Request, Response], request: Request, version: int | None = None
+    ) -> Response:
         host, port = self.bootstrap.split(",")[broker - 1].split(":")
         protocol = ClientConnection("failovers")
         with socket.create_connection((host, int(port)), TIMEOUT_S) as connection:

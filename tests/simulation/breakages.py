@@ -14,7 +14,7 @@ class Breakage(NamedTuple):
 
     module: str
     replacements: dict[str, str]
-    also: "Breakage | None" = None
+    also: Breakage | None = None
 
     def apply_to(self, source: str) -> str:
         for old, new in self.replacements.items():

@@ -48,19 +48,19 @@ def port_of(broker_id: int, listener: str = PLAINTEXT, moves: int = 0) -> int:
 class Observer:
     """The interface through which checks and aimed faults watch the brokers. Each method does nothing by default."""
 
-    def stepped(self, broker: "BrokerProcess") -> None:
+    def stepped(self, broker: BrokerProcess) -> None:
         """Called after each turn of a broker's event loop."""
 
-    def emitted(self, broker: "BrokerProcess", event: dict[str, Any]) -> None:
+    def emitted(self, broker: BrokerProcess, event: dict[str, Any]) -> None:
         """Called with each event that a broker sends to its supervisor."""
 
-    def responded(self, broker: "BrokerProcess", request: Request, response: Any) -> None:
+    def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
         """Called when a broker has decided on its response to a Kafka request."""
 
-    def logged(self, broker: "BrokerProcess", event: str, fields: dict[str, Any]) -> None:
+    def logged(self, broker: BrokerProcess, event: str, fields: dict[str, Any]) -> None:
         """Called with each entry of a broker's own log."""
 
-    def crashing(self, broker: "BrokerProcess") -> None:
+    def crashing(self, broker: BrokerProcess) -> None:
         """Called instead of `stepped` if a broker is about to be killed within a turn."""
 
     def lost_data(self, broker_id: int, *, is_disk_lost: bool) -> None:
@@ -82,7 +82,7 @@ class BrokerDisk(Disk):
 class BrokerProcess(TrioProcess):
     """One incarnation of a broker. `data_losses` is how often its disk had lost data when it started."""
 
-    def __init__(self, cluster: "Cluster", broker_id: int) -> None:
+    def __init__(self, cluster: Cluster, broker_id: int) -> None:
         super().__init__(host_of(broker_id), host_of(broker_id), self._main)
         self.id = broker_id
         self.disk = cluster.disks[broker_id]
@@ -155,7 +155,7 @@ def _is_injected(error: BaseException) -> bool:
 class _TracedChannel(Channel):
     """A broker's channel to its supervisor, which leads to the trace and the observers instead."""
 
-    def __init__(self, process: BrokerProcess, cluster: "Cluster") -> None:
+    def __init__(self, process: BrokerProcess, cluster: Cluster) -> None:
         super().__init__(process.id)
         self._process = process
         self._cluster = cluster

@@ -101,7 +101,7 @@ class Parameters:
     """The bytes per second of the history's throttles, which is more than its clients write; or 0 if it has none."""
 
     @classmethod
-    def draw(cls, rng: random.Random) -> "Parameters":
+    def draw(cls, rng: random.Random) -> Parameters:
         session_s = rng.choice((1.5, 2, 2, 4))
         settings = {
             "auto.create.topics.enable": False,
@@ -153,7 +153,7 @@ class Parameters:
             settings["group.consumer.migration.policy"] = rng.choice(("bidirectional", "upgrade"))
         return parameters._with_throttles(rng) if rng.random() < THROTTLED_SHARE else parameters
 
-    def _with_throttles(self, rng: random.Random) -> "Parameters":
+    def _with_throttles(self, rng: random.Random) -> Parameters:
         """Limit the operator's moves. Perhaps also limit the controller's, and any follower that lags."""
         rate = rng.choice((20_000, 50_000))
         if rng.random() < 0.7:

@@ -18,7 +18,7 @@ def install():
     try:
         with open(os.environ[FILE_VARIABLE], "ab") as file:
             fd = fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, FD_MIN)
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return
     signal.signal(SIGNAL, lambda _number, _frame: write_tasks(fd))
     # Unlike a Python handler, this one also runs while the main thread is blocked in a C library.

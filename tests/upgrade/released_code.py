@@ -18,7 +18,7 @@ def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
     commit, source = getattr(request, "param", RELEASES[-1]), tmp_path_factory.mktemp("released") / "source"
     try:
         check_out(commit, source)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip(f"needs git, and the commit {commit}")
     code = "import brokerdemo; print(brokerdemo)"
     assert str(source) in subprocess.check_output(python(source, "-c", code), text=True)

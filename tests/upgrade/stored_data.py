@@ -264,7 +264,6 @@ OPEN_TRANSACTIONS: list[Any] = []
 
 def unpack(name: str, directory: Path) -> None:
     with tarfile.open(STORED / f"{name}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 and later
         archive.extractall(directory)
 
 

@@ -20,7 +20,7 @@ class BusyZnodeError(Exception):
     """An update of a znode kept failing because another client writes it concurrently."""
 
 
-async def read_config(zk: "coordination.Client", znode: str) -> tuple[Config, int | None]:
+async def read_config(zk: coordination.Client, znode: str) -> tuple[Config, int | None]:
     """Return a config znode's settings and data version. The version is None if the znode does not exist.
 
     An unreadable value is treated as empty, so that the caller can overwrite it.
@@ -36,8 +36,8 @@ async def read_config(zk: "coordination.Client", znode: str) -> tuple[Config, in
 
 
 async def change_config(
-    zk: "coordination.Client", znode: str, change: Callable[[Mapping[str, str]], Mapping[str, str]]
-) -> "coordination.Stat":
+    zk: coordination.Client, znode: str, change: Callable[[Mapping[str, str]], Mapping[str, str]]
+) -> coordination.Stat:
     """Replace a znode's settings with `change(settings)`, creating the znode if it is missing.
 
     After a version conflict, `change` is called again. Raise `BusyZnodeError` after `TRIES` attempts. Errors of the
@@ -52,6 +52,6 @@ async def change_config(
             await zk.create(znode, value, makepath=True)
             if (stat := await zk.exists(znode)) is not None:
                 return stat
-        except (coordination.BadVersionError, coordination.NodeExistsError, coordination.NoNodeError):
+        except coordination.BadVersionError, coordination.NodeExistsError, coordination.NoNodeError:
             pass
     raise BusyZnodeError(f"{znode} changes too often: another client writes it in a loop")

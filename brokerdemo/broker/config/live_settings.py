@@ -34,7 +34,7 @@ class LiveSettings:
     """Set, and replaced by a new event, whenever `present` changes."""
     listeners: list[Callable[[str], None]] = field(default_factory=list)
     """Callbacks that receive the path of each znode whose settings change."""
-    watches: "dict[str, coordination.WatchStream[Any]]" = field(default_factory=dict)
+    watches: dict[str, coordination.WatchStream[Any]] = field(default_factory=dict)
     """The watches on the config znodes, and on the children of /config/topics and /config/groups, by path."""
 
     def __post_init__(self) -> None:

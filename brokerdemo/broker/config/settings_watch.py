@@ -41,7 +41,7 @@ class ConfigWatch:
 
     def __init__(
         self,
-        zk: "coordination.Client",
+        zk: coordination.Client,
         live: LiveSettings,
         channel: Channel,
         apply: Callable[[Settings, Settings], Awaitable[None]],
@@ -137,7 +137,7 @@ class ConfigWatch:
                         self._was_read(znode)
                 self._was_read(parent)
 
-    async def _apply_version(self, scope: str, znode: str, value: bytes, stat: "coordination.Stat") -> None:
+    async def _apply_version(self, scope: str, znode: str, value: bytes, stat: coordination.Stat) -> None:
         """Apply the valid settings in one version of a znode, and report the outcome in events."""
         if self._live.answered.get(znode) == stat.mzxid:
             return  # a new session rereads versions that were already processed

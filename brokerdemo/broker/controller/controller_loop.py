@@ -17,7 +17,6 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -37,9 +36,7 @@ from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.settings.definitions import controller_settings
 from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.broker.znodes import PartitionState, Worker
-
-if TYPE_CHECKING:
-    from brokerdemo.common.event_types import ControllerElected
+lazy from brokerdemo.common.event_types import ControllerElected
 
 # A single rejected write means that another client wrote in between. Repeated rejections have a cause that the plan
 # cannot see, such as a foreign znode under a topic being deleted. The loop then logs a warning and retries with
@@ -66,7 +63,7 @@ class ControllerLoop:
 
     def __init__(
         self,
-        zk: "coordination.Client",
+        zk: coordination.Client,
         *,
         broker_id: int,
         worker: Worker,

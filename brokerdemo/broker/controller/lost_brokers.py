@@ -23,7 +23,7 @@ class LostBrokers:
     `version` is the data version of /master_epoch, which fences the writes of a deposed controller.
     """
 
-    def __init__(self, zk: "coordination.Client", version: int) -> None:
+    def __init__(self, zk: coordination.Client, version: int) -> None:
         self._zk = zk
         self._version = version
         self._elected_ms = int(trio.current_time() * 1000)

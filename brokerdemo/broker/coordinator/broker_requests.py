@@ -11,7 +11,6 @@ from collections import defaultdict
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -19,9 +18,6 @@ from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.client.connection import Connection, ConnectionEnded
 from coordination.faults.sockets import TcpStream, network
-
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 
 # Per broker. Further requests wait, so that thousands of stalled transactions cannot use up the file descriptors.
 CONNECTIONS_MAX = 32
@@ -41,7 +37,7 @@ class BrokerRequests:
         self._idle: defaultdict[int, list[Connection]] = defaultdict(list)
         self._in_flight: defaultdict[int, trio.Semaphore] = defaultdict(partial(trio.Semaphore, CONNECTIONS_MAX))
 
-    async def ask_leader(
+    async def ask_leader[Request, Response](
         self,
         leader: int,
         partitions: Collection[tuple[str, int]],
@@ -76,7 +72,7 @@ class BrokerRequests:
         cached = [self._metadata.partition(*where) for where in partitions]
         return all(partition is not None and partition.leader == leader for partition in cached)
 
-    async def _ask(
+    async def _ask[Request, Response](
         self, broker_id: int, api: Api[Request, Response], request: Request, version: int | None
     ) -> Response:
         """Send a request and return the response. Raise `OSError` or `ConnectionEnded` if the connection fails."""

@@ -14,7 +14,6 @@ import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Generic, TypeVar
 
 import trio
 
@@ -51,8 +50,6 @@ COORDINATOR_ERRORS: Mapping[ErrorCode, ErrorCode] = {
     ErrorCode.INVALID_PRODUCER_EPOCH: ErrorCode.INVALID_PRODUCER_EPOCH,
 }
 
-State = TypeVar("State", bound=StoredState)
-
 
 async def outcome(begin: Callable[[Acknowledge], None]) -> ErrorCode:
     """Call `begin` with a callback, wait until the callback is called, and return its error code."""
@@ -61,7 +58,7 @@ async def outcome(begin: Callable[[Acknowledge], None]) -> ErrorCode:
     return await acknowledged.receive()
 
 
-class StateLog(Generic[State]):
+class StateLog[State: StoredState]:
     """The leader's access to one partition of a coordinator's topic: loading, appending with acks=all, compaction.
 
     Only the latest record of each key matters. When the log has grown enough, the leader appends those records again
@@ -240,7 +237,7 @@ class StateLog(Generic[State]):
             yield batch
 
 
-class CoordinatorRuntime(ABC, Generic[State]):
+class CoordinatorRuntime[State: StoredState](ABC):
     """Base class of a broker's group and transaction coordinators.
 
     It keeps one `State` (a shard) for each partition of the internal topic that this broker leads.

@@ -63,7 +63,7 @@ class ProducerIds:
         self._block = range(0)
         self._one_at_a_time = trio.Lock()
 
-    async def next(self, zk: "coordination.Client | None") -> int:
+    async def next(self, zk: coordination.Client | None) -> int:
         """Return an unused id. Raise a retriable `KafkaError` if the coordination service is unavailable."""
         if zk is None:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
@@ -74,7 +74,7 @@ class ProducerIds:
         first, self._block = self._block[0], self._block[1:]
         return first
 
-    async def _take_block(self, zk: "coordination.Client") -> None:
+    async def _take_block(self, zk: coordination.Client) -> None:
         path = znodes.PRODUCER_IDS
         try:
             try:
@@ -85,7 +85,7 @@ class ProducerIds:
             first = ProducerIdBlock.decode(value, path).next_id
             await zk.set(path, ProducerIdBlock(first + BLOCK_SIZE).encode(), stat.version)
             self._block = range(first, first + BLOCK_SIZE)
-        except (coordination.BadVersionError, coordination.NodeExistsError):
+        except coordination.BadVersionError, coordination.NodeExistsError:
             return  # another broker got there first; the caller retries
         except OUTCOME_UNKNOWN as error:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error

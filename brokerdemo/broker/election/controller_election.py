@@ -24,7 +24,7 @@ class ControllerElection:
 
     def __init__(
         self,
-        zk: "coordination.Client",
+        zk: coordination.Client,
         broker_id: int,
         worker: Worker,
         epochs: ControllerEpochs,
@@ -75,7 +75,7 @@ class ControllerElection:
             return None
         return await self._claim(current, coordination.Delete(znodes.MASTER, stat.version))
 
-    async def _claim(self, current: ControllerEpoch, *first: "coordination.Delete") -> ControllerEpoch | None:
+    async def _claim(self, current: ControllerEpoch, *first: coordination.Delete) -> ControllerEpoch | None:
         """Create /master and increment the epoch in one multi. Return None if that fails or its outcome is unknown."""
         won, worker = ControllerEpoch(current.epoch + 1, current.version + 1), self._worker
         master = Master(self._broker_id, won.epoch, worker.owner, worker.incarnation, worker.host, worker.port)

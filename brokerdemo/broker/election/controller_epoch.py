@@ -30,7 +30,7 @@ class ControllerEpochs:
 
     def __init__(
         self,
-        zk: "coordination.Client",
+        zk: coordination.Client,
         known: Callable[[str], Collection[int]],
         rejected: Callable[[ZnodeValueError], None],
     ) -> None:

@@ -22,7 +22,7 @@ HAND_OVER_LOOK_S = 0.1
 TELL_CLIENTS_S = 0.3
 
 
-async def hand_over(zk: "coordination.Client | None", replicas: ReplicaManager) -> None:
+async def hand_over(zk: coordination.Client | None, replicas: ReplicaManager) -> None:
     """Ask the controller to elect other leaders, and wait until it has. `zk` is None if the broker is unregistered."""
     led = replicas.leads
     if zk is None or not led:

@@ -66,7 +66,7 @@ class LastRun:
     stopped_cleanly: bool = False
 
     @classmethod
-    def read(cls, directory: Path) -> "LastRun | None":
+    def read(cls, directory: Path) -> LastRun | None:
         """Read the file, or return None if it is missing (a new directory, or one from an earlier release).
 
         A damaged file yields a value that proves nothing.
@@ -76,7 +76,7 @@ class LastRun:
             return cls(list(fields["incarnations"]), fields["page_cache"], fields["stopped_cleanly"] is True)
         except FileNotFoundError:
             return None
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return cls([], "")
 
     def write(self, directory: Path) -> None:
@@ -104,7 +104,7 @@ class DataDirectory:
         self.possible_loss = ""
         """Why the broker may have lost records before its latest registration; empty if it has not, or is new."""
 
-    async def join(self, zk: "coordination.Client") -> str:
+    async def join(self, zk: coordination.Client) -> str:
         """Create the cluster's base znodes and, on the first call, check and repair the logs. Return the cluster id.
 
         Raise `ForeignDirectoryError`, without changing anything, if the directory belongs to another cluster or broker.
@@ -116,7 +116,7 @@ class DataDirectory:
         await trio.to_thread.run_sync(self._open, cluster_id)
         return cluster_id
 
-    async def _check_cluster(self, zk: "coordination.Client") -> None:
+    async def _check_cluster(self, zk: coordination.Client) -> None:
         if stored_id := migrations.stored_cluster_id(self._path):
             is_own = stored_id == await migrations.read_cluster_id(zk)
         else:
@@ -130,7 +130,7 @@ class DataDirectory:
                 "broker an empty directory with --data or --temporary"
             )
 
-    async def _check_broker(self, zk: "coordination.Client") -> None:
+    async def _check_broker(self, zk: coordination.Client) -> None:
         stored_id = migrations.stored_broker_id(self._path)
         owners = await self._claimants(zk) if stored_id is None else {stored_id}
         if owners and self._broker_id not in owners:
@@ -140,7 +140,7 @@ class DataDirectory:
                 f"Start it with --id {owner}, or give broker {self._broker_id} an empty directory"
             )
 
-    async def _claimants(self, zk: "coordination.Client") -> set[int]:
+    async def _claimants(self, zk: coordination.Client) -> set[int]:
         """Return the brokers whose latest process has claimed this directory. Earlier releases stored no broker id."""
         last = LastRun.read(self._path)
         if last is None or await zk.exists(znodes.DATA_DIRECTORIES) is None:
@@ -202,13 +202,13 @@ class DataDirectory:
                 return f"{boot} {(self._path / migrations.VERSION_FILE).stat().st_ctime_ns}"
         return ""
 
-    async def continuity(self, zk: "coordination.Client") -> Continuity:
+    async def continuity(self, zk: coordination.Client) -> Continuity:
         """Return the broker epochs since which no data was lost, and since which all stops were clean."""
         assert self._run is not None, "the broker has joined"
         try:
             value, _ = await migrations.retrying(zk, partial(zk.get, self._znode))
             last = znodes.DataDirectory.decode(value, self._znode)
-        except (coordination.NoNodeError, ZnodeValueError):
+        except coordination.NoNodeError, ZnodeValueError:
             return Continuity()
         if last.incarnation in self._run.incarnations:
             self.possible_loss = ""
@@ -218,7 +218,7 @@ class DataDirectory:
         self.possible_loss = self.possible_loss or "its data directory is not the one that it last used"
         return Continuity()
 
-    async def claim(self, zk: "coordination.Client", worker: znodes.Worker, broker_epoch: int) -> None:
+    async def claim(self, zk: coordination.Client, worker: znodes.Worker, broker_epoch: int) -> None:
         """Record that this process serves from this directory. Call it after registering, before opening any log."""
         intact_since, clean_since = (
             broker_epoch if since == THIS_REGISTRATION else since for since in (worker.intact_since, worker.clean_since)

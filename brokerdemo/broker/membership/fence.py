@@ -52,7 +52,7 @@ class Fence:
         self._lifted = trio.Event()
         self._became_fenced = trio.Event()
 
-    def attach(self, zk: "coordination.Client") -> None:
+    def attach(self, zk: coordination.Client) -> None:
         """Start tracking the session of a new registration, and lift the fence."""
         self._zk = zk
         self.lift()
@@ -155,7 +155,7 @@ async def watch_clock(fence: Fence) -> None:
 
 
 async def lift_while_registered(
-    zk: "coordination.Client", fence: Fence, path: str, epoch: int, on_lifted: Callable[[], None]
+    zk: coordination.Client, fence: Fence, path: str, epoch: int, on_lifted: Callable[[], None]
 ) -> None:
     """Lift the fence whenever a read shows that `path` still has the czxid `epoch`. Return once it does not."""
     while True:

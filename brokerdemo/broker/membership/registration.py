@@ -39,7 +39,7 @@ class Registration:
     replaced: bool
 
 
-async def register(zk: "coordination.Client", broker_id: int, worker: Worker, *, patience_s: float) -> Registration:
+async def register(zk: coordination.Client, broker_id: int, worker: Worker, *, patience_s: float) -> Registration:
     """Create /workers/<id>, immediately replacing a registration left by an earlier incarnation of this broker.
 
     A registration with a different owner may belong to a dead process whose session will expire soon. Raise
@@ -72,7 +72,7 @@ async def register(zk: "coordination.Client", broker_id: int, worker: Worker, *,
             raise IdTakenError(_taken(broker_id, value, path))
 
 
-async def update_registration(zk: "coordination.Client", broker_id: int, worker: Worker) -> None:
+async def update_registration(zk: coordination.Client, broker_id: int, worker: Worker) -> None:
     """Change the value of /workers/<id>, such as an advertised address. Do nothing if the registration is gone.
 
     The same multi rewrites /workers itself. Each broker then needs one watch to learn of such changes, instead of one
@@ -92,7 +92,7 @@ async def update_registration(zk: "coordination.Client", broker_id: int, worker:
             await zk.wait_for(coordination.ConnectionState.CONNECTED)
 
 
-async def _replace(zk: "coordination.Client", path: str, worker: Worker, version: int) -> None:
+async def _replace(zk: coordination.Client, path: str, worker: Worker, version: int) -> None:
     try:
         await zk.multi([coordination.Delete(path, version), coordination.Create(path, worker.encode(), ephemeral=True)])
     except coordination.MultiError:
@@ -101,7 +101,7 @@ async def _replace(zk: "coordination.Client", path: str, worker: Worker, version
         await zk.wait_for(coordination.ConnectionState.CONNECTED)
 
 
-async def _gone(zk: "coordination.Client", path: str, deadline: float) -> bool:
+async def _gone(zk: coordination.Client, path: str, deadline: float) -> bool:
     with trio.move_on_at(deadline):
         async with zk.watch_exists(path) as changes:
             async for stat in changes:
@@ -130,7 +130,7 @@ def _taken(broker_id: int, value: bytes, path: str) -> str:
 
 
 async def watch_registration(
-    zk: "coordination.Client", fence: Fence, path: str, epoch: int, owner: str, unfenced: Callable[[], None]
+    zk: coordination.Client, fence: Fence, path: str, epoch: int, owner: str, unfenced: Callable[[], None]
 ) -> None:
     """Return when this registration is gone. Until then, lift the fence whenever a read confirms the registration.
 
@@ -155,7 +155,7 @@ async def watch_registration(
                 nursery.cancel_scope.cancel()
 
 
-async def _delete_if_invalid(zk: "coordination.Client", path: str, epoch: int) -> bool:
+async def _delete_if_invalid(zk: coordination.Client, path: str, epoch: int) -> bool:
     """Delete this registration if a client has made it unreadable, because the controller then ignores the broker."""
     with suppress(coordination.NoNodeError, coordination.BadVersionError, *OUTCOME_UNKNOWN):
         value, stat = await zk.get(path)
@@ -165,7 +165,7 @@ async def _delete_if_invalid(zk: "coordination.Client", path: str, epoch: int) -
     return False
 
 
-async def _raise_if_taken_over(zk: "coordination.Client", path: str, owner: str) -> None:
+async def _raise_if_taken_over(zk: coordination.Client, path: str, owner: str) -> None:
     try:
         value, _ = await zk.get(path)
     except coordination.NoNodeError:

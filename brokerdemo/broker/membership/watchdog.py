@@ -9,15 +9,12 @@ because its successor would be no faster, and each failover causes more work.
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import coordination
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.fence import Fence
 from coordination.faults import disk
-
-if TYPE_CHECKING:
-    from brokerdemo.common.event_types import SessionGivenUp
+lazy from brokerdemo.common.event_types import SessionGivenUp
 
 BLOCKED_TIMEOUTS = 3
 
@@ -26,7 +23,7 @@ class Watchdog:
     """Observes the event loop in which it is created. `has_successor` says whether another broker could take over."""
 
     def __init__(
-        self, fence: Fence, zk: "coordination.Client", channel: Channel, has_successor: Callable[[], bool]
+        self, fence: Fence, zk: coordination.Client, channel: Channel, has_successor: Callable[[], bool]
     ) -> None:
         self._fence = fence
         self._zk = zk

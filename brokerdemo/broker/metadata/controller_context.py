@@ -13,7 +13,7 @@ Kafka counterpart: KafkaController.initializeControllerContext.
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 import trio
 
@@ -41,7 +41,6 @@ from brokerdemo.broker.znodes import (
     Worker,
 )
 
-T = TypeVar("T")
 # Enough to keep the connection busy. With thousands in flight, handling the replies would stall the event loop.
 READS_IN_FLIGHT = 128
 # More partition states than this are read with multiRead. It is several times cheaper, but costs a reconnect on
@@ -49,7 +48,7 @@ READS_IN_FLIGHT = 128
 SINGLE_READS_MAX = 100
 READS_PER_BATCH = 250
 
-_ReadResult: TypeAlias = "tuple[bytes, coordination.Stat] | None"
+type _ReadResult = tuple[bytes, coordination.Stat] | None
 
 
 class ControllerContext:
@@ -57,7 +56,7 @@ class ControllerContext:
 
     def __init__(
         self,
-        zk: "coordination.Client",
+        zk: coordination.Client,
         rejected: Callable[[ZnodeValueError], None],
         known: Callable[[str], Collection[int]],
         version: int = -1,
@@ -266,7 +265,7 @@ class ControllerContext:
             if state.topic_id in ("", topic.topic_id):
                 self.state_read(name, partition, state, state_version)
 
-    async def _read(self, path: str, decode: Callable[[bytes, str], T]) -> "tuple[T | None, coordination.Stat | None]":
+    async def _read[T](self, path: str, decode: Callable[[bytes, str], T]) -> tuple[T | None, coordination.Stat | None]:
         """Return a znode's decoded value and its stat, or (None, None) if it does not exist."""
         return self._decode(await self._get(path), path, decode)
 
@@ -276,9 +275,9 @@ class ControllerContext:
         except coordination.NoNodeError:
             return None
 
-    def _decode(
+    def _decode[T](
         self, item: _ReadResult, path: str, decode: Callable[[bytes, str], T]
-    ) -> "tuple[T | None, coordination.Stat | None]":
+    ) -> tuple[T | None, coordination.Stat | None]:
         """Decode a znode's value. A value that cannot be decoded is reported once and returned as None."""
         if item is None:
             return None, None
@@ -314,7 +313,7 @@ class ControllerContext:
         topic.states[partition] = (state, version)
         return True
 
-    def wrote(self, operations: Sequence[Operation], results: "Sequence[str | coordination.Stat | bool]") -> bool:
+    def wrote(self, operations: Sequence[Operation], results: Sequence[str | coordination.Stat | bool]) -> bool:
         """Apply the controller's own successful multi to the cache.
 
         Return False if it also changed znodes that are not tracked here, which the caller must read again.
@@ -354,7 +353,7 @@ class ControllerContext:
         return known
 
 
-async def read_draining(zk: "coordination.Client") -> Draining:
+async def read_draining(zk: coordination.Client) -> Draining:
     """Return the brokers that are being drained."""
     try:
         names, stat = await zk.children_with_stat(znodes.DRAINING)
@@ -370,7 +369,7 @@ def translate(operation: Operation) -> Any:
     )
 
 
-def in_batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def in_batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Split `items` into batches for one multiRead each."""
     return (items[start : start + READS_PER_BATCH] for start in range(0, len(items), READS_PER_BATCH))
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -24,7 +24,6 @@ from brokerdemo.common.listeners import Address
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 
-T = TypeVar("T")
 DELETED_KEPT = 1000
 # How long Metadata responses still list a broker that left.
 DEPARTED_LISTED_S = 5.0
@@ -71,7 +70,7 @@ class TopicMetadata:
     first_leader_epoch: int = 0
     hashed_partitions: int = 0
     partitions: dict[int, PartitionMetadata] = field(default_factory=dict)
-    watch: "coordination.WatchStream[Any] | None" = None
+    watch: coordination.WatchStream[Any] | None = None
     """The watch on the topic's znode, unless that has been deleted."""
 
     @property
@@ -157,7 +156,7 @@ class MetadataCache:
         racks = {broker: live.worker.rack for broker, live in self.brokers.items() if broker not in draining}
         return racks, [broker for broker in self.absent_brokers() if broker not in draining]
 
-    async def watch_draining(self, zk: "coordination.Client") -> None:
+    async def watch_draining(self, zk: coordination.Client) -> None:
         """Keep `draining` up to date until cancelled."""
         async with zk.watch_children(znodes.DRAINING) as changes:
             async for _ in changes:
@@ -312,7 +311,7 @@ class MetadataCache:
                 await self._waiting.park()
         return reached()
 
-    async def until_each(self, items: Iterable[T], reached: Callable[[T], bool], timeout_s: float) -> None:
+    async def until_each[T](self, items: Iterable[T], reached: Callable[[T], bool], timeout_s: float) -> None:
         """Wait up to `timeout_s` until `reached` has held for each item in turn.
 
         A failover changes thousands of partitions one by one. With `until`, each change would check them all again.
@@ -418,13 +417,13 @@ class CurrentTopics:
         return known.topic_id == topic_id and known.version >= version
 
 
-async def _reply(zk: "coordination.Client", request: Awaitable[T]) -> T:
+async def _reply[T](zk: coordination.Client, request: Awaitable[T]) -> T:
     """Return the reply to one request. Raise `TooSlowError` after a session timeout, by when the broker is fenced."""
     with trio.fail_after(zk.session_timeout_ms / 1000):
         return await request
 
 
-async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | None:
+async def _read(zk: coordination.Client, name: str) -> tuple[bytes, int] | None:
     """Return the topic's id and the version of its znode, or None if it does not exist."""
     path = znodes.topic_path(name)
     try:
@@ -438,7 +437,7 @@ async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | Non
     return topic_id_bytes(Topic.decode(value, path).topic_id), stat.version
 
 
-async def read_state(zk: "coordination.Client | None", topic: str, number: int) -> PartitionState | None:
+async def read_state(zk: coordination.Client | None, topic: str, number: int) -> PartitionState | None:
     """Return a partition's state as of this call or later, or None if the coordination service does not provide it."""
     path = znodes.state_path(topic, number)
     if zk is not None:
@@ -448,7 +447,7 @@ async def read_state(zk: "coordination.Client | None", topic: str, number: int) 
     return None
 
 
-async def is_current_epoch(zk: "coordination.Client | None", topic: str, number: int, leader_epoch: int) -> bool:
+async def is_current_epoch(zk: coordination.Client | None, topic: str, number: int, leader_epoch: int) -> bool:
     """Return True if the coordination service confirms that the partition is still in this leader epoch."""
     state = await read_state(zk, topic, number)
     return state is not None and state.leader_epoch == leader_epoch

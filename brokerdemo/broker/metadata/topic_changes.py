@@ -21,7 +21,7 @@ def check_new_name(name: str, others: Iterable[str], data_dir: str | os.PathLike
                 raise ValueError(f"topic {name} cannot be stored beside {other}: this file system ignores case")
 
 
-async def request_deletion(zk: "coordination.Client", name: str) -> None:
+async def request_deletion(zk: coordination.Client, name: str) -> None:
     """Mark a topic for deletion, unless it is marked or gone. A marker without a topic would delete the next one."""
     is_present = coordination.Check(znodes.topic_path(name), ANY_VERSION)
     try:

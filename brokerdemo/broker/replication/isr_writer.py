@@ -41,8 +41,8 @@ class _Write(NamedTuple):
 
     replica: Replica
     change: IsrChange
-    checks: tuple["coordination.Check", ...]
-    set: "coordination.Set"
+    checks: tuple[coordination.Check, ...]
+    set: coordination.Set
     decided_s: float
 
 
@@ -55,7 +55,7 @@ def _in_multis(writes: list[_Write]) -> Iterator[list[_Write]]:
             start, size_bytes = end, 0
 
 
-async def _existing_topics(zk: "coordination.Client", writes: list[_Write]) -> set[bytes]:
+async def _existing_topics(zk: coordination.Client, writes: list[_Write]) -> set[bytes]:
     """Return the ids of those topics of the writes that still exist. Read one partition state of each to find out."""
     existing: set[bytes] = set()
 
@@ -80,7 +80,7 @@ class IsrWriter:
         self._zk: coordination.Client | None = None
         self._nursery: trio.Nursery | None = None
 
-    async def run(self, zk: "coordination.Client") -> None:
+    async def run(self, zk: coordination.Client) -> None:
         """Perform writes on the session `zk` until cancelled."""
         async with trio.open_nursery() as nursery:
             self._zk, self._nursery = zk, nursery
@@ -104,7 +104,7 @@ class IsrWriter:
         write = coordination.Set(znodes.state_path(*replica.where), change.state.encode(), change.version)
         self._queued.append(_Write(replica, change, (check,), write, trio.current_time()))
 
-    async def _write_queued(self, zk: "coordination.Client") -> None:
+    async def _write_queued(self, zk: coordination.Client) -> None:
         writes, self._queued = self._queued, []
         # In this order, the reads show that each topic existed after /topics had reached this version.
         topics = await zk.exists(znodes.TOPICS)
@@ -121,7 +121,7 @@ class IsrWriter:
             self._start_rechecks(zk, outdated, nursery)
             await side_by_side([partial(self._write, zk, multi) for multi in _in_multis(guarded)])
 
-    async def _write(self, zk: "coordination.Client", writes: list[_Write]) -> None:
+    async def _write(self, zk: coordination.Client, writes: list[_Write]) -> None:
         checks = list(dict.fromkeys(check for write in writes for check in write.checks))
         operations: list[coordination.Check | coordination.Set] = [*checks, *(write.set for write in writes)]
         try:
@@ -161,7 +161,7 @@ class IsrWriter:
                 }
             )
 
-    def _start_rechecks(self, zk: "coordination.Client", writes: list[_Write], nursery: trio.Nursery) -> None:
+    def _start_rechecks(self, zk: coordination.Client, writes: list[_Write], nursery: trio.Nursery) -> None:
         """Report writes that were rejected or whose outcome is unknown, and reload their states topic by topic."""
         by_topic: dict[str, list[_Write]] = {}
         for write in writes:
@@ -171,7 +171,7 @@ class IsrWriter:
             for batch in _in_multis(of_topic):
                 nursery.start_soon(self._recheck, zk, name, batch)
 
-    async def _recheck(self, zk: "coordination.Client", name: str, writes: list[_Write]) -> None:
+    async def _recheck(self, zk: coordination.Client, name: str, writes: list[_Write]) -> None:
         metadata = self._manager.metadata
         topic_stat = await zk.exists(znodes.topic_path(name))
         items = await zk.get_many([write.set.path for write in writes])
@@ -185,7 +185,7 @@ class IsrWriter:
             if item is not None:
                 self._reload(write, *item)
 
-    def _reload(self, write: _Write, value: bytes, stat: "coordination.Stat") -> None:
+    def _reload(self, write: _Write, value: bytes, stat: coordination.Stat) -> None:
         replica = write.replica
         try:
             state = PartitionState.decode(value, write.set.path)

@@ -74,7 +74,7 @@ class LogCleaner:
             if dirtiest is not None:
                 await self._clean(*dirtiest)
 
-    def _dirtiest(self) -> tuple[Replica, "Cleaner"] | None:
+    def _dirtiest(self) -> tuple[Replica, Cleaner] | None:
         dirtiest: tuple[Replica, Cleaner] | None = None
         highest = 0.0
         now_ms = wall_ms()
@@ -94,7 +94,7 @@ class LogCleaner:
                 dirtiest, highest = (replica, cleaner), ratio
         return dirtiest
 
-    async def _clean(self, replica: Replica, cleaner: "Cleaner") -> None:
+    async def _clean(self, replica: Replica, cleaner: Cleaner) -> None:
         cleaner.may_remove_tombstones = await self._is_fully_replicated(replica)
         before_bytes = replica.log.size_bytes
         try:
@@ -210,7 +210,7 @@ class Cleaner:
         log = self._log
         return (log.truncations, log.first_offset) != self._log_version or bool(log.files.rejection)
 
-    def _steps(self) -> Generator[list[str] | None, None, None]:
+    def _steps(self) -> Generator[list[str] | None]:
         if not self._segments:
             return
         end_offset = yield from self._note_keys()

@@ -42,7 +42,7 @@ class MetadataWatch:
 
     def __init__(
         self,
-        zk: "coordination.Client",
+        zk: coordination.Client,
         cache: MetadataCache,
         replicas: ReplicaManager,
         channel: Channel,
@@ -193,7 +193,7 @@ class MetadataWatch:
                     before = topic
                     self._was_read(name)
 
-    def _apply_state(self, topic: str, number: int, item: "tuple[bytes, coordination.Stat] | None") -> None:
+    def _apply_state(self, topic: str, number: int, item: tuple[bytes, coordination.Stat] | None) -> None:
         states = self._states.setdefault(topic, {})
         if item is None:
             states.pop(number, None)

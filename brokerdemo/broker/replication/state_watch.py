@@ -7,7 +7,6 @@ watch and a task of its own.
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 import trio
 
@@ -17,7 +16,7 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.controller_context import in_batches
 from coordination.client.watches import TreeWatch
 
-Apply: TypeAlias = "Callable[[str, int, tuple[bytes, coordination.Stat] | None], None]"
+type Apply = Callable[[str, int, tuple[bytes, coordination.Stat] | None], None]
 
 
 @dataclass(eq=False)
@@ -31,7 +30,7 @@ class _FollowedTopic:
 class StateWatch:
     """Calls `apply` with each followed partition and its state znode, at first and after each change."""
 
-    def __init__(self, zk: "coordination.Client", channel: Channel, apply: Apply) -> None:
+    def __init__(self, zk: coordination.Client, channel: Channel, apply: Apply) -> None:
         self._zk = zk
         self._channel = channel
         self._apply = apply

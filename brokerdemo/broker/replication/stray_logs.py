@@ -24,7 +24,7 @@ from brokerdemo.kafka.errors import KafkaError
 INTERVAL_S = 1.0
 
 
-async def delete_stray_logs(zk: "coordination.Client", replicas: ReplicaManager) -> None:
+async def delete_stray_logs(zk: coordination.Client, replicas: ReplicaManager) -> None:
     """Return when every log in the data directory is open or deleted. A disk error stops the broker."""
     await replicas.metadata.until(lambda: replicas.metadata.complete, float("inf"))
     try:
@@ -38,7 +38,7 @@ async def delete_stray_logs(zk: "coordination.Client", replicas: ReplicaManager)
         replicas.disk_failed(f"the stray logs in {replicas.data_dir} were not deleted: {error}")
 
 
-async def _delete_if_stray(zk: "coordination.Client", replicas: ReplicaManager, path: Path) -> None:
+async def _delete_if_stray(zk: coordination.Client, replicas: ReplicaManager, path: Path) -> None:
     topic, number = where = _partition_of(path)
     metadata = replicas.metadata
     # The cache also lacks a topic whose znode is malformed, and all topics if /topics itself was deleted by mistake.
@@ -60,7 +60,7 @@ async def _delete_if_stray(zk: "coordination.Client", replicas: ReplicaManager, 
         replicas.channel.log("info", "stray_log_deleted", topic=topic, partition=number)
 
 
-async def _is_deleted(zk: "coordination.Client", topic: str) -> bool:
+async def _is_deleted(zk: coordination.Client, topic: str) -> bool:
     """Return True if the topic does not exist in a cluster that has had topics."""
     try:
         znodes.check_topic_name(topic)

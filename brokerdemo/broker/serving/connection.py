@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic, monotonic_ns
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import trio
 
@@ -64,7 +64,7 @@ class PendingResponse:
         "request",
     )
 
-    def __init__(self, connection: "Connection", request: Request | None) -> None:
+    def __init__(self, connection: Connection, request: Request | None) -> None:
         self.connection = connection
         self.request = request
         self.arrived_ns = monotonic_ns()
@@ -120,12 +120,11 @@ class PendingResponse:
 
 Handler = Callable[[Any, Request, PendingResponse], Awaitable[None] | None]
 """A request handler. It responds through the `PendingResponse`; an awaitable that it returns runs in its own task."""
-H = TypeVar("H", bound=Handler)
 HANDLERS: dict[Api[Any, Any], Handler] = {}
 """The handler of each API, as registered with `@handles`."""
 
 
-def handles(api: Api[Any, Any]) -> Callable[[H], H]:
+def handles[H: Handler](api: Api[Any, Any]) -> Callable[[H], H]:
     """Register the decorated function as the handler of `api`. `listener` imports all handler modules."""
 
     def register(handler: H) -> H:
@@ -439,7 +438,7 @@ class Connection:
     async def _send_when_writable(self) -> None:
         try:
             await trio.lowlevel.wait_writable(self._socket)
-        except (OSError, trio.ClosedResourceError):
+        except OSError, trio.ClosedResourceError:
             return
         self._blocked = False
         self._send()

@@ -94,7 +94,7 @@ class KafkaApis:
     broker_requests: BrokerRequests
     timers: Timers
     request_log: RequestLog | None = None
-    session: "coordination.Client | None" = None
+    session: coordination.Client | None = None
     producer_ids: ProducerIds = field(default_factory=ProducerIds)
     rejected: RejectedBatches = field(default_factory=partial(RejectedBatches, monotonic_ms))
     producer_activity: ProducerActivity = field(default_factory=ProducerActivity)
@@ -155,7 +155,7 @@ class KafkaApis:
         known = self.metadata.partition(topic, partition) is not None
         return ErrorCode.NOT_LEADER_OR_FOLLOWER if known else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
-    def session_for_writes(self) -> "coordination.Client":
+    def session_for_writes(self) -> coordination.Client:
         """Return the coordination session. Raise `KafkaError` if the broker is not registered or is fenced."""
         if self.session is None or not self.may_serve():
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "this broker is not registered at the moment")

@@ -68,7 +68,7 @@ class SecureSocket(TcpSocket):
             except ssl.SSLWantReadError:
                 self.may_have_more = False
                 self.receive()
-            except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+            except ssl.SSLEOFError, ssl.SSLZeroReturnError:
                 return 0
 
     def send(self, data: Any, flags: int = 0) -> int:

@@ -46,6 +46,7 @@ from brokerdemo.kafka.compression import Compression
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.min_isr import configured_min_isr
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
+lazy from brokerdemo.broker.core.coordinator.group.assignors import ASSIGNORS
 
 DAY_MS = 86_400_000
 RACK_LENGTH_MAX = 249
@@ -255,8 +256,6 @@ def _rebalance_protocols(text: str) -> str:
 
 def _assignors(text: str) -> str:
     """Parse a list of assignors. Kafka 3 needs the names of their classes, and Kafka 4 accepts them."""
-    from brokerdemo.broker.core.coordinator.group.assignors import ASSIGNORS  # too slow to import for `config set`
-
     by_class = {f"org.apache.kafka.coordinator.group.assignor.{name.title()}Assignor": name for name in ASSIGNORS}
     names = [one_of(*ASSIGNORS)(by_class.get(word, word)) for word in map(str.strip, text.split(","))]
     return ",".join(dict.fromkeys(names))

@@ -13,7 +13,7 @@ import difflib
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from brokerdemo.broker import znodes
 from brokerdemo.broker.settings.names import dotted
@@ -24,8 +24,6 @@ from brokerdemo.common.redaction import is_plain, shown_value
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
 
-T = TypeVar("T")
-N = TypeVar("N", int, float)
 Value = str | int | float | bool
 Values = Mapping[str, Value]
 """Validated values, by setting name."""
@@ -43,7 +41,7 @@ COARSER_UNITS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Validator(Generic[T]):
+class Validator[T]:
     """Parses the text of a setting. Raises ValueError with a message that says which values are allowed."""
 
     parse: Callable[[str], T]
@@ -56,7 +54,7 @@ class Validator(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class Setting(Generic[T]):
+class Setting[T]:
     """The definition of one dynamic setting.
 
     `does` is the description that `brokerdemo config get` prints; a setting without one is visible only to Kafka
@@ -77,7 +75,7 @@ class ConfigDef:
     def __init__(self) -> None:
         self._settings: dict[str, Setting[Any]] = {}
 
-    def define(
+    def define[T](
         self,
         name: str,
         default: T,
@@ -211,7 +209,7 @@ class Settings:
     topics: Mapping[str, Values] = field(default_factory=dict)
     groups: Mapping[str, Values] = field(default_factory=dict)
 
-    def get(self, setting: Setting[T], topic: str = "") -> T:
+    def get[T](self, setting: Setting[T], topic: str = "") -> T:
         """Return the effective value for the broker, or for `topic`. For a group setting, `topic` is the group id."""
         value: T = self.find(setting, topic)[0]
         return value
@@ -238,14 +236,14 @@ class Settings:
         yield setting.broker_setting, setting.default, "default"
 
     @classmethod
-    def of(cls, start: Values, by_znode: Mapping[str, Values], broker_id: int) -> "Settings":
+    def of(cls, start: Values, by_znode: Mapping[str, Values], broker_id: int) -> Settings:
         """Build one broker's settings from its startup values and the validated values of each /config znode."""
         settings = cls(start, topics=dict.fromkeys(INTERNAL_TOPICS, _INTERNAL_TOPIC_DEFAULTS))
         for path, values in by_znode.items():
             settings = settings.with_znode(path, values, broker_id)
         return settings
 
-    def with_znode(self, path: str, values: Values, broker_id: int) -> "Settings":
+    def with_znode(self, path: str, values: Values, broker_id: int) -> Settings:
         """Return a copy in which the /config znode at `path` has `values`. Another broker's znode changes nothing."""
         parent, _, name = path.rpartition("/")
         if path == znodes.CONFIG_CLUSTER:
@@ -295,7 +293,7 @@ def decimal(minimum: float, maximum: float) -> Validator[float]:
     return Validator(_number(float, "a number", minimum, maximum), ConfigType.DOUBLE)
 
 
-def _number(read: Callable[[str], N], name: str, minimum: N, maximum: N) -> Callable[[str], N]:
+def _number[N: (int, float)](read: Callable[[str], N], name: str, minimum: N, maximum: N) -> Callable[[str], N]:
     def parse(text: str) -> N:
         try:
             value = read(text)
@@ -340,7 +338,7 @@ boolean = Validator(_boolean, ConfigType.BOOLEAN)
 """A validator that accepts `true` or `false`, ignoring case."""
 
 
-def only(value: T, missing: str = "other values") -> Validator[T]:
+def only[T](value: T, missing: str = "other values") -> Validator[T]:
     """Return a validator that accepts only `value`. `missing` names the unsupported feature, in the plural."""
 
     def parse(text: str) -> T:

@@ -20,6 +20,7 @@ from brokerdemo.broker.settings.rejected import shortened
 from brokerdemo.broker.settings.unsupported import is_unsupported
 from brokerdemo.common.errors import ClusterError, Code
 from coordination.properties import parse_properties
+lazy from brokerdemo.broker.settings.yaml_entry import parse_yaml_entry
 
 # Kafka has about 400 settings, and its sample server.properties has 7,000 characters.
 SETTINGS_MAX = 1000
@@ -204,8 +205,6 @@ def _read_entry(entry: _Entry) -> Iterator[tuple[str, str]]:
 
 
 def _read_yaml(entry: _Entry) -> Iterator[tuple[str, str]]:
-    from brokerdemo.broker.settings.yaml_entry import parse_yaml_entry  # importing the parser takes 20 ms
-
     items = parse_yaml_entry(entry.text(), _is_heading)
     if items is None and entry.rest:
         raise _UnreadableError(entry.first, ", nor valid YAML")

@@ -10,6 +10,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+lazy import argparse  # faster to import than typer, which this command never loads
 
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError
@@ -125,7 +126,6 @@ def parse(argv: Sequence[str], state_home: Callable[[], Path]) -> tuple[StartSet
 
     `state_home` returns the state directory, which has the data by default, or raises ClusterError.
     """
-    import argparse  # faster to import than typer, which this command never loads
 
     def milliseconds(text: str) -> int:
         try:

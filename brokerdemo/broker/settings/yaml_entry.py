@@ -28,7 +28,7 @@ def parse_yaml_entry(text: str, is_heading: Callable[[str], bool]) -> list[Item]
     try:
         _check_size(text)
         return list(_items(yaml.compose(text, yaml.BaseLoader), is_heading))
-    except (yaml.YAMLError, _NotSettingsError, ValueError, OverflowError):  # the last two for escapes beyond Unicode
+    except yaml.YAMLError, _NotSettingsError, ValueError, OverflowError:  # the last two for escapes beyond Unicode
         return None
 
 

@@ -133,7 +133,7 @@ def is_log_directory(path: Path) -> bool:
     """Return True if the path is a log's directory, and not a discarded one or a user's, such as `photos-2024`."""
     try:
         return path.name.rpartition("-")[2].isdecimal() and any(map(is_log_file, os.listdir(path)))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 
@@ -249,7 +249,7 @@ def read_offset(path: str) -> int:
     try:
         ((offset,),) = _read_lines(path, 1)
         return int(offset)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return 0
 
 
@@ -265,7 +265,7 @@ def read_topic_id(path: str) -> bytes | None:
             fields = dict(line.split(": ", 1) for line in file.read().splitlines() if ": " in line)
         check_version(path, int(fields["version"]), _VERSION)
         return _topic_id(fields["topic_id"])
-    except (FileNotFoundError, KeyError, ValueError):
+    except FileNotFoundError, KeyError, ValueError:
         return None
 
 

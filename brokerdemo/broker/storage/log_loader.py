@@ -165,7 +165,7 @@ def load_epochs(path: str, segments: Segments) -> tuple[list[tuple[int, int]], L
     try:
         written = read_epochs(path)
         epochs = LeaderEpochs(written)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         epochs = LeaderEpochs()
         offset = segments.start_offset
         for header, _ in segments.headers(offset, segments.end_offset):

@@ -166,7 +166,7 @@ class PartitionLog:
     @classmethod
     def open(
         cls, directory: str | os.PathLike[str], topic: str, partition: int, topic_id: bytes, settings: LogSettings
-    ) -> "PartitionLog":
+    ) -> PartitionLog:
         """Open a partition's log in the data directory `directory`, or return an empty log if it has no files.
 
         Raise `KafkaError` with INCONSISTENT_TOPIC_ID if the files belong to an earlier topic of the same name, and with

@@ -111,7 +111,7 @@ class Segment:
         self._file: LogFile | None = None
 
     @classmethod
-    def cleaned(cls, directory: str, base_offset: int) -> "Segment":
+    def cleaned(cls, directory: str, base_offset: int) -> Segment:
         """Create an empty .cleaned segment for compaction to fill; see `Segments.replace`."""
         segment = cls(directory, base_offset)
         segment.path += CLEANED

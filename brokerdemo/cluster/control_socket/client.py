@@ -16,22 +16,22 @@ import socket
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeAlias, overload
+from typing import Any, Self, overload
+
+lazy import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.control_socket.verbs import Call, Reply
+from brokerdemo.cluster.control_socket.verbs import Call
 from brokerdemo.common.errors import ClusterError, Code
-
-if TYPE_CHECKING:
-    import trio
+lazy from brokerdemo.cluster.processes.host import is_stopped
 
 LINE_MAX_BYTES = 4 << 20
 SILENCE_S = 2.0
 """After this long without a reply, a client that has no timeout checks whether the supervisor is still responsive."""
 PING_WITHIN_S = 20.0
 
-OnStep: TypeAlias = Callable[[dict[str, Any]], None]
+type OnStep = Callable[[dict[str, Any]], None]
 """A function that receives each line that is streamed before the result."""
 
 
@@ -100,7 +100,7 @@ class ControlClient:
         return client
 
     @overload
-    def call(self, verb: Call[Reply], on_step: OnStep | None = None, /) -> Reply: ...
+    def call[Reply](self, verb: Call[Reply], on_step: OnStep | None = None, /) -> Reply: ...
     @overload
     def call(self, verb: str, on_step: OnStep | None = None, /, **args: Any) -> Any: ...
     def call(self, verb: Call[Any] | str, on_step: OnStep | None = None, /, **args: Any) -> Any:
@@ -116,7 +116,7 @@ class ControlClient:
                     on_step(answer)
             return answers.result
 
-    def request(self, call: Call[Any] | str, /, **args: Any) -> "Answers":
+    def request(self, call: Call[Any] | str, /, **args: Any) -> Answers:
         """Send a request and return an iterator over the streamed replies. Use the iterator as a context manager."""
         verb, line = _request(call, args)
         if self.socket_path.parent.exists():
@@ -136,8 +136,6 @@ class ControlClient:
 
     def _check_supervisor(self) -> None:
         """Raise ClusterError if the supervisor is paused or hangs, as opposed to being busy with a slow request."""
-        from brokerdemo.cluster.processes.host import is_stopped
-
         if self._pid is not None and is_stopped(self._pid):
             what, why = "the supervisor does not answer", f"its process, pid {self._pid}, is stopped"
             raise ClusterError(Code.TIMED_OUT, what, why, f"kill -CONT {self._pid}\nor: brokerdemo down --force")
@@ -227,7 +225,7 @@ class AsyncControlClient:
         return cls(state_dir.select(name).socket_path)
 
     @overload
-    async def call(self, verb: Call[Reply], on_step: OnStep | None = None, /) -> Reply: ...
+    async def call[Reply](self, verb: Call[Reply], on_step: OnStep | None = None, /) -> Reply: ...
     @overload
     async def call(self, verb: str, on_step: OnStep | None = None, /, **args: Any) -> Any: ...
     async def call(self, verb: Call[Any] | str, on_step: OnStep | None = None, /, **args: Any) -> Any:
@@ -242,10 +240,8 @@ class AsyncControlClient:
             return answers.result
 
     @asynccontextmanager
-    async def request(self, call: Call[Any] | str, /, **args: Any) -> "AsyncIterator[AsyncAnswers]":
+    async def request(self, call: Call[Any] | str, /, **args: Any) -> AsyncIterator[AsyncAnswers]:
         """Send a request and yield an async iterator over the streamed replies."""
-        import trio
-
         verb, line = _request(call, args)
         try:
             stream = await trio.open_unix_socket(os.fspath(self.socket_path))
@@ -262,7 +258,7 @@ class AsyncControlClient:
 class AsyncAnswers:
     """An async iterator over the lines streamed in reply to a request. `result` is set when the iteration ends."""
 
-    def __init__(self, stream: "trio.SocketStream", verb: str) -> None:
+    def __init__(self, stream: trio.SocketStream, verb: str) -> None:
         self._stream = stream
         self._verb = verb
         self._buffer = bytearray()
@@ -273,8 +269,6 @@ class AsyncAnswers:
 
     async def __anext__(self) -> dict[str, Any]:
         # Not an async generator, because trio warns about unclosed ones.
-        import trio
-
         while (end := self._buffer.find(b"\n")) < 0:
             assert len(self._buffer) <= LINE_MAX_BYTES, "the supervisor keeps its own limit"
             try:

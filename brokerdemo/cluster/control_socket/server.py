@@ -13,12 +13,12 @@ import sys
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Any, TypeAlias, overload
+from typing import Any, overload
 
 import trio
 
 from brokerdemo.cluster.control_socket import client
-from brokerdemo.cluster.control_socket.verbs import VERBS, Reply, Verb
+from brokerdemo.cluster.control_socket.verbs import VERBS, Verb
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.common import errors
@@ -41,11 +41,11 @@ _IN_WORDS = {
 }
 """User-facing names of arguments, for errors about values that are out of range. Such values come from users."""
 
-Handler: TypeAlias = Callable[[Any, "Request"], Awaitable[Reply]]
+type Handler[Reply] = Callable[[Any, Request], Awaitable[Reply]]
 """A request handler. It takes the cluster and the request, and returns the result."""
 
 
-def handle(verb: Verb[..., Reply], handler: Handler[Reply]) -> tuple[str, Handler[Any]]:
+def handle[Reply](verb: Verb[..., Reply], handler: Handler[Reply]) -> tuple[str, Handler[Any]]:
     """Return the entry for a table of handlers. Mypy checks here that a handler returns the reply of its request."""
     return verb.name, handler
 
@@ -184,7 +184,7 @@ class ControlServer:
         try:
             if _peer_is_trusted(connection):
                 await self._answer(connection)
-        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+        except* trio.BrokenResourceError, trio.ClosedResourceError:
             pass
         finally:
             if connection in self._down_by:  # even if the client has not waited for the reply
@@ -214,7 +214,7 @@ class ControlServer:
                 result = await self._handlers[request.verb](self._cluster, request)
                 if request.verb == "down":
                     self._down_by.add(connection)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 raise
             except Exception as error:
                 failed = errors.cause(error)

@@ -12,26 +12,24 @@ error with the partial result in `error.result`. Times in nanoseconds are on the
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from brokerdemo.cluster import replies
     from brokerdemo.common.event_types import RecordsChecked
     from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
 
-_Arguments = ParamSpec("_Arguments")
-Reply = TypeVar("Reply")
-Targets: TypeAlias = int | str | Sequence[int | str]
+type Targets = int | str | Sequence[int | str]
 """A target expression, such as `controller,3`, or a list of them."""
-Since: TypeAlias = int | str | None
+type Since = int | str | None
 """A `seq` for the events after it, 0 for all events in memory, or `last-fault`."""
-Ms: TypeAlias = float | None
+type Ms = float | None
 
 VERBS: dict[str, tuple[str, ...]] = {}
 """The names of the arguments that each request accepts."""
 
 
-class Call(Generic[Reply]):
+class Call[Reply]:
     """A request that is ready to be sent."""
 
     def __init__(self, verb: str, arguments: Mapping[str, Any]) -> None:
@@ -39,14 +37,14 @@ class Call(Generic[Reply]):
         self.arguments = arguments
 
 
-class Verb(Generic[_Arguments, Reply]):
+class Verb[**Arguments, Reply]:
     """A kind of request, declared by a function's signature. Calling it returns the request."""
 
-    def __init__(self, signature: Callable[_Arguments, Reply]) -> None:
+    def __init__(self, signature: Callable[Arguments, Reply]) -> None:
         self.name = signature.__name__.removesuffix("_")
         VERBS[self.name] = tuple(name for name in signature.__annotations__ if name != "return")
 
-    def __call__(self, *args: _Arguments.args, **arguments: _Arguments.kwargs) -> Call[Reply]:
+    def __call__(self, *args: Arguments.args, **arguments: Arguments.kwargs) -> Call[Reply]:
         return Call(self.name, arguments)
 
 

@@ -318,7 +318,7 @@ def operator() -> str:
     """Return the user and the machine that run this process."""
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # in a container, the uid may have no name
+    except KeyError, OSError:  # in a container, the uid may have no name
         user = f"uid-{os.getuid()}"
     return f"{user}@{socket.gethostname()}"
 

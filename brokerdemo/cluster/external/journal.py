@@ -272,7 +272,7 @@ class _Stored(TypedDict):
 def _load(path: Path) -> _Stored | None:
     try:
         stored = json.loads(path.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return cast("_Stored", stored) if isinstance(stored, dict) and stored.get("version") == FORMAT_VERSION else None
 

@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import trio
+lazy import psutil
 
 OWNERS = "BROKERDEMO_DRILL_OWNERS"
 """The variable with the pids of the enclosing runs. A process that was started with `&` may have lost its parent."""
@@ -83,8 +84,6 @@ def as_owner() -> Iterator[None]:
 
 def _lineage(pid: int) -> Iterator[int]:
     """Yield a pid, those of its ancestors, and that of its group's leader, which an orphan still knows."""
-    import psutil
-
     with suppress(OSError, psutil.Error):  # a process has exited
         yield from (os.getpgid(pid), pid)
         yield from (parent.pid for parent in psutil.Process(pid).parents())

@@ -20,7 +20,7 @@ class Quorum:
     """When each controller and broker last fetched, at the earliest. Empty before Kafka 3.3, which reports no times."""
 
     @classmethod
-    def of(cls, described: DescribedQuorumPartition, read_s: float) -> "Quorum":
+    def of(cls, described: DescribedQuorumPartition, read_s: float) -> Quorum:
         voters = {voter.replica_id: voter for voter in described.current_voters}
         nodes = [*described.observers, *described.current_voters]
         now_ms = max((node.last_fetch_timestamp for node in nodes), default=-1)  # the leader's own is its clock

@@ -18,12 +18,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from math import inf
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe.broker_stops import StopAction
 
-CommandName: TypeAlias = Literal[StopAction, "resume"]
+CommandName = Literal[StopAction, "resume"]
 
 PAUSED_AFTER_S: Final = 0.5
 """A broker that was meant to be paused counts as paused after this much silence."""

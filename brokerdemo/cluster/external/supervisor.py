@@ -127,7 +127,7 @@ async def until_aborted(control: AsyncControlClient) -> AsyncIterator[None]:
         raise error
 
 
-def _start(place: StateDir, request: dict[str, Any]) -> "subprocess.Popen[bytes]":
+def _start(place: StateDir, request: dict[str, Any]) -> subprocess.Popen[bytes]:
     """Start a supervisor, and wait until it holds the lock and has found the cluster fit."""
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", "brokerdemo.cluster.external.supervisor", place.name],
@@ -152,7 +152,7 @@ def _start(place: StateDir, request: dict[str, Any]) -> "subprocess.Popen[bytes]
     return process
 
 
-def _reap(place: StateDir, process: "subprocess.Popen[bytes]") -> None:
+def _reap(place: StateDir, process: subprocess.Popen[bytes]) -> None:
     process.wait()
     shutil.rmtree(place.state_dir, ignore_errors=True)
 
@@ -160,7 +160,7 @@ def _reap(place: StateDir, process: "subprocess.Popen[bytes]") -> None:
 def _finish(
     options: ExternalOptions,
     place: StateDir,
-    process: "subprocess.Popen[bytes]",
+    process: subprocess.Popen[bytes],
     file: JournalFile,
     on_report: Callable[[DrillReport], object],
     *,
@@ -200,7 +200,7 @@ def _read_back(options: ExternalOptions, file: JournalFile, why: str, within_s: 
     evidence = None
     try:
         evidence = trio.run(_read_evidence, options, record, within_s)
-    except* (ClusterError, KafkaError, KeyboardInterrupt):
+    except* ClusterError, KafkaError, KeyboardInterrupt:
         pass  # every entry is then reported
     if evidence is not None:
         record["drill"]["after"] = journal.final_state(record, evidence.reading, [])

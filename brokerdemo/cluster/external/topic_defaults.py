@@ -39,7 +39,7 @@ class TopicDefaults:
         """Return the values that the run has set for a scope."""
         return {key: value for key, value in self.by_scope.get(scope, {}).items() if value is not None}
 
-    def changed(self, scope: str, settings: Settings) -> "TopicDefaults":
+    def changed(self, scope: str, settings: Settings) -> TopicDefaults:
         """Return a copy with these changes in a scope."""
         return TopicDefaults({**self.by_scope, scope: {**self.own(scope), **settings}})
 

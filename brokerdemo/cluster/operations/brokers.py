@@ -11,7 +11,7 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from itertools import takewhile
 from math import inf
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -65,8 +65,6 @@ KEEP_LOCKS_S = 2.0
 REPORT_WAIT_AFTER_S = 3.0
 OFFSETS_WITHIN_S = 5.0  # for the comparison of the logs after an election
 EXPIRY_MARGIN_MS = 2_000  # a coordination server looks for expired sessions once per tick
-
-T = TypeVar("T")
 
 
 # --- restart
@@ -269,7 +267,7 @@ class _Restart:
             failed[0].result = dict(self.reply)
             raise failed[0]
 
-    async def _start(self, broker: LocalBroker) -> "_Started":
+    async def _start(self, broker: LocalBroker) -> _Started:
         """Start a broker, and wait until it has registered."""
         if self.context.options.restart_awaits_expiry and not self.request.flag("at_once"):
             await _wait_until_session_expired(self.context, broker.broker_id)
@@ -289,7 +287,7 @@ class _Restart:
         entry["registered_ms"] = _ms_to_register(broker, self.asked_ns)
         return _Started(broker, entry, timeout)
 
-    async def _wait_in_sync(self, started: "_Started") -> None:
+    async def _wait_in_sync(self, started: _Started) -> None:
         """Wait until the broker is in sync, and record the time. Raise ClusterError if it exits or takes too long."""
         context, broker, broker_id = self.context, started.broker, started.broker.broker_id
         report_at_s = trio.current_time() + REPORT_WAIT_AFTER_S
@@ -399,7 +397,7 @@ def _ms_to_register(broker: LocalBroker, since_ns: int) -> float:
     return round((broker.registered_ns - since_ns) / 1e6, 3)
 
 
-async def _for_each(step: Callable[[T], Awaitable[None]], items: Iterable[T]) -> None:
+async def _for_each[T](step: Callable[[T], Awaitable[None]], items: Iterable[T]) -> None:
     async with trio.open_nursery() as nursery:
         for item in items:
             nursery.start_soon(step, item)

@@ -9,7 +9,6 @@ from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Handler, Request
-from brokerdemo.cluster.control_socket.verbs import Reply
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.waiting import OBSTACLE_S, Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.common.copy_progress import Pace, describe
@@ -42,7 +41,7 @@ async def wait_for_state(
     return await wait_until(context.log, read_and_check, timeout, find_obstacle, pause_s=pause_s, grace_s=grace_s)
 
 
-def after_sample(handler: Handler[Reply]) -> Handler[Reply]:
+def after_sample[Reply](handler: Handler[Reply]) -> Handler[Reply]:
     """Wrap the handler of a fault so that the logs and clients are sampled first, for the fault's replay."""
 
     async def sampled(context: ClusterContext, request: Request) -> Reply:
@@ -52,7 +51,7 @@ def after_sample(handler: Handler[Reply]) -> Handler[Reply]:
     return sampled
 
 
-def with_copy_progress(handler: Handler[Reply]) -> Handler[Reply]:
+def with_copy_progress[Reply](handler: Handler[Reply]) -> Handler[Reply]:
     """Wrap the handler of a request that moves replicas, so that it streams the progress of their copies."""
 
     async def stream(context: ClusterContext, request: Request) -> None:
@@ -65,7 +64,7 @@ def with_copy_progress(handler: Handler[Reply]) -> Handler[Reply]:
     return _with_side_task(handler, stream)
 
 
-def unless_coordination_hangs(handler: Handler[Reply]) -> Handler[Reply]:
+def unless_coordination_hangs[Reply](handler: Handler[Reply]) -> Handler[Reply]:
     """Wrap a handler so that it fails with UNHEALTHY instead of hanging if the coordination service does not respond.
 
     If the request has `within_ms`, the handler gets that long. Otherwise it fails at once if the service cannot return
@@ -89,7 +88,7 @@ def unless_coordination_hangs(handler: Handler[Reply]) -> Handler[Reply]:
     return _with_side_task(handler, watch)
 
 
-def _with_side_task(handler: Handler[Reply], task: Handler[None]) -> Handler[Reply]:
+def _with_side_task[Reply](handler: Handler[Reply], task: Handler[None]) -> Handler[Reply]:
     """Wrap a handler so that `task` runs beside it, and is cancelled when the handler returns."""
 
     async def both(context: ClusterContext, request: Request) -> Reply:
@@ -102,7 +101,7 @@ def _with_side_task(handler: Handler[Reply], task: Handler[None]) -> Handler[Rep
     return both
 
 
-def after_timed_outage(handler: Handler[Reply]) -> Handler[Reply]:
+def after_timed_outage[Reply](handler: Handler[Reply]) -> Handler[Reply]:
     """Wrap a handler so that it first waits for the end of a timed fault of the coordination service.
 
     For example, `topics create` during `pause coordination --for 5s` starts its work when the service has resumed.

@@ -36,7 +36,7 @@ class CheckResult:
     problems: list[str] = field(default_factory=list)
     """Descriptions of the first few problems."""
 
-    def add(self, other: "CheckResult") -> None:
+    def add(self, other: CheckResult) -> None:
         for name in ("acked", "lost", "unreadable", "duplicates", "reordered", "changed"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.problems = (self.problems + other.problems)[:PROBLEMS_MAX]

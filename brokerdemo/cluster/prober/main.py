@@ -115,7 +115,7 @@ async def _process(options: ProberOptions) -> None:
             await channel.send_all(line)
 
 
-async def _listen(channel: trio.SocketStream, prober: "Prober") -> None:
+async def _listen(channel: trio.SocketStream, prober: Prober) -> None:
     buffer = b""
     while True:
         try:

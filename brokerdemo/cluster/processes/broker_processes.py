@@ -97,7 +97,7 @@ class LocalBroker(Process):
         options: dict[str, Any],
         directory: Path,
         data_dir: Path,
-        brokers: "LocalBrokers",
+        brokers: LocalBrokers,
         place: int = 0,
     ) -> None:
         super().__init__(f"broker {broker_id}")
@@ -147,7 +147,7 @@ class LocalBroker(Process):
     @property
     def start_settings(self) -> StartSettings:
         """The settings with which the broker starts. They include the ports that the operating system has chosen."""
-        return StartSettings(**self.options | {"port": self.port})
+        return StartSettings(**{**self.options, "port": self.port})
 
     @property
     def addresses(self) -> Addresses:
@@ -346,7 +346,7 @@ class LocalBroker(Process):
                 return
             if not (isinstance(message["event"], str) and isinstance(message["t_ns"], int)):
                 raise TypeError
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             # Do not log the line: it may contain a password.
             print(f"{self.name} sent {len(line)} bytes that are not an event", file=sys.stderr)
             return

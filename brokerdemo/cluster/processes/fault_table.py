@@ -15,7 +15,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
@@ -34,7 +34,7 @@ BOTH, OUT, IN = "both", "out", "in"
 CONFIRM_WITHIN_S = 2.0
 """A process that does not confirm a table within this time counts as hung. It applies the faults when it resumes."""
 
-_Delay: TypeAlias = tuple[float, float]
+type _Delay = tuple[float, float]
 """The delay and the jitter of a link, in seconds."""
 _NONE: Final = (0.0, 0.0)
 

@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from brokerdemo.cluster.processes.launcher import PER_CLUSTER_VARIABLES, Zygote, spawn, spawn_main
+lazy from brokerdemo.cluster.processes import zygote
 
 
 class ForkServer:
@@ -127,8 +128,6 @@ class _ForkedZygote(Zygote):
 
 def main(requests_fd: int) -> NoReturn:
     """Fork a zygote for each request, until the socket closes."""
-    from brokerdemo.cluster.processes import zygote
-
     marks = zygote.initialize()
     signal.signal(signal.SIGCHLD, _reap)
     with socket.socket(fileno=requests_fd) as requests:

@@ -9,17 +9,15 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
+
+lazy import psutil
 
 from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.common.errors import ClusterError, Code
 from coordination.ports import check_free
 
-if TYPE_CHECKING:
-    import psutil
-
 _TAIL_LINES = 3
-_Answer = TypeVar("_Answer")
 
 
 def start_time(pid: int) -> int | None:
@@ -49,13 +47,11 @@ def _stat(pid: int) -> list[str]:
         return []
 
 
-def _ask(pid: int, question: "Callable[[psutil.Process], _Answer]") -> _Answer | None:
+def _ask[Answer](pid: int, question: Callable[[psutil.Process], Answer]) -> Answer | None:
     """Return what psutil knows about a process, or None if the process has exited or belongs to another user."""
-    import psutil
-
     try:
         return question(psutil.Process(pid))
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return None
 
 
@@ -82,8 +78,6 @@ def files_written(pid: int) -> list[str]:
 
 def group_members(group: int) -> list[int]:
     """Return the pids in a process group."""
-    import psutil
-
     members = []
     for pid in psutil.pids():
         with suppress(OSError):  # it has exited
@@ -96,11 +90,11 @@ def open_pidfd(pid: int) -> int | None:
     """Return a pidfd, or None on macOS, on Linux before 5.3, and in sandboxes that filter its system calls."""
     try:
         pidfd = os.pidfd_open(pid)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
     try:
         signal.pidfd_send_signal(pidfd, 0)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         os.close(pidfd)
         return None
     return pidfd
@@ -189,8 +183,6 @@ def _busy(port: int, user: str) -> ClusterError:
 
 def owner(port: int) -> tuple[int, str] | None:
     """Return the pid and name of the process listening on `port`, or None if it belongs to another user."""
-    import psutil
-
     with suppress(psutil.Error, OSError):  # macOS shows the sockets only to root
         for socket in psutil.net_connections("tcp"):
             if socket.pid and socket.status == psutil.CONN_LISTEN and socket.laddr and socket.laddr.port == port:

@@ -15,10 +15,12 @@ import sys
 import time
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from brokerdemo.cluster.up_options import UpOptions
+lazy from brokerdemo.cluster import state_dir
+lazy from brokerdemo.cluster.control_socket import client
+lazy from brokerdemo.cluster.up_options import UpOptions
+lazy from brokerdemo.common.errors import ClusterError, Code
 
 RECEIVED = b"\n"
 """The launcher's acknowledgement that the cluster is ready. If it does not arrive, the supervisor stops the cluster."""
@@ -99,7 +101,7 @@ def spawn_main(module: str, *fds: int) -> int:
             os.close(fd)
 
 
-def start(options: "UpOptions", new_zygote: Callable[[], Zygote] = spawn) -> Generator[dict[str, Any], None, None]:
+def start(options: UpOptions, new_zygote: Callable[[], Zygote] = spawn) -> Generator[dict[str, Any]]:
     """Start a cluster, and yield its progress.
 
     Yields `{"step": {"name", "detail", "ms"}}` for each finished step. Once every broker is registered and every
@@ -111,10 +113,6 @@ def start(options: "UpOptions", new_zygote: Callable[[], Zygote] = spawn) -> Gen
     something.
     """
     global _early
-    from brokerdemo.cluster import state_dir
-    from brokerdemo.cluster.control_socket import client
-    from brokerdemo.common.errors import ClusterError, Code
-
     place = state_dir.layout(options.name)
     if state_dir.is_running(place):
         abandon_early()

@@ -5,21 +5,16 @@ more versions of a request, its docstring lists them.
 """
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.message_codec import reader, writer
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, tagged
 
-Request = TypeVar("Request")
-Response = TypeVar("Response")
-Function = TypeVar("Function")
-
 API_VERSIONS_KEY = 18
 NEVER = 1 << 15  # higher than any version
 
 
-class Api(Generic[Request, Response]):
+class Api[Request, Response]:
     """One Kafka API: its key, its request and response types, and the versions that this project supports.
 
     `sends` is the version that this project's own clients and brokers use, if it is not the newest. They stay with it
@@ -75,7 +70,7 @@ class Api(Generic[Request, Response]):
         return self._response_writers[version](response, chunks)
 
 
-class _ByVersion(dict[int, Function]):
+class _ByVersion[Function](dict[int, Function]):
     """A cache of compiled readers or writers by version. Each is compiled on first use."""
 
     def __init__(self, compiler: Callable[[type, int, bool], Function], message: type, flexible_since: int) -> None:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import trio
 
@@ -106,8 +106,6 @@ from brokerdemo.kafka.client.security_settings import Login
 from brokerdemo.kafka.client_ids import ADMIN_CLIENT_ID
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
-T = TypeVar("T")
-
 PATIENCE_S = 10.0
 ANSWER_WITHIN_S = 3.0
 SOON_S = 1.0
@@ -182,7 +180,7 @@ class _Wait:
 
 
 @asynccontextmanager
-async def connected(bootstrap: Iterable[Address], login: Login = PLAIN_PORT) -> AsyncIterator["AdminClient"]:
+async def connected(bootstrap: Iterable[Address], login: Login = PLAIN_PORT) -> AsyncIterator[AdminClient]:
     """Yield an `AdminClient` whose connections are closed when the block exits."""
     async with trio.open_nursery() as nursery:
         yield AdminClient(Connections(bootstrap, ADMIN_CLIENT_ID, nursery, login))
@@ -200,7 +198,7 @@ class AdminClient:
         """Return the last failure of the innermost call that has been running for longer than this, if any."""
         return [wait.why for wait in self._waits if trio.current_time() > wait.since_s + longer_than_s][-1:]
 
-    async def _retrying(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _retrying[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Await `attempt`, retrying for up to `PATIENCE_S` after `_NoResponseError` and retriable errors."""
         self._waits.append(wait := _Wait(trio.current_time()))
         try:
@@ -270,7 +268,7 @@ class AdminClient:
 
         return await self._retrying(ask)
 
-    async def _ask_any(self, api: Api[Any, T], request: object) -> T:
+    async def _ask_any[T](self, api: Api[Any, T], request: object) -> T:
         """Return the first response from any broker. Raise `_NoResponseError` if none responds in time."""
         with _expecting_response(NO_BROKER):
             return await self._connections.ask_any(api, request)
@@ -579,7 +577,7 @@ class AdminClient:
 
         return await self._retrying(ask)
 
-    async def _ask_coordinator(self, group: str, ask: Callable[[Any], Awaitable[T]], key_type: int = GROUP) -> T:
+    async def _ask_coordinator[T](self, group: str, ask: Callable[[Any], Awaitable[T]], key_type: int = GROUP) -> T:
         """Call `ask` with a connection to the coordinator of `group`, retrying if the coordinator moves."""
 
         async def attempt() -> T:

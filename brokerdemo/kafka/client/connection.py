@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -39,8 +39,6 @@ ON_THROTTLE = trio.lowlevel.RunVar[Callable[[int], None]]("on_throttle", lambda 
 """Called with the delay whenever a broker's quota throttles any connection of this `trio.run`."""
 
 Address = tuple[str, int]
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 
 
 class ConnectionEnded(Exception):
@@ -93,7 +91,7 @@ class Connection:
         """True if the oldest request in flight has waited for more than `HANGS_AFTER_S`."""
         return bool(self._waiting) and trio.current_time() > self._waiting[0].since_s + HANGS_AFTER_S
 
-    async def request(
+    async def request[Request, Response](
         self, api: Api[Request, Response], body: Request, newest: int | None = None, *, timeout_s: float | None = None
     ) -> Response:
         """Send a request and return its response. Raise `ConnectionEnded` if the connection is lost first.
@@ -109,11 +107,13 @@ class Connection:
         response: Response = asked.response
         return response
 
-    async def send(self, api: Api[Request, Any], body: Request) -> None:
+    async def send[Request](self, api: Api[Request, Any], body: Request) -> None:
         """Send a request that gets no response: Produce with acks=0. Raise `ConnectionEnded` as `request` does."""
         await self._send(api, body, None, None)
 
-    async def _send(self, api: Api[Request, Any], body: Request, newest: int | None, asked: _Asked | None) -> None:
+    async def _send[Request](
+        self, api: Api[Request, Any], body: Request, newest: int | None, asked: _Asked | None
+    ) -> None:
         version = min(api.sent_version if newest is None else newest, self.versions.get(api.key, api.last_version))
         async with self._sending:
             if self.ended:
@@ -124,7 +124,7 @@ class Connection:
                     self._restart_timeout()
             try:
                 await self._stream.send_all(self._protocol.request(api, body, version, answered=asked is not None))
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 raise ConnectionEnded from None
             except trio.Cancelled:
                 # The request may be half sent, so the connection cannot be used again.
@@ -151,7 +151,7 @@ class Connection:
                         if (throttle_ms := getattr(response, "throttle_time_ms", 0)) > 0:
                             ON_THROTTLE.get()(throttle_ms)
                     self._restart_timeout()
-        except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError:
             pass
         finally:
             self.ended = True
@@ -177,7 +177,7 @@ class Connections:
         self._opening: dict[Address, trio.Lock] = {}
         self._login_failures: dict[Address, str] = {}
 
-    def another(self, nursery: trio.Nursery) -> "Connections":
+    def another(self, nursery: trio.Nursery) -> Connections:
         """Return a new pool for the same brokers that shares no connections with this one."""
         another = Connections(self._addresses, self._client_id, nursery, self._login)
         another._by_broker = dict(self._by_broker)
@@ -211,7 +211,7 @@ class Connections:
         """Return a connection, preferably to the broker that has responded last. Raise as `ask_any` does."""
         return await self._first_result(self._connect)
 
-    async def ask_any(self, api: Api[Request, Response], body: Request) -> Response:
+    async def ask_any[Request, Response](self, api: Api[Request, Response], body: Request) -> Response:
         """Return the first response from any broker. The request must be safe to repeat, since several may get it.
 
         Raise `ConnectionEnded` if it has failed at every broker.
@@ -222,7 +222,7 @@ class Connections:
 
         return await self._first_result(ask)
 
-    async def _first_result(self, attempt: Callable[[Address], Awaitable[Response]]) -> Response:
+    async def _first_result[Response](self, attempt: Callable[[Address], Awaitable[Response]]) -> Response:
         """Try one more broker whenever the previous one fails or is slow, as in Happy Eyeballs (RFC 8305)."""
         addresses = sorted(self._addresses, key=self._rank)
         results: list[Response] = []

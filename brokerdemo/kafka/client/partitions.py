@@ -17,7 +17,7 @@ class Leader(NamedTuple):
     broker: int
     epoch: int
 
-    def replaces(self, known: "Leader | None") -> bool:
+    def replaces(self, known: Leader | None) -> bool:
         """Return True if this leader has a higher epoch than `known`. Brokers can report stale leaders."""
         return self.broker >= 0 and (known is None or self.epoch > known.epoch)
 

@@ -85,7 +85,7 @@ class Report:
     `writes_stalled` and `writes_resumed`.
     """
 
-    event: "FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed"
+    event: FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed
     t_ns: int
     message: str | None = None
     """For `write_failed`, the error message of the broker, if it has sent one."""
@@ -259,7 +259,7 @@ class Producer:
         partition.batch = partition.attempt = None
         partition.failed = partition.rejected = False
 
-    def _where(self, partition: _Partition, attempt: Send) -> "InLeaderEpoch":
+    def _where(self, partition: _Partition, attempt: Send) -> InLeaderEpoch:
         broker, epoch = attempt.leader.broker, attempt.leader.epoch
         return {"topic": self.topic, "partition": partition.number, "broker": broker, "leader_epoch": epoch}
 
@@ -327,7 +327,7 @@ class Producer:
         return Batch(partition.number, data, record_batch.read_header(data).crc, len(records), since_ns)
 
 
-def _rejection(event: "WriteFailed", response: PartitionProduceResponse, now_ns: int) -> Report:
+def _rejection(event: WriteFailed, response: PartitionProduceResponse, now_ns: int) -> Report:
     """Return the report of a rejected batch, with its first invalid record if the broker has named any."""
     invalid = [rejected for rejected in response.record_errors if 0 <= rejected.batch_index < event["records"]]
     if not invalid:

@@ -75,7 +75,7 @@ class Login:
     password: str = field(default="", repr=False)
 
     @classmethod
-    def of(cls, settings: Settings) -> "Login":
+    def of(cls, settings: Settings) -> Login:
         """Build a login from Java or librdkafka client properties, ignoring those unrelated to security.
 
         Raise `ValueError` for an invalid or unsupported setting.
@@ -179,7 +179,7 @@ def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         context.load_verify_locations(cadata=trusted)
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise ValueError(f"{key} has no certificate in it that can be read") from None
 
 
@@ -209,7 +209,7 @@ def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
         try:
             # Pass a function, or OpenSSL would prompt on the terminal for a missing password.
             context.load_cert_chain(file.name, password=lambda: password)
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             raise ValueError(
                 f"{key}: a certificate and its private key are needed, and the password that opens the key"
             ) from None

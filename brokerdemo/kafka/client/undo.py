@@ -206,7 +206,7 @@ class Snapshot:
     """See `GroupListing.only_of`."""
 
     @classmethod
-    async def read(cls, admin: AdminClient) -> "Snapshot":
+    async def read(cls, admin: AdminClient) -> Snapshot:
         """Take a snapshot through Kafka's protocol, without internal topics and the settings of single brokers."""
         metadata, _ = await admin.cluster()
         listed = {
@@ -224,7 +224,7 @@ class Snapshot:
                 unreadable[scope] = error.code.name
         return await cls(topics, settings, unreadable=unreadable).with_groups(admin)
 
-    async def with_groups(self, admin: AdminClient) -> "Snapshot":
+    async def with_groups(self, admin: AdminClient) -> Snapshot:
         """Return a copy with the groups that the cluster has now."""
         try:
             listing = await admin.group_listing()
@@ -233,7 +233,7 @@ class Snapshot:
         groups = frozenset(group.group_id for group in listing.groups)
         return replace(self, groups=groups, groups_incomplete=listing.incomplete, groups_only_of=listing.only_of)
 
-    def changes_until(self, now: "Snapshot") -> Journal:
+    def changes_until(self, now: Snapshot) -> Journal:
         """Return the journal of the topics that were created and the settings that were changed since this snapshot."""
         created = [name for name in now.topics if name not in self.topics and f"topic:{name}" not in self.unreadable]
         journal, of_created = Journal(topics=dict.fromkeys(created)), {f"topic:{name}" for name in created}
@@ -280,7 +280,7 @@ class Snapshot:
                 return f"broker {min(returned)} is down"
         return self.groups_incomplete
 
-    def limited_to(self, first: "Snapshot") -> "Snapshot":
+    def limited_to(self, first: Snapshot) -> Snapshot:
         """Return a copy with the settings and groups of `first`, and only the topics that `first` also has.
 
         This excludes anything that a client left running by an earlier test has created since `first` was taken.
@@ -288,7 +288,7 @@ class Snapshot:
         topics = {name: topic for name, topic in self.topics.items() if name in first.topics}
         return replace(first, topics=topics)
 
-    def with_changes(self, before: "Snapshot", after: "Snapshot") -> "Snapshot":
+    def with_changes(self, before: Snapshot, after: Snapshot) -> Snapshot:
         """Return a copy that also has the topics, groups and settings that are new in `after`."""
         settings = {scope: value for scope, value in after.settings.items() if before.settings.get(scope) != value}
         topics = {

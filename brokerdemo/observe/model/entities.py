@@ -6,17 +6,15 @@ All values are immutable, so a change can keep the old one and a copy of the who
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from brokerdemo.common.topic_partition import TopicPartition
-
-if TYPE_CHECKING:
-    from brokerdemo.common.event_types import BaseEvent, Controller, PartitionStatus
+lazy from brokerdemo.common.event_types import BaseEvent, Controller, PartitionStatus
 
 NO_LEADER: Final = -1
 UNKNOWN_EPOCH: Final = -1
-BrokerState: TypeAlias = Literal["live", "suspect", "paused", "dead"]
-ServerRole: TypeAlias = Literal["looking", "leader", "follower", "observer"]
+BrokerState = Literal["live", "suspect", "paused", "dead"]
+ServerRole = Literal["looking", "leader", "follower", "observer"]
 
 
 class Process(Enum):
@@ -134,7 +132,7 @@ class Leadership(NamedTuple):
     broker: int
     epoch: int
 
-    def to_json(self) -> "Controller":
+    def to_json(self) -> Controller:
         return {"id": self.broker, "epoch": self.epoch}
 
 
@@ -204,12 +202,12 @@ class Partition(NamedTuple):
         # `started` can be ahead: a `follower_started` that names no leader does not advance `leader_epoch`.
         return broker in self.started and self.started[broker] >= self.leader_epoch
 
-    def has_same_status(self, other: "Partition") -> bool:
+    def has_same_status(self, other: Partition) -> bool:
         """Return True if `to_json` has the same result for both. It is much faster than comparing those results."""
         # Different fields can still give the same JSON, which shows an unknown leader epoch as 0.
         return self[:_STATUS_FIELDS] == other[:_STATUS_FIELDS] or self.to_json(0) == other.to_json(0)
 
-    def to_json(self, number: int) -> "PartitionStatus":
+    def to_json(self, number: int) -> PartitionStatus:
         """Return the partition as `brokerdemo.status/1` lists it."""
         return {
             "partition": number,
@@ -222,7 +220,7 @@ class Partition(NamedTuple):
             "waiting_for": list(self.waiting_for),
         }
 
-    def with_json(self, stored: "PartitionStatus") -> "Partition":
+    def with_json(self, stored: PartitionStatus) -> Partition:
         """Return a copy with the values that `to_json` has written.
 
         `status` shows a dead or fenced leader as -1, and names it in `elected_leader`. An empty ISR means that the
@@ -267,7 +265,7 @@ class BrokerChange(NamedTuple):
     broker: int
     before: Broker | None
     after: Broker | None
-    evidence: "BaseEvent"
+    evidence: BaseEvent
 
     @property
     def is_loss(self) -> bool:
@@ -282,20 +280,20 @@ class ServerChange(NamedTuple):
     server: str
     before: Server | None
     after: Server
-    evidence: "BaseEvent"
+    evidence: BaseEvent
 
 
 class ControllerChange(NamedTuple):
     before: Leadership | None
     after: Leadership | None
-    evidence: "BaseEvent"
+    evidence: BaseEvent
 
 
 class PartitionChange(NamedTuple):
     key: TopicPartition
     before: Partition | None
     after: Partition | None
-    evidence: "BaseEvent"
+    evidence: BaseEvent
 
     @property
     def elected(self) -> int | None:
@@ -323,7 +321,7 @@ class PartitionChange(NamedTuple):
 class ConditionChange(NamedTuple):
     """A change that concerns the whole cluster: a fault has begun or ended, a setting, or the cluster's phase."""
 
-    evidence: "BaseEvent"
+    evidence: BaseEvent
 
 
-Change: TypeAlias = BrokerChange | ServerChange | ControllerChange | PartitionChange | ConditionChange
+Change = BrokerChange | ServerChange | ControllerChange | PartitionChange | ConditionChange

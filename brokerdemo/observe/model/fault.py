@@ -7,7 +7,6 @@ that word only once clients can write again.
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from math import inf
-from typing import TypeVar
 
 from brokerdemo.broker import znodes
 from brokerdemo.common import event_types as ev
@@ -23,8 +22,6 @@ from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import ReplicaMoves
-
-_E = TypeVar("_E", bound=JSON)
 
 
 @dataclass(slots=True)
@@ -153,7 +150,7 @@ class Fault(Member):
             event="fault_recovered", fault=self.id, ms=ms, detected_by=self.detected_by, checking=checking
         )
 
-    def events_of(self, events: Iterable[_E]) -> list[_E]:
+    def events_of[E: JSON](self, events: Iterable[E]) -> list[E]:
         """Select the events from this fault's injection until it was settled, and later events attributed to it."""
         # `last` is None until the fault is settled. The event log gives each event a `seq` before the model sees it.
         first, last = self.injected.get("seq", 0), self._settled_seq

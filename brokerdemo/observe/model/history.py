@@ -1,7 +1,7 @@
 """The entries of a cluster's history: the changes of its state and its outages, and some other events."""
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from brokerdemo.common.event_types import BaseEvent
 from brokerdemo.observe.model.entities import Change
@@ -31,7 +31,7 @@ class Occurrence(NamedTuple):
     evidence: BaseEvent
 
 
-Entry: TypeAlias = Change | OutageChange | Stall | Occurrence
+Entry = Change | OutageChange | Stall | Occurrence
 
 
 def time_of(entry: Entry) -> int:

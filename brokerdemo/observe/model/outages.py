@@ -161,7 +161,7 @@ class Interval:
         self.ns_by_cause[self.cause] = self.ns_by_cause.get(self.cause, 0) + added_ns
         self.ended_ns += added_ns
 
-    def as_of(self, now_ns: int) -> "Interval":
+    def as_of(self, now_ns: int) -> Interval:
         """Return a copy of an ongoing outage that lasts until now."""
         copy = Interval(self.key, self.began_ns, self.ended_ns, self.cause, dict(self.ns_by_cause))
         copy.extend(now_ns)

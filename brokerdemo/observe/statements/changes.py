@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from operator import attrgetter
-from typing import Final, Literal, NamedTuple, TypeAlias, cast
+from typing import Final, Literal, NamedTuple, cast
 
 from brokerdemo.broker import znodes
 from brokerdemo.common import event_types as ev
@@ -40,7 +40,7 @@ _PROCESS_STEPS: Final = {
 _OPPOSITES: Final = {ReplicaStep.LEFT_ISR: ReplicaStep.JOINED_ISR, ReplicaStep.REMOVED: ReplicaStep.ADDED}
 _OF_PARTITIONS: Final = (t.LeaderChanged, t.ReplicaChanged, t.Truncated, t.WritesChanged)
 
-Listed: TypeAlias = t.Change | t.Rebalanced | t.SlowWrites
+Listed = t.Change | t.Rebalanced | t.SlowWrites
 
 
 class Observed(NamedTuple):

@@ -1,7 +1,6 @@
 """Derives the present conditions of a cluster from the model's state."""
 
 from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from brokerdemo.common.event_types import Outage
 from brokerdemo.common.events import is_internal
@@ -12,13 +11,10 @@ from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import why
 
-_K = TypeVar("_K", bound=Hashable)
-_V = TypeVar("_V")
 
-
-def grouped(pairs: Iterable[tuple[_K | None, _V]]) -> list[tuple[_K, tuple[_V, ...]]]:
+def grouped[V, K: Hashable](pairs: Iterable[tuple[K | None, V]]) -> list[tuple[K, tuple[V, ...]]]:
     """Group values by their keys, in the order of their first appearance. Values with an empty key are left out."""
-    groups: dict[_K, list[_V]] = {}
+    groups: dict[K, list[V]] = {}
     for key, value in pairs:
         if key:
             groups.setdefault(key, []).append(value)

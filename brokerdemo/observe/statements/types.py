@@ -4,7 +4,7 @@ The first field of most statements, `subjects`, names what they are about. Chang
 """
 
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from brokerdemo.common.copy_progress import Progress
 from brokerdemo.common.events import JSON
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from brokerdemo.common.event_types import Action, GivenUp, OutageEffect
     from brokerdemo.common.samples import SilenceState
 
-Names: TypeAlias = tuple[str, ...]
-Processes: TypeAlias = tuple[int | str, ...]
+Names = tuple[str, ...]
+type Processes = tuple[int | str, ...]
 
 # --- changes that were observed
 
@@ -38,7 +38,7 @@ class StopBegan(NamedTuple):
 
     subjects: Processes
     stop: str
-    action: "Action"
+    action: Action
 
 
 class FaultHealed(NamedTuple):
@@ -146,7 +146,7 @@ class Truncated(NamedTuple):
 
 
 class RecordsGivenUp(NamedTuple):
-    subjects: tuple["GivenUp", ...]
+    subjects: tuple[GivenUp, ...]
 
 
 class WritesChanged(NamedTuple):
@@ -248,7 +248,7 @@ class ProducerSilent(NamedTuple):
     producer: str
     partitions: Names
     ms: float
-    state: "SilenceState"
+    state: SilenceState
     has_tried: bool
     is_after_incident: bool = False
 
@@ -418,7 +418,7 @@ class Unwritable(NamedTuple):
     """`why` is the field of an `Outage`, which a supervisor of another version may have worded."""
 
     subjects: Names
-    effect: "OutageEffect"
+    effect: OutageEffect
     why: str
 
 
@@ -533,7 +533,7 @@ class MemberSilent(NamedTuple):
     lag: int | None
 
 
-Change: TypeAlias = (
+Change = (
     FaultBegan
     | FaultHealed
     | ProcessChanged
@@ -554,7 +554,7 @@ Change: TypeAlias = (
     | CoordinatorChanged
     | StopBegan
 )
-Measurement: TypeAlias = (
+Measurement = (
     Rebalanced
     | SlowWrites
     | ProducerGap
@@ -574,7 +574,7 @@ Measurement: TypeAlias = (
     | GroupsOut
     | MoreProducers
 )
-Condition: TypeAlias = (
+Condition = (
     FaultActive
     | ProcessesAre
     | Missing
@@ -595,7 +595,7 @@ Condition: TypeAlias = (
     | SessionLasts
     | CopyProgress
 )
-Statement: TypeAlias = Change | Measurement | Condition
+Statement = Change | Measurement | Condition
 
 
 def variant_of(statement: Statement) -> object:

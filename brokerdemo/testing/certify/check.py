@@ -1,10 +1,10 @@
 """Runs the user's check, and gives it the inputs and the outputs."""
 
-import inspect
 import os
 import time
 from collections.abc import Callable
 
+from brokerdemo.common.signatures import signature_of
 from brokerdemo.testing.certify.deployment import Deployment
 from brokerdemo.testing.harness.programs.program import run_check
 from brokerdemo.testing.harness.programs.record_files import save_records
@@ -25,7 +25,7 @@ def has_seen_outputs(deployment: Deployment) -> bool:
 def gets_outputs(check: Callable[..., object]) -> bool:
     """Return whether a function needs two arguments."""
     try:
-        inspect.signature(check).bind([])
+        signature_of(check).bind([])
     except ValueError:  # a built-in function may have no signature
         return False
     except TypeError:

@@ -269,7 +269,7 @@ class Ledger:
             without_output=len(self.omitted.intersection(inputs)),
         )
 
-    def reopened(self, without: Container[TopicRecord] = ()) -> "Ledger":
+    def reopened(self, without: Container[TopicRecord] = ()) -> Ledger:
         """Return a ledger in which all inputs are open again, and the identifiers are chosen from all records."""
         whole = Ledger(self._writes, self._new_matcher, self.line_of)
         whole.inputs_ns = {record: t_ns for record, t_ns in self.inputs_ns.items() if record not in without}
@@ -282,7 +282,7 @@ class Ledger:
         """Return the open inputs that lack an output in another run."""
         return set(self.with_outputs(outputs).missing())
 
-    def with_outputs(self, outputs: Iterable[TopicRecord]) -> "Ledger":
+    def with_outputs(self, outputs: Iterable[TopicRecord]) -> Ledger:
         """Return the ledger of another run with the same inputs, whose records are matched in the same way."""
         self._settle()
         other = copy(self)

@@ -7,6 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from statistics import mean
 
+lazy import psutil
+
 USUAL_LOAD_PER_CORE = 2
 """The load average per core that an exploration causes by itself. A higher one shows that the machine is shared."""
 WAITING_JOBS_MAX = 32
@@ -81,8 +83,6 @@ def program_bytes() -> int:
 
 def free_bytes(root: Path = Path("/")) -> int:
     """Return the available memory, within the limit of this container if there is one."""
-    import psutil
-
     amounts = [psutil.virtual_memory().available]
     for names in _CGROUP_FILES:
         with suppress(OSError, ValueError):  # the limit is `max` if there is none

@@ -37,7 +37,7 @@ def _resolve(host: str) -> set[object]:
     """Return the IP addresses of a host name, or none. They are cached because a lookup blocks all runs."""
     try:
         return {address[0] for *_, address in socket.getaddrinfo(host, 0)}
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return set()
 
 

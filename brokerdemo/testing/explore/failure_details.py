@@ -1,9 +1,10 @@
 """Describes one failed run: its symptoms, the evidence for each, and how to reproduce it."""
 
+import operator
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from os.path import commonprefix
+from itertools import takewhile
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.plurals import plural, some
@@ -333,7 +334,7 @@ def _contrast(name: str, content: bytes | None, clean_content: bytes | None) -> 
     """Return a text such as `the field total is 7, not 5`. Long contents are shown from where they differ."""
     new, old, skipped = content or b"", clean_content or b"", 0
     if max(len(new), len(old)) > VALUE_WIDTH:
-        equal_bytes = len(commonprefix([new, old]))  # noqa: RUF071 - they are no paths
+        equal_bytes = sum(takewhile(bool, map(operator.eq, new, old, strict=False)))
         skipped = max(0, equal_bytes - VALUE_WIDTH // 4)  # keep the end of that prefix as context
 
     def shown(data: bytes | None) -> str:

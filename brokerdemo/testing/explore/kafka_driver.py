@@ -81,7 +81,7 @@ async def reset_cluster(cluster: Cluster, previous: Run | None, topics: Sequence
 @asynccontextmanager
 async def kafka_driver(
     cluster: Cluster, run: Run, feeds: Mapping[str, Feed], comparable: Convert | None
-) -> AsyncIterator["KafkaDriver"]:
+) -> AsyncIterator[KafkaDriver]:
     """Connect to the cluster, and make its request logs from now on the Kafka history of `run`."""
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
         yield KafkaDriver(run, feeds, comparable, cluster, admin)

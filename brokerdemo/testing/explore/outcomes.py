@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from fnmatch import fnmatchcase
 from itertools import dropwhile
-from typing import Generic, TypeVar
 
 from brokerdemo.common.plurals import plural
 from brokerdemo.kafka.request_faults import Action, Point
@@ -23,9 +22,7 @@ from brokerdemo.testing.explore.confirmation import (
 from brokerdemo.testing.explore.destination import DESTINATION
 from brokerdemo.testing.judge.verdict import RULES, Evidence, Verdict, parse_accepted
 
-R = TypeVar("R")
 """The record of one run."""
-A = TypeVar("A")
 """The detailed record of a run. Once its point has been judged, only a smaller record of type `R` is kept."""
 
 
@@ -53,7 +50,7 @@ Request numbers vary with timing: one exploration may list a fault at `Fetch#5`,
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome(Generic[R]):
+class Outcome[R]:
     """The result of one fault point. `run` was made at `smallest`, the earliest request that reproduces a failure."""
 
     point: Point
@@ -89,7 +86,7 @@ class Outcome(Generic[R]):
 
 
 @dataclass(slots=True, kw_only=True)
-class Results(Generic[R]):
+class Results[R]:
     """The outcomes of an exploration so far."""
 
     points: list[Point] = field(default_factory=list)
@@ -117,7 +114,7 @@ class Results(Generic[R]):
     spare_s: float = 0
     """How much time a named point that survives may take for further runs."""
 
-    def outcome(self, point: Point, evidence: Evidence, run: A, known_bug: str) -> Outcome[A]:
+    def outcome[A](self, point: Point, evidence: Evidence, run: A, known_bug: str) -> Outcome[A]:
         """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
         evidence = replace(evidence, accepted=self.accepted)
         return Outcome(point, point, self._status(point, evidence), evidence, run, known_bug)
@@ -134,7 +131,7 @@ class Results(Generic[R]):
             return Status.ACCEPTED
         return Status.FAILED
 
-    def next_point(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
+    def next_point[A](self, outcomes: Sequence[Outcome[A]]) -> Point | None:
         """Return the point to run next, or None if the runs so far establish a result. See `confirmation.py`."""
         last = outcomes[-1]
         void_runs = sum(outcome.is_void for outcome in outcomes)
@@ -151,7 +148,7 @@ class Results(Generic[R]):
             return last.point
         return None
 
-    def result(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
+    def result[A](self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
         """Return the outcome of a point for which `next_point` asks for no more runs."""
         since_failure = _since_failure(outcomes)
         if not since_failure:
@@ -162,7 +159,7 @@ class Results(Generic[R]):
             decisive = self.confirmed(since_failure)
         return replace(decisive, runs=len(outcomes))
 
-    def _counts_at_once(self, failure: Outcome[A]) -> bool:
+    def _counts_at_once[A](self, failure: Outcome[A]) -> bool:
         """Return whether a failure needs no second run to confirm it.
 
         That is the case if the user has named its point with `--at`, unless the run may have ended too soon, or has
@@ -177,7 +174,7 @@ class Results(Generic[R]):
             return False  # the pytest marker asks after a failed run too; `to_repeat` decides about that
         return runs < runs_allowed(point, evidence, seconds, is_named=self.are_chosen, spare_s=self.spare_s)
 
-    def to_repeat(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
+    def to_repeat[A](self, outcomes: Sequence[Outcome[A]]) -> Point | None:
         """Return the point to run next in order to reproduce the failure of the first of `outcomes`, or None."""
         first, *repeats = outcomes
         # A certain loss has failed its point, but one more run may find an earlier request that reproduces it.
@@ -191,7 +188,7 @@ class Results(Generic[R]):
         tried = [repeat.point for repeat in repeats]
         return point_to_confirm(first.point, first.evidence, tried, is_named=self.are_chosen)
 
-    def confirmed(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
+    def confirmed[A](self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
         """Return the outcome of a point, given its first run and the runs that tried to reproduce its failure.
 
         The failure is confirmed if a second run shows it, or if another point has already failed with the same cause.
@@ -212,7 +209,7 @@ class Results(Generic[R]):
         worst = next((outcome for outcome in failed if outcome.evidence.shows_loss), first)
         return replace(worst, point=first.point, status=Status.NOT_REPEATED)
 
-    def _same_cause(self, outcome: Outcome[A]) -> Point | None:
+    def _same_cause[A](self, outcome: Outcome[A]) -> Point | None:
         """Return the first point that has failed with the classic cause of an outcome, if any."""
         same = (failure.point for failure in self.failures if outcome.cause and failure.cause == outcome.cause)
         return next(same, None)
@@ -334,7 +331,7 @@ class Results(Generic[R]):
         return f"{outcome.point!s:<{width}}", "FAILED" if self.is_failure(outcome) else outcome.status.value
 
 
-def is_control_due(outcomes: Sequence[Outcome[R]]) -> bool:
+def is_control_due[R](outcomes: Sequence[Outcome[R]]) -> bool:
     """Return whether the next run of a point with these outcomes is a control, which has a long wait."""
     since_failure = _since_failure(outcomes)
     if not since_failure or not since_failure[0].needs_control:
@@ -344,7 +341,7 @@ def is_control_due(outcomes: Sequence[Outcome[R]]) -> bool:
     return True
 
 
-def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
+def ended_too_soon[R](outcomes: Sequence[Outcome[R]]) -> bool:
     """Return whether the runs of a point show that it fails only because an ordinary run does not wait long enough."""
     since_failure = _since_failure(outcomes)
     if not since_failure:
@@ -364,12 +361,12 @@ def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
     return failures >= SHORT_FAILURES and passes >= SHORT_FAILURES
 
 
-def _is_certain_loss(outcome: Outcome[R]) -> bool:
+def _is_certain_loss[R](outcome: Outcome[R]) -> bool:
     """Return whether a run has lost records for certain, so that waiting longer would not have produced them."""
     return "lost" in outcome.evidence.failures and not outcome.needs_control and not outcome.rests_on_timeout
 
 
-def _confirms(later: Outcome[R], earlier: Outcome[R]) -> bool:
+def _confirms[R](later: Outcome[R], earlier: Outcome[R]) -> bool:
     """Return whether a later failed run confirms an earlier one.
 
     They must share a symptom. Two runs that may both have ended too soon do not confirm each other.
@@ -377,7 +374,7 @@ def _confirms(later: Outcome[R], earlier: Outcome[R]) -> bool:
     return is_same_failure(earlier.evidence, later.evidence) and not (earlier.needs_control and later.needs_control)
 
 
-def _alternates(failure: Outcome[R]) -> bool:
+def _alternates[R](failure: Outcome[R]) -> bool:
     """Return whether a failure is tested by alternating controls and ordinary runs, as `SHORT_FAILURES` describes.
 
     This is necessary if only the check has failed, because a check does not show when the missing effects arrive.
@@ -385,7 +382,7 @@ def _alternates(failure: Outcome[R]) -> bool:
     return failure.needs_control and failure.evidence.failures == ["check"]
 
 
-def _since_failure(outcomes: Sequence[Outcome[R]]) -> list[Outcome[R]]:
+def _since_failure[R](outcomes: Sequence[Outcome[R]]) -> list[Outcome[R]]:
     """Return the outcomes from the first failure on, without the void runs that were repeated.
 
     Once `VOID_RUNS_MAX` runs have been void, the last of them is not repeated, and counts like any other run.

@@ -108,7 +108,7 @@ class Plan:
                 return size
         return middle
 
-    def with_odd_input(self, point: Point | None) -> "Plan":
+    def with_odd_input(self, point: Point | None) -> Plan:
         """Return the plan for a run at `point`, in which odd input may shift the offsets of the ordinary inputs.
 
         An `Input` point inserts its odd record before the input with the index `half // 2`. That input, and the later

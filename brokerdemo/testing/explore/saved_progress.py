@@ -102,4 +102,5 @@ def _outcome(fields: dict[str, Any]) -> Outcome[Description]:
     fields["repeats"] = parse_point(fields["repeats"]) if fields["repeats"] else None
     accepted = parse_accepted(fields["evidence"].pop("accepted", ()))
     fields |= {"status": Status(fields["status"]), "evidence": Evidence(**fields["evidence"], accepted=accepted)}
-    return Outcome(**fields | {"run": Description(**run)})
+    fields["run"] = Description(**run)
+    return Outcome(**fields)

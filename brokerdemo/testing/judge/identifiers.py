@@ -41,7 +41,7 @@ class Message(NamedTuple):
     """The last value of each header."""
 
     @classmethod
-    def _of(cls, record: TopicRecord) -> "Message":
+    def _of(cls, record: TopicRecord) -> Message:
         return cls(record.topic, record.key, record.value, dict(record.headers))
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import cache
 from itertools import combinations
 from statistics import mean
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.record_batch import Record
@@ -40,7 +40,6 @@ _NUMBER = re.compile(r"([\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|\b(?=\d*[a-f])[
 
 An id is not split into its runs of digits, because the `7` in `a7f3...` would match the order number 7 by chance.
 """
-_T = TypeVar("_T")
 
 
 class RecordPosition(NamedTuple):
@@ -62,7 +61,7 @@ class TopicRecord(NamedTuple):
     headers: tuple[tuple[str, bytes | None], ...] = ()
 
     @classmethod
-    def of(cls, topic: str, partition: int, record: Record) -> "TopicRecord":
+    def of(cls, topic: str, partition: int, record: Record) -> TopicRecord:
         return cls(topic, partition, record.offset, record.key, record.value, tuple(record.headers))
 
     @property
@@ -107,7 +106,7 @@ class Matching:
         """The inputs without an output. If several inputs share an identifier, the last ones count as missing."""
         return sorted(record for inputs, outputs in self.matches for record in inputs[len(outputs) :])
 
-    def add(self, other: "Matching") -> None:
+    def add(self, other: Matching) -> None:
         """Add the outputs of another topic, such as dead letters, preferably to the inputs that lack an output.
 
         Example: the orders 1 and 3 have the key `a`, and only order 1 has an invoice. A dead letter that is tied to
@@ -215,9 +214,9 @@ class _Place(NamedTuple):
 
 
 _TAG = _Place("header", ID_TAG)
-_Contents: TypeAlias = Mapping[TopicRecord, Mapping[_Place, Sequence[str]]]
-_Columns: TypeAlias = Mapping[_Place, Counter[str]]
-_Values: TypeAlias = Callable[[TopicRecord, _Place], Sequence[str]]
+type _Contents = Mapping[TopicRecord, Mapping[_Place, Sequence[str]]]
+type _Columns = Mapping[_Place, Counter[str]]
+type _Values = Callable[[TopicRecord, _Place], Sequence[str]]
 
 
 def _contents(record: TopicRecord) -> Mapping[_Place, Sequence[str]]:
@@ -275,7 +274,7 @@ def parts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
         text = _text(framed_json(record.value) or record.value)
         try:
             fields = list(_fields(json.loads(text), "")) if text.lstrip().startswith(("{", "[")) else []
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             fields = []  # it only began like JSON
         # Plain text, a bare JSON number or string, and JSON without a leaf, such as `{}`, count as one whole value.
         yield from fields or [("value", "", text)]
@@ -297,7 +296,7 @@ def framed_json(data: bytes) -> bytes | None:
         return None
     try:
         json.loads(payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return payload
 
@@ -542,6 +541,6 @@ def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
     return ascending.count(True) >= 0.8 * len(ascending)  # in a random order, about half of the pairs ascend
 
 
-def every_nth(items: Sequence[_T], *, at_most: int) -> Sequence[_T]:
+def every_nth[T](items: Sequence[T], *, at_most: int) -> Sequence[T]:
     """Return an evenly spaced sample, which keeps a statistic cheap for a large topic."""
     return items[:: 1 + len(items) // at_most]

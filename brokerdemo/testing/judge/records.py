@@ -79,7 +79,7 @@ class SentBatch:
     """When the batch's transaction was committed, or 0 if it was not."""
     repeats: int = 0
     """How many of its records retry those of other batches, whose acknowledgements came too late for the client."""
-    restamped: list["SentBatch"] = field(default_factory=list)
+    restamped: list[SentBatch] = field(default_factory=list)
     """Retries of this batch that carry new timestamps. The log may contain any one of them."""
 
     @property
@@ -167,7 +167,7 @@ class Log:
         partition: TopicPartition,
         segments: Iterable[Buffer],
         start: int = 0,
-        previous: "Log | None" = None,
+        previous: Log | None = None,
         *,
         active_start: int = 0,
         convert: Convert | None = None,

@@ -28,7 +28,7 @@ class Result:
     """What the run could not see, so that a pass says nothing about it."""
 
     @classmethod
-    def _from_json(cls, fields: Mapping[str, Any]) -> "Result":
+    def _from_json(cls, fields: Mapping[str, Any]) -> Result:
         return cls(
             verdict=Verdict(fields["verdict"]),
             lost=fields["lost"],

@@ -22,7 +22,7 @@ class Verdict(StrEnum):
 class Rule(NamedTuple):
     symptom: str
     verdict: Verdict
-    applies: Callable[["Evidence"], object]
+    applies: Callable[[Evidence], object]
 
 
 RULES: Final = (

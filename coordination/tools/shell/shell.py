@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+lazy from importlib.metadata import version
 
 from coordination import connect_string
 from coordination.closed_pipes import has_reader
@@ -216,8 +217,6 @@ class Shell:
             self._run(again)
 
     def _version(self) -> None:
-        from importlib.metadata import version
-
         own = version("brokerdemo")
         self.out.line(f"ZooKeeper CLI version: brokerdemo {own}, verbs of ZooKeeper 3.9")
         self.out.put(version=own, verbs="3.9")

@@ -228,7 +228,7 @@ def as_given(text: str) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    verb: "Verb"
+    verb: Verb
     words: Parsed
     client: Client
     out: Output

@@ -24,6 +24,7 @@ from coordination.tree.znode import TTL_MS_MAX
 from coordination.wire import opcodes, replies
 from coordination.wire.records import OPEN_ACL, Acl
 from coordination.wire.requests import Delete
+lazy from coordination.properties import lines_of, parse_properties
 
 _BATCH = 1000
 _BATCH_BYTES_MAX = 256 << 10  # below any server's jute.maxbuffer
@@ -215,8 +216,6 @@ def _reconfig(call: Call) -> None:
 
 def _members_in(name: str) -> str:
     """Read the server, group and weight entries of a dynamic configuration file, and join them with commas."""
-    from coordination.properties import lines_of, parse_properties
-
     try:
         text = read_settings(name)
     except TextFileError as error:

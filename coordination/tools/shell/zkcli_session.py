@@ -381,7 +381,7 @@ class Session:
                 sock.settimeout(0)  # with TLS, a readable socket may have no application data yet
                 try:
                     data = sock.recv(_RECEIVE_BYTES)
-                except (BlockingIOError, ssl.SSLWantReadError):
+                except BlockingIOError, ssl.SSLWantReadError:
                     continue
                 finally:
                     sock.settimeout(silence_s)

@@ -7,16 +7,13 @@ The first line of an error is identical to ZooKeeper's, so that scripts that gre
 
 import base64
 import time
-from typing import TYPE_CHECKING
 
 from coordination import errors
 from coordination.errors import KeeperError
 from coordination.tools.commands import Exit
 from coordination.wire import opcodes
 from coordination.wire.records import Acl, Stat
-
-if TYPE_CHECKING:
-    from coordination.tools.shell.zkcli_session import Event
+lazy from coordination.tools.shell.zkcli_session import Event
 
 _PERMS_AS_PRINTED = (
     ("c", opcodes.PERM_CREATE),
@@ -91,7 +88,7 @@ def java_date(ms: int) -> str:
     """Format milliseconds since the Unix epoch in the local time zone, as java.util.Date does."""
     try:
         return time.strftime("%a %b %d %H:%M:%S %Z %Y", time.localtime(ms // 1000))
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return f"{ms} ms since 1970"
 
 
@@ -181,13 +178,13 @@ _EVENT_NAMES = {  # source: Watcher.Event.EventType
 }
 
 
-def event_lines(event: "Event") -> str:
+def event_lines(event: Event) -> str:
     """Return what zkCli prints when a watch fires (source: WatchedEvent.toString)."""
     name = _EVENT_NAMES.get(event.type, str(event.type))
     return f"\nWATCHER::\n\nWatchedEvent state:{event.state} type:{name} path:{event.path or 'null'} zxid: {event.zxid}"
 
 
-def event_json(event: "Event") -> dict[str, object]:
+def event_json(event: Event) -> dict[str, object]:
     return {
         "event": _EVENT_NAMES.get(event.type, str(event.type)),
         "state": event.state,

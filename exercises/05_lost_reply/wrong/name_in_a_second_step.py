@@ -11,5 +11,5 @@ async def add_one(zk):
             value, stat = await zk.get("/visitors")
             await zk.set("/visitors", b"%d" % (int(value) + 1), stat.version)
             await zk.create(name)
-        except (coordination.BadVersionError, coordination.ConnectionLossError):
+        except coordination.BadVersionError, coordination.ConnectionLossError:
             pass

@@ -7,7 +7,7 @@ async def take_one(zk, work):
         try:
             order, _stat = await zk.get("/orders/" + name)
             await zk.create("/taken/" + name, ephemeral=True)
-        except (coordination.NoNodeError, coordination.NodeExistsError):
+        except coordination.NoNodeError, coordination.NodeExistsError:
             continue
         await work(order)
         await zk.delete("/orders/" + name)

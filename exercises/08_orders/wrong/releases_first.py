@@ -7,7 +7,7 @@ async def take_one(zk, work):
         try:
             await zk.create("/taken/" + name, ephemeral=True)
             order, _stat = await zk.get("/orders/" + name)
-        except (coordination.NoNodeError, coordination.NodeExistsError):
+        except coordination.NoNodeError, coordination.NodeExistsError:
             continue
         await work(order)
         await zk.delete("/taken/" + name)

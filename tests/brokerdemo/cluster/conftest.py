@@ -55,7 +55,7 @@ def alive(identity: Identity) -> bool:
         return state.stdout.strip()[:1] not in ("", "Z")
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False  # it exited between the two reads
 
 

@@ -23,7 +23,7 @@ class Process:
         self.paused = False
 
     @classmethod
-    async def started(cls, table: FaultTable, name: int | str) -> "Process":
+    async def started(cls, table: FaultTable, name: int | str) -> Process:
         process, theirs = cls(), table.open(name)
         await trio.to_thread.run_sync(follow, theirs.detach(), {"disk": process._apply})
         table.forked(name, lambda: not process.paused)

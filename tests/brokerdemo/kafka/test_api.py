@@ -231,7 +231,7 @@ def messages(message: Any, version: int) -> st.SearchStrategy[Any]:
 @given(place=st.sampled_from(VERSIONS), data=st.data())
 def test_any_value_survives_a_round_trip(place: tuple[Api[Any, Any], str, int], data: st.DataObject) -> None:
     api, kind, version = place
-    message = data.draw(messages(getattr(api, kind), version), kind)
+    message = data.draw(messages(getattr(api, kind), version), label=kind)
     assert read(api, kind, version, write(api, kind, version, message)) == message
 
 

@@ -22,7 +22,11 @@ def has_type(value: Any, expected: Any) -> bool:
     if origin is list:
         return isinstance(value, list) and all(has_type(item, arguments[0]) for item in value)
     if origin is tuple:
-        return isinstance(value, list) and len(value) == len(arguments) and all(map(has_type, value, arguments))
+        return (
+            isinstance(value, list)
+            and len(value) == len(arguments)
+            and all(map(has_type, value, arguments, strict=True))
+        )
     if origin is dict:
         return isinstance(value, dict) and all(has_type(item, arguments[1]) for item in value.values())
     return expected is Any or isinstance(value, int | float if expected is float else expected)

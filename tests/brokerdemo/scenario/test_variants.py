@@ -48,6 +48,14 @@ def test_each_value_changes_the_scenario(flag, read, expected):
     assert list(map(read, variants(flag, settings={"reassign.delay.ms": "1"}))) == expected
 
 
+def test_an_annotation_may_exist_only_for_a_type_checker():
+    @scenario()
+    async def typed(cluster: Undefined, count: int = 1, size: Undefined = 1): ...  # noqa: F821
+
+    (variant,) = variants_of(typed, parse_flags(["count=2", "size=3"]))
+    assert variant.arguments == {"count": 2, "size": 3}
+
+
 def test_the_command_line_replaces_a_declared_name_and_combines_with_the_others():
     found = variants(
         "session-timeout=2s", "label=len", vary={"session_timeout": ["1s", "3s"], "size": [1, 2], "label": [len, max]}

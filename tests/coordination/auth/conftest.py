@@ -28,7 +28,7 @@ class Machine:
         while not self.held and self.pipeline.take_txns():
             self.pipeline.committed(self.pipeline.last_proposed_zxid)
 
-    def client(self, host: str = "10.0.0.1") -> "Client":
+    def client(self, host: str = "10.0.0.1") -> Client:
         self.keys += 1
         client = Client(self, self.pipeline.opened(self.keys, host, f"{self.keys:024d}"))
         client.receive(client.protocol.connect(ConnectRequest(0, 0, 10_000, 0, bytes(16))))

@@ -129,7 +129,7 @@ def identities(port: int, context: ssl.SSLContext) -> tuple[list[tuple[str, str]
                 codes += client.error_codes(requests.Create(0, opcodes.CREATE, path, b"", acl, opcodes.EPHEMERAL))
                 codes += client.error_codes(requests.GetData(0, path, False))
             return sorted(infos), codes
-    except (OSError, ssl.SSLError):
+    except OSError, ssl.SSLError:
         return "refused"
 
 

@@ -51,12 +51,12 @@ class Machine:
         self.pipeline.tick()
         self.take()
 
-    def client(self, **hello: Any) -> "Client":
+    def client(self, **hello: Any) -> Client:
         client = Client(self, self.pipeline.opened(next(self.keys), "127.0.0.1"))
         client.connect(**hello)
         return client
 
-    def restart(self) -> "Machine":
+    def restart(self) -> Machine:
         """Simulate a crash and restart: return a new `Machine` that has replayed this log."""
         successor = Machine(self.settings, now_ms=self.now_ms)
         for payload in self.log:

@@ -81,7 +81,7 @@ class FrameProxy:
             async with client, upstream, trio.open_nursery() as nursery:
                 nursery.start_soon(copy, client, upstream, request_may_pass)
                 nursery.start_soon(copy, upstream, client, reply_may_pass)
-        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+        except* trio.BrokenResourceError, trio.ClosedResourceError:
             pass
 
 

@@ -90,7 +90,7 @@ def end_of(sock: socket.socket) -> bool:
     """Return True if the server has closed the connection."""
     try:
         return sock.recv(1) == b""
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         return True
 
 

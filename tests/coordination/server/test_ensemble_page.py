@@ -38,7 +38,7 @@ def blocks(page: str) -> Iterator[str]:
 
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator["Shell"]:
+def shell(tmp_path: Path) -> Iterator[Shell]:
     found = Shell(tmp_path)
     yield found
     for group in found.groups:

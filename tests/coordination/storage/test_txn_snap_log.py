@@ -34,24 +34,24 @@ class Store:
         self.store = TxnSnapLog.open(directory, prealloc_bytes=4096)
         self.store.restore().__exit__()
 
-    def txns(self, *zxids: int) -> "Store":
+    def txns(self, *zxids: int) -> Store:
         self.store.log.append([payload(zxid) for zxid in zxids])
         self.store.log.sync()
         return self
 
-    def snapshot(self, zxid: int) -> "Store":
+    def snapshot(self, zxid: int) -> Store:
         self.store.log.roll()
         self.store.begin_snapshot(zxid, {zxid: 1}, {}, ROOT).write_all()
         return self
 
-    def install(self, zxid: int) -> "Store":
+    def install(self, zxid: int) -> Store:
         """Install a snapshot from a leader."""
         head, closed_acl = encode_head({}, {})
         nodes = encode_nodes(iter(ROOT), {OPEN_ACL_ID}, closed_acl)
         self.store.install_snapshot(zxid, head[len(HEADER_BYTES) :] + nodes + END_OF_NODES)
         return self
 
-    def reopen(self) -> "Store":
+    def reopen(self) -> Store:
         self.store.close()
         self.store = TxnSnapLog.open(self.directory, prealloc_bytes=4096)
         return self
@@ -61,7 +61,7 @@ class Store:
         with self.store.restore() as found:
             return found.snapshot.zxid if found.snapshot else None, [zxid for zxid, _ in found.txns()]
 
-    def damage(self, name: str) -> "Store":
+    def damage(self, name: str) -> Store:
         path = self.directory / "version-2" / name
         data = bytearray(path.read_bytes())
         data[20] ^= 1

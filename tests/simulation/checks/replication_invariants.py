@@ -35,21 +35,21 @@ class LogSummary(NamedTuple):
     end: int = 0
 
     @classmethod
-    def of(cls, replica: Replica) -> "LogSummary":
+    def of(cls, replica: Replica) -> LogSummary:
         log = replica.log
         return cls(tuple(log.leader_epochs.entries), log.first_offset, log.log_end_offset)
 
     def epoch_at(self, offset: int) -> int:
         return next((epoch for epoch, start in reversed(self.epochs) if start <= offset), NO_EPOCH)
 
-    def includes(self, other: "LogSummary") -> bool:
+    def includes(self, other: LogSummary) -> bool:
         """Return True if this log has the records of `other`, as far as neither has deleted them from its start."""
         last = other.end - 1
         if self.end <= last:
             return False
         return last < max(self.start, other.start) or self.epoch_at(last) == other.epoch_at(last)
 
-    def up_to(self, end: int) -> "LogSummary":
+    def up_to(self, end: int) -> LogSummary:
         return self._replace(end=min(self.end, end))
 
 

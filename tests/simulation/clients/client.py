@@ -148,7 +148,7 @@ class Client:
                 await stream.send_all(b"".join(connection.request(api, body, version) for body in bodies))
                 while len(responses) < len(bodies) and (data := await stream.receive_some()):
                     responses += connection.receive(data)
-            except (OSError, trio.BrokenResourceError):
+            except OSError, trio.BrokenResourceError:
                 pass
         if len(responses) < len(bodies) and broker_id in self._connections:
             self.lost_responses += 1

@@ -23,7 +23,7 @@ class Znode(NamedTuple):
     children: list[str]
 
     @classmethod
-    def of(cls, node: Node) -> "Znode":
+    def of(cls, node: Node) -> Znode:
         return cls(node.data, Stat._make(STAT.unpack(node.stat)), sorted(node.children or ()))
 
 

@@ -53,7 +53,7 @@ class ServiceParameters:
     limits: dict[str, int]
 
     @classmethod
-    def draw(cls, rng: random.Random, voters: int) -> "ServiceParameters":
+    def draw(cls, rng: random.Random, voters: int) -> ServiceParameters:
         return cls(
             voters=voters,
             observers=rng.randint(0, 1) if voters > 1 else 0,

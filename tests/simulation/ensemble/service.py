@@ -67,7 +67,7 @@ def member_of(server_id: int, *, observes: bool) -> Member:
 class ServerProcess(TrioProcess):
     """One incarnation of a server. `server` is None until it has recovered its data."""
 
-    def __init__(self, service: "Service", server_id: int) -> None:
+    def __init__(self, service: Service, server_id: int) -> None:
         super().__init__(host_of(server_id), host_of(server_id), self._main)
         self.id = server_id
         self.disk = service.disks[server_id]

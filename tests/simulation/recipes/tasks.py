@@ -42,7 +42,7 @@ class Submission:
 class Participant(MasterWorker):
     """Reports to `Holders` for how long `is_master` is True."""
 
-    def __init__(self, workload: "Tasks", program: Program) -> None:
+    def __init__(self, workload: Tasks, program: Program) -> None:
         self._workload, self._program, self._term = workload, program, ExitStack()
         super().__init__(program.zk, workload.path, program.name)
 

@@ -25,17 +25,17 @@ class Workload:
         """Return the steps of one program. Each is repeated in a task of its own."""
         raise NotImplementedError
 
-    async def prepare(self, operator: "Program") -> None:
+    async def prepare(self, operator: Program) -> None:
         """Create the znodes that exist before the programs start."""
 
     def problems(self) -> Iterable[str]:
         """Describe what must still happen, without anybody's help, while the programs are idle."""
         return ()
 
-    async def intervene(self, operator: "Program") -> None:
+    async def intervene(self, operator: Program) -> None:
         """Change something after a long idle period. The programs must react, so that `problems` is empty again."""
 
-    async def unblock(self, operator: "Program") -> None:
+    async def unblock(self, operator: Program) -> None:
         """Provide what a step may rightly wait for. At the end this is repeated until all steps have finished."""
 
     def may_remain(self, path: str) -> bool:

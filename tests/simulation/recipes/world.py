@@ -30,7 +30,7 @@ class Parameters:
     chroot: str
 
     @classmethod
-    def draw(cls, rng: random.Random) -> "Parameters":
+    def draw(cls, rng: random.Random) -> Parameters:
         return cls(
             voters=3 if rng.random() < 0.1 else 1,
             session_s=rng.choice((2, 4)),

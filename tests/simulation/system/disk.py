@@ -28,7 +28,7 @@ class _File:
 
 @dataclass(eq=False)
 class _Directory:
-    synced: dict[str, "_File | _Directory"] = field(default_factory=dict)
+    synced: dict[str, _File | _Directory] = field(default_factory=dict)
 
 
 _Change = dict[tuple[_Directory, str], _File | _Directory | None]

@@ -44,8 +44,7 @@ def install() -> None:
     os.scandir = _on_disk(_scan, os.scandir)
     os.listdir = _on_disk(lambda _disk, list_directory, path: sorted(list_directory(path)), os.listdir)
     disk.before_write = _on_disk(_failing("write"), disk.before_write)
-    # Make `rmtree` pass whole paths. It reads the second name since Python 3.14.
-    shutil._use_fd_functions, shutil._rmtree_impl = False, shutil._rmtree_unsafe
+    shutil._rmtree_impl = shutil._rmtree_unsafe  # makes `rmtree` pass whole paths
     data_directory.boot_id = lambda: str(kernel.current.disk.boot)
 
 
@@ -148,7 +147,7 @@ def _write(disk: Disk, real: Callable[..., int], fd: int, data: bytes) -> int:
     return real(fd, data)
 
 
-def _scan(disk: Disk, real: Callable[..., Any], path: Any) -> "_Entries":
+def _scan(disk: Disk, real: Callable[..., Any], path: Any) -> _Entries:
     disk.before("open")
     with real(path) as entries:
         return _Entries(sorted(entries, key=lambda entry: entry.name))  # some file systems have a random order

@@ -56,7 +56,7 @@ class Kernel:
     def call_at(self, when_s: float, function: Callable[..., object], *arguments: object) -> None:
         heapq.heappush(self._events, (when_s, next(self._order), function, arguments))
 
-    def run(self, main: "Process") -> None:
+    def run(self, main: Process) -> None:
         """Run events in the order of their times, until `main` has exited or a check has failed."""
         while main.is_alive and not self.failure:
             self.now, _, function, arguments = heapq.heappop(self._events)

@@ -78,7 +78,7 @@ class Socket:
         network.listeners[ip, port] = self
         return self
 
-    def accept(self) -> tuple["Socket", tuple[str, int]]:
+    def accept(self) -> tuple[Socket, tuple[str, int]]:
         if not self._backlog:
             raise BlockingIOError
         connection = self._backlog.popleft()

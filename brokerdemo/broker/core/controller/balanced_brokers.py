@@ -43,7 +43,7 @@ class Shares:
     left_out: Mapping[str, frozenset[int]] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, view: ControllerView) -> "Shares":
+    def of(cls, view: ControllerView) -> Shares:
         """Return the stored record, updated for the brokers that have stopped or restarted since it was written."""
         live, holders = view.live, holders_of(view.topics)
         missed_a_topic = {broker for topic in view.topics.values() for broker in topic.topic.placed_without}
@@ -67,12 +67,12 @@ class Shares:
             return topics
         return {name: topic for name, topic in topics.items() if not brokers.isdisjoint(topic.topic.placed_without)}
 
-    def given_to(self, brokers: AbstractSet[int], view: ControllerView) -> "Shares":
+    def given_to(self, brokers: AbstractSet[int], view: ControllerView) -> Shares:
         """Return the record in which those of `brokers` that are live have their share."""
         given = {broker: epoch for broker, epoch in view.live.items() if broker in brokers}
         return Shares({**self.broker_epochs, **given})
 
-    def after_rebalance(self, brokers: AbstractSet[int], shared: Topics, view: ControllerView) -> "Shares":
+    def after_rebalance(self, brokers: AbstractSet[int], shared: Topics, view: ControllerView) -> Shares:
         """Return the record for `brokers` that need no further replicas of the `shared` topics.
 
         The live brokers may look balanced only because another holder of such a topic is down, so its return must

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from brokerdemo.broker import znodes
 from brokerdemo.broker.core.controller import elections, eligible_leaders, placement
@@ -47,9 +47,7 @@ from brokerdemo.broker.core.controller.resting_topics import RestingTopics
 from brokerdemo.broker.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.common.topic_partition import TopicPartition
-
-if TYPE_CHECKING:
-    from brokerdemo.common.event_types import AssignmentPlanned, PartitionOffline
+lazy from brokerdemo.common.event_types import AssignmentPlanned, PartitionOffline
 
 STEPS_MAX = 2000
 # Up to this many elections are written together, because a second multi would take longer than the elections do.

@@ -13,7 +13,6 @@ Kafka counterpart: ControllerContext.
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeAlias
 
 from brokerdemo.broker import znodes
 from brokerdemo.broker.znode_value import ZnodeValueError
@@ -27,9 +26,7 @@ from brokerdemo.broker.znodes import (
     Worker,
 )
 from brokerdemo.common.topic_partition import PartitionKey
-
-if TYPE_CHECKING:
-    from brokerdemo.common.event_types import AssignmentWritten, ConfigRejected, ControllerEvent, IsrChanged
+lazy from brokerdemo.common.event_types import AssignmentWritten, ConfigRejected, ControllerEvent, IsrChanged
 
 # ZooKeeper's packet limit is 1 MiB (jute.maxbuffer). Using half of it leaves room for the resulting txn.
 MULTI_OPERATIONS_MAX = 500
@@ -108,7 +105,7 @@ class Draining:
     version: int | None = 0
 
     @property
-    def checks(self) -> "tuple[Check, ...]":
+    def checks(self) -> tuple[Check, ...]:
         """The operations to add to a multi that assigns replicas."""
         return () if self.version is None else (Check(znodes.DRAINING, self.version),)
 
@@ -247,7 +244,7 @@ class Delete:
 Operation = Check | Create | Set | Delete
 
 
-Fact: TypeAlias = "ControllerEvent | IsrChanged | ConfigRejected"
+type Fact = ControllerEvent | IsrChanged | ConfigRejected
 """An event that the controller reports."""
 
 

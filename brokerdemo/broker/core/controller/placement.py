@@ -54,7 +54,7 @@ class MovePlan:
     moves: int = 0
     lower_bound: int = 0
 
-    def __add__(self, later: "MovePlan") -> "MovePlan":
+    def __add__(self, later: MovePlan) -> MovePlan:
         assignments = {**self.assignments, **later.assignments}
         return MovePlan(assignments, self.moves + later.moves, self.lower_bound + later.lower_bound)
 

@@ -68,7 +68,7 @@ class Producer(NamedTuple):
     epoch: int = NO_PRODUCER_EPOCH
 
     @property
-    def successor(self) -> "Producer":
+    def successor(self) -> Producer:
         """The same producer id with the next epoch."""
         return Producer(self.id, self.epoch + 1)
 
@@ -104,7 +104,7 @@ class Stored(NamedTuple):
         """Return True if the latest decision, in version 2, was about the transaction of this id and epoch."""
         return self.state is not TxnState.EMPTY and producer == self.previous != NO_PRODUCER
 
-    def can_issue(self, producer: Producer, loss: "DataLoss") -> bool:
+    def can_issue(self, producer: Producer, loss: DataLoss) -> bool:
         """Return False if the producer needs a new id: its epochs are used up, or a data loss may have erased some."""
         return producer.epoch < EPOCH_MAX and self.issued_in >= loss.last_epoch
 
@@ -177,7 +177,7 @@ class Transaction:
     _waiting: list[Wait] = field(default_factory=list)
 
     @classmethod
-    def load(cls, transactional_id: str, stored: Stored) -> "Transaction":
+    def load(cls, transactional_id: str, stored: Stored) -> Transaction:
         """Restore a transaction from its committed record. If it was already decided, its markers are sent again."""
         transaction = cls(transactional_id, stored, decided=stored.state in ENDING, _changed_ms=stored.changed_ms)
         transaction._loaded_previous = stored.previous

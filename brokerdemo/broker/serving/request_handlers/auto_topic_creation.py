@@ -43,5 +43,5 @@ async def _is_reserved(apis: KafkaApis, name: str) -> bool:
     try:
         znodes.check_topic_name(name)
         return await apis.session_for_writes().exists(znodes.reserved_topic_path(name)) is not None
-    except (ValueError, coordination.CoordinationError):
+    except ValueError, coordination.CoordinationError:
         return False  # the attempt to create the topic reports the error

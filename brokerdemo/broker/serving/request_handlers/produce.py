@@ -202,7 +202,7 @@ class _Produce:
         """Note the producer's timestamps, before the log may replace them."""
         try:
             header = read_header(records)
-        except (CorruptBatchError, struct.error):
+        except CorruptBatchError, struct.error:
             return  # the log rejects it
         batch = Batch(header.record_count, header.base_timestamp_ms, header.max_timestamp_ms)
         self._exchange.batches[topic, number] = batch

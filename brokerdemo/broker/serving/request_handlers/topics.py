@@ -249,7 +249,7 @@ async def _write(apis: KafkaApis, creations: Sequence[_Creation]) -> None:
         await _write(apis, half)
 
 
-async def _explained(apis: KafkaApis, name: str, error: "coordination.MultiError | KafkaError") -> KafkaError:
+async def _explained(apis: KafkaApis, name: str, error: coordination.MultiError | KafkaError) -> KafkaError:
     """Return the error for a client whose topic could not be written."""
     if isinstance(error, KafkaError):
         return error

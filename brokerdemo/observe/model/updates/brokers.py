@@ -1,6 +1,6 @@
 """Applies the events about brokers' processes, their registrations and the controller."""
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_S
@@ -11,7 +11,7 @@ from brokerdemo.observe.model.updates.transition import Transition
 LATE_REPORT_NS: Final = NS_PER_S
 """For how long after a broker has registered a report of its loss may still be about its previous registration."""
 
-MembershipEvent: TypeAlias = (
+MembershipEvent = (
     ev.ProcessStarted
     | ev.ProcessExited
     | ev.BrokerRegistered
@@ -27,7 +27,7 @@ MembershipEvent: TypeAlias = (
     | ev.ControllerElected
     | ev.ControllerResigned
 )
-_OfOwnProcess: TypeAlias = ev.ProcessExited | ev.BrokerFenced | ev.BrokerStopping | ev.SessionClosed | ev.SessionExpired
+_OfOwnProcess = ev.ProcessExited | ev.BrokerFenced | ev.BrokerStopping | ev.SessionClosed | ev.SessionExpired
 
 
 def apply(step: Transition, event: MembershipEvent) -> None:

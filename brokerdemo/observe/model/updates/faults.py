@@ -1,6 +1,6 @@
 """Applies faults and stops: what they do to processes, and which brokers fall silent."""
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
@@ -10,7 +10,7 @@ from brokerdemo.observe.model.updates.transition import Transition
 
 _SIGNALLED: Final = {"KILL": Process.DEAD, "STOP": Process.PAUSED, "TERM": Process.STOPPING, "INT": Process.STOPPING}
 
-FaultEvent: TypeAlias = ev.FaultInjected | ev.FaultHealed | ev.StopBegan | ev.BrokerContinued
+FaultEvent = ev.FaultInjected | ev.FaultHealed | ev.StopBegan | ev.BrokerContinued
 
 
 def apply(step: Transition, event: FaultEvent) -> None:

@@ -1,7 +1,6 @@
 """Applies the events about partitions, their replica moves and deleted topics."""
 
 from collections.abc import Callable
-from typing import TypeAlias, TypeVar
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
@@ -16,7 +15,7 @@ from brokerdemo.observe.model.updates.partition_values import (
 )
 from brokerdemo.observe.model.updates.transition import Transition
 
-PartitionEvent: TypeAlias = (
+PartitionEvent = (
     ev.LeaderStarted
     | ev.FollowerStarted
     | ev.IsrChanged
@@ -27,7 +26,6 @@ PartitionEvent: TypeAlias = (
     | ev.ReplicaMovesFinished
     | ev.TopicDeleted
 )
-_E = TypeVar("_E", ev.LeaderStarted | ev.FollowerStarted, ev.IsrChanged | ev.PartitionOffline)
 
 
 def apply(step: Transition, event: PartitionEvent) -> None:
@@ -64,7 +62,9 @@ def _on_topic_deleted(step: Transition, topic: str, t_ns: int) -> None:
     step.state.deleted_topics.add(topic, t_ns, last_epoch)
 
 
-def _update(step: Transition, event: _E, updated: Callable[[Partition, _E], Partition]) -> None:
+def _update[E: (ev.LeaderStarted | ev.FollowerStarted, ev.IsrChanged | ev.PartitionOffline)](
+    step: Transition, event: E, updated: Callable[[Partition, E], Partition]
+) -> None:
     """Update the partition of an event, unless the event is a late one about a topic that has been deleted."""
     state, key = step.state, TopicPartition(event["topic"], event["partition"])
     deleted, leader_epoch = state.deleted_topics, event.get("leader_epoch", UNKNOWN_EPOCH)

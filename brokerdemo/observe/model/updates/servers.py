@@ -1,7 +1,7 @@
 """Applies the events about the coordination servers of this host."""
 
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.observe.model.entities import Process, Server, ServerRole
@@ -9,7 +9,7 @@ from brokerdemo.observe.model.updates.transition import Transition
 
 _ROLES: Final[Mapping[str, ServerRole]] = {"coordination_following": "follower", "coordination_observing": "observer"}
 
-ServerEvent: TypeAlias = ev.ProcessStarted | ev.ProcessExited | ev.CoordinationStarted | ev.ElectionEvent
+ServerEvent = ev.ProcessStarted | ev.ProcessExited | ev.CoordinationStarted | ev.ElectionEvent
 
 
 def apply(step: Transition, event: ServerEvent) -> None:

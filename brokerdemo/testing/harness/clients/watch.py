@@ -49,7 +49,7 @@ class WatchStart:
     """The size of each request log, by its path."""
 
     @classmethod
-    async def now(cls, cluster: ClusterObserver) -> "WatchStart":
+    async def now(cls, cluster: ClusterObserver) -> WatchStart:
         await cluster.refresh()
         positions = {} if cluster._lacks(REQUEST_LOGS) else request_log_sizes(cluster.place)
         return cls(time.monotonic_ns(), await cluster.now(), positions)
@@ -58,7 +58,7 @@ class WatchStart:
         return asdict(self)
 
     @classmethod
-    def from_json(cls, fields: Mapping[str, Any]) -> "WatchStart":
+    def from_json(cls, fields: Mapping[str, Any]) -> WatchStart:
         return cls(fields["t_ns"], fields["seq"], fields["request_logs"])
 
 

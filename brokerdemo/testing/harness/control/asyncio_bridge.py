@@ -11,7 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -20,8 +20,6 @@ from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.observation.observer import WITHIN
 from brokerdemo.testing.harness.observation.view import View
 from brokerdemo.testing.harness.observation.waiting import Condition, evaluate, run_in_real_time
-
-_T = TypeVar("_T")
 
 
 def in_asyncio() -> bool:
@@ -33,7 +31,7 @@ def in_asyncio() -> bool:
     return not trio.lowlevel.in_trio_task()
 
 
-async def _run(work: Callable[[], Awaitable[_T]]) -> _T:
+async def _run[T](work: Callable[[], Awaitable[T]]) -> T:
     """Await a trio function from either trio or asyncio."""
     if not in_asyncio():
         return await work()
@@ -52,7 +50,7 @@ async def _run(work: Callable[[], Awaitable[_T]]) -> _T:
     # Avoid the default executor: the service under test may occupy all of its threads.
     executor = ThreadPoolExecutor(1, "brokers.aio")
     try:
-        result: _T = await asyncio.get_running_loop().run_in_executor(executor, run_in_real_time, main)
+        result: T = await asyncio.get_running_loop().run_in_executor(executor, run_in_real_time, main)
     except asyncio.CancelledError:
         token.add_done_callback(cancel)
         raise
@@ -63,13 +61,13 @@ async def _run(work: Callable[[], Awaitable[_T]]) -> _T:
     return result
 
 
-class _Block(AbstractAsyncContextManager[_T]):
+class _Block[T](AbstractAsyncContextManager[T]):
     """Adapts a trio context manager so that it can also be used under asyncio."""
 
-    def __init__(self, block: AbstractAsyncContextManager[_T]) -> None:
+    def __init__(self, block: AbstractAsyncContextManager[T]) -> None:
         self._block = block
 
-    async def __aenter__(self) -> _T:
+    async def __aenter__(self) -> T:
         return await _run(self._block.__aenter__)
 
     async def __aexit__(

@@ -54,6 +54,7 @@ from brokerdemo.testing.harness.observation.view import (
 )
 from brokerdemo.testing.harness.observation.waiting import Event, NotInTime, NotRecovered
 from brokerdemo.testing.judge.identifiers import Message
+lazy from brokerdemo.cluster.external.supervisor import until_aborted
 
 Record = Callable[[str, float, str], None]
 # Timeout for each restart attempt of `heal`. It retries, because a restarted broker may depend on another broker
@@ -404,8 +405,6 @@ class Cluster(ClusterObserver):
         """Cancel a block and raise ClusterError if the supervisor of an external cluster ends the drill early."""
         if not self.external:
             return nullcontext()
-        from brokerdemo.cluster.external.supervisor import until_aborted
-
         return until_aborted(self._client)
 
     async def _resume_everything(self, *, wait: bool = True, within_ms: float | None = None) -> None:
@@ -743,7 +742,7 @@ class Cluster(ClusterObserver):
 
     # --- requests to the supervisor
 
-    async def _do(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
+    async def _do[Reply](self, call: verbs.Call[Reply]) -> Reply:
         """Send a request that changes the cluster, then refresh the view. Later waits ignore earlier events."""
         self._since = await self.now()
         reply = await self._ask(call)

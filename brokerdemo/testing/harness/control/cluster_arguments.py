@@ -98,7 +98,7 @@ def _parse(name: str, value: Any) -> Any:
 def _topics(topics: Any) -> tuple[TopicSpec, ...]:
     try:
         return tuple(TopicSpec.parse(f"{name}:{partitions}:{rf}") for name, (partitions, rf) in topics.items())
-    except (AttributeError, TypeError, ValueError, ClusterError):
+    except AttributeError, TypeError, ValueError, ClusterError:
         raise ValueError("give each topic a valid name, partitions and replicas, as in {'orders': (6, 3)}") from None
 
 

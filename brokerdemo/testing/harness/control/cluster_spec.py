@@ -6,7 +6,7 @@ Callers ask the spec what the cluster lacks and how long its failovers take, ins
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Self
 
 from brokerdemo.broker.settings.like_kafka import patience_ms
 from brokerdemo.cluster import state_dir
@@ -18,15 +18,14 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.durations import format_ms
 from brokerdemo.kafka.client.connection import PLAIN_PORT
 from brokerdemo.kafka.client.security_settings import Login
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.external.drill_report import DrillReport
-    from brokerdemo.cluster.external.journal import JournalFile
-    from brokerdemo.cluster.external.supervisor import Needs
-    from brokerdemo.testing.harness.control.cluster import Cluster
+lazy from brokerdemo.cluster.external import supervisor
+lazy from brokerdemo.cluster.external.drill_report import DrillReport
+lazy from brokerdemo.cluster.external.journal import JournalFile
+lazy from brokerdemo.cluster.external.supervisor import Needs
+lazy from brokerdemo.testing.harness.control import fresh_cluster
+lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
 _TIMING = ("like_kafka", "session_timeout_ms", "certificates")
-_Handle = TypeVar("_Handle", bound="Cluster")
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,26 +95,22 @@ class ClusterSpec:
 
 
 @contextmanager
-def open_cluster(
+def open_cluster[Handle: Cluster](
     spec: ClusterSpec,
-    handle: type[_Handle],
-    needs: "Needs | None" = None,
-    on_report: "Callable[[DrillReport], object]" = lambda report: None,
-    journal_file: "JournalFile | None" = None,
+    handle: type[Handle],
+    needs: Needs | None = None,
+    on_report: Callable[[DrillReport], object] = lambda report: None,
+    journal_file: JournalFile | None = None,
     **arguments: Any,
-) -> Iterator[_Handle]:
+) -> Iterator[Handle]:
     """Start, find or supervise a cluster for the time of a block, and yield `handle(client, **arguments)` for it.
 
     The argument `patience_ms` is the spec's `min_timeout_ms` by default. `needs`, `on_report` and `journal_file` apply
     to an external cluster; see `supervised`. Raises ClusterError.
     """
-    from brokerdemo.testing.harness.control import fresh_cluster  # listing scenarios needs only their specs
-
     name, arguments = spec.options.name, {"patience_ms": spec.min_timeout_ms, **arguments}
     with ExitStack() as stack:
         if spec.external:
-            from brokerdemo.cluster.external import supervisor  # slow to import
-
             needs = needs or supervisor.Needs()
             supervised = supervisor.supervised(spec.external, needs, name, spec.options.seed, on_report, journal_file)
             place, arguments["client_settings"] = stack.enter_context(supervised), spec.external.client_settings

@@ -55,5 +55,5 @@ def _check_addresses(options: UpOptions) -> None:
 def _resolve(host: str) -> set[object]:
     try:
         return {address[0] for *_, address in socket.getaddrinfo(host, 0)}
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return set()

@@ -271,7 +271,7 @@ class ClusterObserver:
         """Return the sequence number of the latest event, for use as `since`."""
         return await self._waiter.last_seq()
 
-    async def _ask(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
+    async def _ask[Reply](self, call: verbs.Call[Reply]) -> Reply:
         try:
             return await self._client.call(call)
         except ClusterError as error:

@@ -7,7 +7,7 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 import trio
 
@@ -25,7 +25,7 @@ from brokerdemo.testing.harness.observation.unentered import warn_unless_entered
 
 JSON = Mapping[str, Any]
 
-Milliseconds: TypeAlias = float | Any
+type Milliseconds = float | Any
 """A time, or None if it was not measured. Unlike `float | None`, this lets `writable_ms < 500` pass a type checker."""
 
 HEAL_WITHIN_MS = 20_000
@@ -50,7 +50,7 @@ class Fault:
     """The supervisor's JSON description of the fault."""
 
     @classmethod
-    def of(cls, raw: FaultReport, seq: int) -> "Fault":
+    def of(cls, raw: FaultReport, seq: int) -> Fault:
         """Create a `Fault` from the supervisor's JSON description."""
         return cls(str(raw["fault"]), str(raw["kind"]), raw["target"], tuple(raw.get("roles", ())), seq, raw)
 
@@ -166,7 +166,7 @@ class Recovery:
         return self.raw["moments"]["replicated_ms"] if "moments" in self.raw else None
 
     @classmethod
-    def of(cls, raw: FaultReport) -> "Recovery":
+    def of(cls, raw: FaultReport) -> Recovery:
         """Create a `Recovery` from a `brokerdemo.fault/1` object."""
         stages, controller = raw["stages_ms"], raw.get("new_controller")
         return cls(
@@ -243,7 +243,7 @@ class Restarted:
         return sum(loss["last"] - loss["first"] + 1 for loss in self.users["lost"])
 
     @classmethod
-    def of(cls, raw: JSON, reply: JSON | None = None) -> "Restarted":
+    def of(cls, raw: JSON, reply: JSON | None = None) -> Restarted:
         """Create a `Restarted` from the supervisor's JSON result for one process, and its whole `reply`."""
         process = raw.get("process", "coordination") if raw.get("broker") is None else raw["broker"]
         reply = reply or {}

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 import trio
 
@@ -17,6 +17,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.common.durations import format_ms
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.signatures import signature_of
 from brokerdemo.common.visible_text import displayed, visible_lines
 from brokerdemo.kafka.client import real_time
 from brokerdemo.observe import event_line, waterfall
@@ -37,10 +38,6 @@ ASK_AGAIN_S = 0.1
 OBSTACLES_EVERY_S = 0.5
 
 
-_T = TypeVar("_T")
-_Arguments = TypeVarTuple("_Arguments")
-
-
 class _RealClock(trio.abc.Clock):
     """A trio clock that keeps running while a test has frozen the `time` module."""
 
@@ -54,7 +51,7 @@ class _RealClock(trio.abc.Clock):
         return deadline - real_time.monotonic()
 
 
-def run_in_real_time(work: Callable[[*_Arguments], Awaitable[_T]], *arguments: *_Arguments) -> _T:
+def run_in_real_time[*Arguments, T](work: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments) -> T:
     """Run an async function like `trio.run`, with timeouts that also expire under a frozen clock."""
     return trio.run(work, *arguments, clock=_RealClock())
 
@@ -99,7 +96,7 @@ def wants_view(holds: Condition) -> bool:
     or if it belongs to a plain function, defaults to None and is not named `timeout`.
     """
     try:
-        first = next(iter(inspect.signature(holds).parameters.values()), None)
+        first = next(iter(signature_of(holds).parameters.values()), None)
     except ValueError:
         return False  # a function written in C, such as a bound method of a built-in type
     if first is None or first.kind in (first.KEYWORD_ONLY, first.VAR_KEYWORD):

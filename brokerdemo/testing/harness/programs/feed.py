@@ -42,7 +42,7 @@ class Feed:
     """The name of each header, and the template of its value."""
 
     @classmethod
-    def read(cls, path: Path, key_delimiter: str = "") -> "Feed":
+    def read(cls, path: Path, key_delimiter: str = "") -> Feed:
         """Read the templates from a text file, or binary values from the files of a folder, sorted by name.
 
         The part of a line or a file name before `key_delimiter` is the key. Raises ClusterError (usage).
@@ -57,7 +57,7 @@ class Feed:
         return cls(tuple(templates), is_folder, tuple(warnings))
 
     @classmethod
-    def of(cls, texts: Sequence[str], key_delimiter: str = "") -> "Feed":
+    def of(cls, texts: Sequence[str], key_delimiter: str = "") -> Feed:
         """Return a feed with one template for each text. Raises ValueError."""
         if set(map(type, texts)) != {str} or not all(key_delimiter in text for text in texts):
             example = f'{key_delimiter and "KEY"}{key_delimiter}{{"id": {{n}}}}'

@@ -15,6 +15,7 @@ from pathlib import Path
 from subprocess import STDOUT
 
 import trio
+lazy import psutil
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import security_files
@@ -187,8 +188,6 @@ def _inherited_connect_variables() -> list[str]:
     """Return those of `CONNECT_VARIABLES` that this process was started with. A test may have set others on purpose."""
     if not (names := [name for name in CONNECT_VARIABLES if os.environ.get(name)]):
         return []
-    import psutil
-
     at_start = psutil.Process().environ()
     return [name for name in names if os.environ[name] == at_start.get(name)]
 
@@ -233,7 +232,7 @@ def _is_alive(group: int) -> bool:
     """Check whether a process group has a member that is not a zombie. In a container nobody may reap orphans."""
     try:
         os.killpg(group, 0)
-    except (ProcessLookupError, PermissionError):  # macOS raises the second for a group of zombies
+    except ProcessLookupError, PermissionError:  # macOS raises the second for a group of zombies
         return False
     members = group_members(group)
     return not members or not all(map(is_zombie, members))  # a member that we cannot see may be alive

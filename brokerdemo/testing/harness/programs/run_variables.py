@@ -36,7 +36,7 @@ class RunVariables:
         self._name = f"run_{secrets.token_hex(NAME_BYTES)}"
         self._ports: dict[str, int] = {}
 
-    def renamed(self) -> "RunVariables":
+    def renamed(self) -> RunVariables:
         """Return the variables of a later run, which has a new name and the same ports."""
         later = RunVariables()
         later._ports = self._ports

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.redaction import shown_command
@@ -21,8 +20,6 @@ from brokerdemo.testing.harness.observation.observer import ClusterObserver
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.program import STOPPED, Program, client_access
 from brokerdemo.testing.judge.history import ProgramHistory
-
-_T = TypeVar("_T")
 
 
 class Service:
@@ -110,7 +107,7 @@ class Service:
             *(f"| {line}" for line in self._program.excerpt().splitlines()),
         ]
 
-    def _call(self, work: Callable[[], Awaitable[_T]]) -> _T:
+    def _call[T](self, work: Callable[[], Awaitable[T]]) -> T:
         with self._lock, ThreadPoolExecutor(1) as thread:  # the caller may be inside an event loop
             return thread.submit(run_in_real_time, work).result()
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 import trio
 
@@ -31,7 +31,6 @@ from brokerdemo.testing.harness.zookeeper.proxy import Lose, Proxy
 from brokerdemo.testing.harness.zookeeper.recent_traffic import RecentTraffic
 from coordination import connect_string
 
-_T = TypeVar("_T")
 _OUTSIDE_CHROOT = "it is outside the test's chroot"
 
 
@@ -206,14 +205,14 @@ class Injector:
         self._token.run_sync_soon(self._nursery.start_soon, run)
         done.wait()
 
-    def arm(self, fault: "ZooKeeperFault") -> None:
+    def arm(self, fault: ZooKeeperFault) -> None:
         async def arm() -> None:
             self.armed.append(fault)
             self._proxy.is_recording = True
 
         self._run(arm)
 
-    def disarm(self, fault: "ZooKeeperFault") -> None:
+    def disarm(self, fault: ZooKeeperFault) -> None:
         """Disarm a fault, and wait for the kills and expiries that it has triggered."""
 
         async def disarm() -> None:
@@ -236,7 +235,7 @@ class Injector:
         if due := [fault for fault in self.armed if fault.count_reply(call)]:
             await self._inject(due[0], call)
 
-    async def _inject(self, fault: "ZooKeeperFault", call: Call) -> None:
+    async def _inject(self, fault: ZooKeeperFault, call: Call) -> None:
         point = fault.point
         fault.struck += 1
         self.recent.note_fault(f"{point} strikes {self.recent.name(call.session)}")
@@ -262,14 +261,14 @@ def _session_id(client: object) -> object:
     return getattr(client, "session_id", getattr(client, "_session_id", client))
 
 
-class LastingFault(Generic[_T]):
+class LastingFault[T]:
     """A context manager that injects a fault on entry and ends it on exit. It supports `with` and `async with`."""
 
-    def __init__(self, begin: Callable[[], _T], end: Callable[[_T], None], call: str) -> None:
+    def __init__(self, begin: Callable[[], T], end: Callable[[T], None], call: str) -> None:
         self._begin, self._end = begin, end
         self._entered = warn_unless_entered(self, call, "with")
 
-    def __enter__(self) -> _T:
+    def __enter__(self) -> T:
         self._entered()
         self._target = self._begin()
         return self._target
@@ -277,7 +276,7 @@ class LastingFault(Generic[_T]):
     def __exit__(self, *_: object) -> None:
         self._end(self._target)
 
-    async def __aenter__(self) -> _T:
+    async def __aenter__(self) -> T:
         return self.__enter__()
 
     async def __aexit__(self, *_: object) -> None:

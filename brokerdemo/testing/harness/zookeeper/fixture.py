@@ -7,15 +7,21 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from kazoo.client import KazooClient
+lazy from kazoo.exceptions import KazooException
+lazy from kazoo.handlers.threading import KazooTimeoutError
 
 from brokerdemo.common.errors import ClusterError, Code
+lazy from brokerdemo.testing.harness.zookeeper.failure_report import explain
+lazy from brokerdemo.testing.harness.zookeeper.faults import Injector, LastingFault, SelectedZooKeeperRequest
+lazy from brokerdemo.testing.harness.zookeeper.members import Members, poll, poll_async, running
+lazy from coordination import connect_string
+lazy from coordination.properties import is_loopback
+lazy from coordination.testing.server import serve
 
-if TYPE_CHECKING:
-    from brokerdemo.testing.harness.zookeeper.faults import Injector, LastingFault, SelectedZooKeeperRequest
-    from brokerdemo.testing.harness.zookeeper.members import Members
-
-_INJECTORS: dict[tuple[int, str], "Injector"] = {}
+_INJECTORS: dict[tuple[int, str], Injector] = {}
 """The running proxies, by pid and address. They are kept here so that a `ZooKeeper` is plain data."""
 
 
@@ -51,7 +57,7 @@ class ZooKeeper:
     def __post_init__(self) -> None:
         self.direct_hosts, self.proxy_hosts = self.direct_hosts or self.hosts, self.proxy_hosts or self.hosts
 
-    def on(self, request: str, *, path: str = "", nth: int = 1, times: int = 1) -> "SelectedZooKeeperRequest":
+    def on(self, request: str, *, path: str = "", nth: int = 1, times: int = 1) -> SelectedZooKeeperRequest:
         """Select a ZooKeeper request for a fault. Call a method of the result to choose the fault.
 
         For example: `with zookeeper.on("create", path="/locks/*").drop_reply(): ...`. Matching requests are counted
@@ -65,8 +71,6 @@ class ZooKeeper:
             nth: The first matching request that triggers the fault, counting from 1.
             times: The number of consecutive matching requests that trigger it.
         """
-        from brokerdemo.testing.harness.zookeeper.faults import SelectedZooKeeperRequest
-
         return SelectedZooKeeperRequest(self._require_injector(), request, path, nth, times)
 
     def expire(self, client: object = None) -> None:
@@ -84,7 +88,7 @@ class ZooKeeper:
         """Close the connection of a session, which stays alive. `client` and the errors are those of `expire`."""
         self._require_injector().interrupt(client, expire=False)
 
-    def cut(self, client: object = None) -> "LastingFault[int | None]":
+    def cut(self, client: object = None) -> LastingFault[int | None]:
         """Return a context manager that cuts a client off from all members, as a network partition does.
 
         The client gets neither a reply nor an error, and its session expires if the block outlasts its timeout.
@@ -92,8 +96,6 @@ class ZooKeeper:
         Args:
             client: A client or a session id, as for `expire`. By default all clients are cut off, including new ones.
         """
-        from brokerdemo.testing.harness.zookeeper.faults import LastingFault
-
         if isinstance(client, str):
             raise ValueError(f"cut({client!r}): only a client can be cut off; to silence a member, use `paused`")
         injector = self._require_injector()
@@ -128,10 +130,8 @@ class ZooKeeper:
         self._require_members().resume(self._select(target))
         self._restore_chroot()
 
-    def paused(self, target: object) -> "LastingFault[int]":
+    def paused(self, target: object) -> LastingFault[int]:
         """Return a context manager that pauses one member on entry, yields its id, and resumes it on exit."""
-        from brokerdemo.testing.harness.zookeeper.faults import LastingFault
-
         return LastingFault(lambda: self.pause(target), self.resume, "paused")
 
     def restart(self, target: object, *, clean: bool = False) -> None:
@@ -173,8 +173,6 @@ class ZooKeeper:
 
     def member_of(self, client: object, *, within: str = "10s") -> int:
         """Wait until a client is connected, and return the id of its member. Raise `NotInTime` if `within` expires."""
-        from brokerdemo.testing.harness.zookeeper.members import poll
-
         __tracebackhide__ = True
         members, injector = self._require_members(), self._require_injector()
         what = f"{client!r} to be connected to zookeeper.hosts"
@@ -182,8 +180,6 @@ class ZooKeeper:
 
     def until(self, holds: Callable[[], object], what: str = "the condition", *, within: str = "10s") -> None:
         """Wait until `holds` returns a true value. Raise `NotInTime`, which names `what`, if `within` expires."""
-        from brokerdemo.testing.harness.zookeeper.members import poll
-
         __tracebackhide__ = True
         _check_is_function(holds)
         if inspect.iscoroutine(result := poll(holds, what, within, self._require_injector().members)):
@@ -194,8 +190,6 @@ class ZooKeeper:
         self, holds: Callable[[], object], what: str = "the condition", *, within: str = "10s"
     ) -> None:
         """Wait as `until` does, while the other tasks of a trio or asyncio test run. `holds` may be async."""
-        from brokerdemo.testing.harness.zookeeper.members import poll_async
-
         __tracebackhide__ = True
         _check_is_function(holds)
         await poll_async(holds, what, within, self._require_injector().members)
@@ -216,7 +210,7 @@ class ZooKeeper:
             raise ValueError(f"{target!r} is not a single member: use `kill_together`, or pause them one by one")
         return members[0]
 
-    def _require_members(self) -> "Members":
+    def _require_members(self) -> Members:
         if self.external:  # the plugin skips the test
             raise ClusterError(Code.SCENARIO_BROKEN, "the members of an ensemble given with --zookeeper take no faults")
         if (members := self._require_injector().members) is None:
@@ -228,7 +222,7 @@ class ZooKeeper:
     def _injector_key(self) -> tuple[int, str]:
         return os.getpid(), self.proxy_hosts.partition("/")[0]
 
-    def _require_injector(self) -> "Injector":
+    def _require_injector(self) -> Injector:
         if self._injector_key not in _INJECTORS:
             raise RuntimeError(
                 "ZooKeeper faults need the `zookeeper` fixture, in the test's own process, without gevent or eventlet"
@@ -236,12 +230,8 @@ class ZooKeeper:
         return _INJECTORS[self._injector_key]
 
     @contextmanager
-    def behind_proxy(self) -> Iterator["ZooKeeper"]:
+    def behind_proxy(self) -> Iterator[ZooKeeper]:
         """Start a proxy in a thread, and yield a `ZooKeeper` that can inject faults."""
-        from brokerdemo.testing.harness.zookeeper.faults import Injector
-        from coordination import connect_string
-        from coordination.properties import is_loopback
-
         is_local = all(is_loopback(host) for host, _port in connect_string.parse(self.hosts).addresses)
         with Injector(self.hosts) as injector:
             proxied = replace(self, hosts=injector.hosts if is_local else self.hosts, proxy_hosts=injector.hosts)
@@ -253,7 +243,7 @@ class ZooKeeper:
                 del _INJECTORS[proxied._injector_key]
 
     @contextmanager
-    def for_test(self, warn: Callable[[str], None] = lambda text: None) -> Iterator["ZooKeeper"]:
+    def for_test(self, warn: Callable[[str], None] = lambda text: None) -> Iterator[ZooKeeper]:
         """Create a chroot for one test, and yield a `ZooKeeper` that points to it.
 
         Afterwards the chroot is deleted as far as possible. ACLs or a client that is still writing may leave znodes
@@ -286,8 +276,6 @@ class ZooKeeper:
 
     def _changes_outside_chroots(self, client: Any) -> list[str]:
         """Return the znodes outside the tests' chroots that were created or changed since the last call."""
-        from kazoo.exceptions import KazooException
-
         # This check only produces a warning, so a znode that a test's ACL hides from it must not fail the test.
         names, zxids = [], {}
         with suppress(KazooException):
@@ -310,8 +298,6 @@ class ZooKeeper:
         """Save and return the report of a failed test. Return "" if there is no proxy, as with gevent."""
         if (injector := _INJECTORS.get(self._injector_key)) is None:
             return ""
-        from brokerdemo.testing.harness.zookeeper.failure_report import explain
-
         return explain(injector, test, failure, reports)
 
 
@@ -323,9 +309,6 @@ def _check_is_function(holds: object) -> None:
 @contextmanager
 def _connected(hosts: str, **options: Any) -> Iterator[Any]:
     """Yield a started kazoo client. Raise ClusterError if it cannot connect."""
-    from kazoo.client import KazooClient
-    from kazoo.handlers.threading import KazooTimeoutError
-
     client: Any = KazooClient(hosts, **options)  # type: ignore[no-untyped-call]
     try:
         client.start()
@@ -342,8 +325,6 @@ def _connected(hosts: str, **options: Any) -> Iterator[Any]:
 
 def _tree(client: Any, roots: list[str]) -> list[str]:
     """Return these paths and their descendants, parents first."""
-    from kazoo.exceptions import KazooException
-
     paths = list(roots)
     for path in paths:  # one pass, so that a client that keeps writing cannot delay the end
         with suppress(KazooException):
@@ -357,8 +338,6 @@ def zookeeper_server(port: int = 0) -> Iterator[ZooKeeper]:
 
     It has no connection limit, because tests leak clients.
     """
-    from coordination.testing.server import serve
-
     with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
         print("maxClientCnxns=0", "4lw.commands.whitelist=*", sep="\n", file=properties, flush=True)
         with serve(options=["--props", properties.name], port=port) as server:
@@ -368,8 +347,6 @@ def zookeeper_server(port: int = 0) -> Iterator[ZooKeeper]:
 @contextmanager
 def zookeeper_ensemble(voters: int, observers: int = 0) -> Iterator[ZooKeeper]:
     """Start an ensemble behind a proxy. Its members store their data on disk, so that they can be restarted."""
-    from brokerdemo.testing.harness.zookeeper.members import running
-
     with running(voters, observers) as (hosts, members), ZooKeeper(hosts).behind_proxy() as proxied:
         proxied._require_injector().control(members)
         yield proxied

@@ -6,7 +6,6 @@ import shutil
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -17,7 +16,6 @@ from brokerdemo.testing.harness.control.asyncio_bridge import in_asyncio
 from brokerdemo.testing.harness.observation.waiting import NotInTime
 from coordination.testing import apache, server
 
-_T = TypeVar("_T")
 _POLL_S = 0.02
 _LEADING = ("leader", "standalone")
 SETTLES_WITHIN = "30s"
@@ -143,7 +141,7 @@ class Members:
                 raise self._processes[member].died(f"member {member} did not start")
 
 
-def poll(result_of: Callable[[], _T | None], what: str, within: str, members: Members | None) -> _T:
+def poll[T](result_of: Callable[[], T | None], what: str, within: str, members: Members | None) -> T:
     """Return the first true result of a function. Raise NotInTime, with the states of the members, after `within`."""
     __tracebackhide__ = True
     within_ms = parse_ms(within)

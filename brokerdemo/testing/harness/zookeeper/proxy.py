@@ -164,7 +164,7 @@ class Proxy:
         try:
             with connection.scope:
                 await connection.run(connect)
-        except* (Lose, OSError):
+        except* Lose, OSError:
             pass
         finally:
             self.connections.remove(connection)

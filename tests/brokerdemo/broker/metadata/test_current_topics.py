@@ -23,7 +23,7 @@ class SlowSession:
     async def sync(self, _path: str) -> None:
         await trio.sleep(self._round_trip_s)
 
-    async def get(self, _path: str) -> tuple[bytes, "SlowSession"]:
+    async def get(self, _path: str) -> tuple[bytes, SlowSession]:
         await trio.sleep(self._round_trip_s)
         return Topic("current").encode(), self
 

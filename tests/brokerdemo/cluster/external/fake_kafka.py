@@ -68,7 +68,7 @@ class Group:
 
 @dataclass
 class FakeConnection:
-    kafka: "FakeKafka"
+    kafka: FakeKafka
     broker: int
     starts: int
     is_closed: bool = False

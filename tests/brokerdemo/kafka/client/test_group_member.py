@@ -47,7 +47,7 @@ class Broker:
         self.joined = 0
         self.joined_again = trio.Event()
 
-    def another(self, nursery: trio.Nursery) -> "Broker":
+    def another(self, nursery: trio.Nursery) -> Broker:
         return self
 
     async def ask_any(self, api: Any, body: Any) -> Any:
@@ -56,7 +56,7 @@ class Broker:
     def learn_address(self, broker_id: int, address: tuple[str, int]) -> None:
         pass
 
-    async def to_broker(self, broker_id: int) -> "Broker":
+    async def to_broker(self, broker_id: int) -> Broker:
         return self
 
     async def metadata(self, topic: str) -> MetadataResponse:

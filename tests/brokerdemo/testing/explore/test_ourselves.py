@@ -160,7 +160,7 @@ async def try_every_point(brokers, cluster, operation):
         async with trio.open_nursery() as brokers.nursery:
             try:
                 has_effect = await operation(cluster, next(numbers))
-            except* (ClusterError, KafkaError, AssertionError):  # a fault may leave the operation in doubt
+            except* ClusterError, KafkaError, AssertionError:  # a fault may leave the operation in doubt
                 if point is None:
                     raise
             with suppress(NotInTime):

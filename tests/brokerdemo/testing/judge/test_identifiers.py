@@ -126,6 +126,12 @@ def test_only_a_check_that_needs_two_arguments_gets_the_outputs(check, expected)
     assert gets_outputs(check) == expected
 
 
+def test_the_annotation_of_a_check_may_exist_only_for_a_type_checker():
+    def check(orders: Undefined, outputs): ...  # noqa: F821
+
+    assert gets_outputs(check)
+
+
 def framed(schema_id, payload):
     return b"\0" + schema_id.to_bytes(4) + payload
 

@@ -73,7 +73,7 @@ class ClassicGroup(Group[ClassicMember]):
     has_new_static_id: bool = False  # a static member will learn its member id when this rebalance completes
 
     @classmethod
-    def load(cls, group_id: str, value: GroupValue, now_ms: int) -> "ClassicGroup":
+    def load(cls, group_id: str, value: GroupValue, now_ms: int) -> ClassicGroup:
         """Restore a group from its stored record. Each member gets a full session timeout to find this coordinator."""
         group = cls(group_id, value.protocol_type, changed_ms=value.changed_ms, generation=value.generation)
         group.protocol, group.leader, group.has_record = value.protocol, value.leader, True
@@ -95,7 +95,7 @@ class ClassicGroup(Group[ClassicMember]):
         members: list[ClassicMember],
         removed: Changes,
         now_ms: int,
-    ) -> "ClassicGroup":
+    ) -> ClassicGroup:
         """Create the classic group that replaces a consumer-protocol group, and start a rebalance.
 
         `removed` holds the tombstones of the old group.

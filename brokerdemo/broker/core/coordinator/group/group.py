@@ -9,7 +9,7 @@ Kafka counterparts: Group, AbstractGroup.
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 from brokerdemo.broker.core.coordinator.group.records import Changes, Key
 from brokerdemo.kafka.api.group_membership import (
@@ -79,11 +79,8 @@ class AnyMember(Protocol):
     def instance_id(self) -> str | None: ...
 
 
-Member = TypeVar("Member", bound=AnyMember)
-
-
 @dataclass(slots=True)
-class Group(ABC, Generic[Member]):
+class Group[Member: AnyMember](ABC):
     """The interface that the coordinator uses for a group, whichever protocol it speaks."""
 
     type_name: ClassVar[str]

@@ -84,7 +84,7 @@ class ClassicMember:
         return given, owned_partitions(next(iter(self.protocols.values()), b"")) if waits else given
 
     @classmethod
-    def load(cls, value: MemberValue, protocol: str, now_ms: int) -> "ClassicMember":
+    def load(cls, value: MemberValue, protocol: str, now_ms: int) -> ClassicMember:
         """Restore a member from its stored record, with a full session timeout to find this coordinator."""
         return cls(
             value.member_id,
@@ -197,7 +197,7 @@ class ConsumerMember:
             return epoch == self.epoch
         return all(self.assignment_epochs.get(part, self.epoch) <= epoch for part in partitions)
 
-    def joining_again(self, member_id: str) -> "ConsumerMember":
+    def joining_again(self, member_id: str) -> ConsumerMember:
         """Return the member as it rejoins, with no partitions. A static member may have a new `member_id`."""
         return replace(
             self,
@@ -212,7 +212,7 @@ class ConsumerMember:
 
     def reconciled(
         self, target_epoch: int, target: Partitions, owners: Mapping[TopicIdPartition, str], reported: Partitions | None
-    ) -> "ConsumerMember":
+    ) -> ConsumerMember:
         """Return the member one step closer to its target, or the same member if it must wait or has reached it.
 
         `reported` is what the member says that it owns, or None if it does not say. As in Kafka, a partition has to be
@@ -236,7 +236,7 @@ class ConsumerMember:
 
     def _at(
         self, epoch: int, state: MemberState, assigned: Partitions, revoking: Partitions = NO_PARTITIONS
-    ) -> "ConsumerMember":
+    ) -> ConsumerMember:
         previous = self.epoch if epoch != self.epoch else self.previous_epoch
         epochs = {
             part: self.assignment_epochs[part] if part in self.assigned else epoch for part in assigned | revoking
@@ -259,7 +259,7 @@ class ConsumerMember:
         member_id: str,
         metadata: ConsumerGroupMemberMetadataValue,
         assignment: ConsumerGroupCurrentMemberAssignmentValue | None,
-    ) -> "ConsumerMember":
+    ) -> ConsumerMember:
         member = cls(
             member_id,
             metadata.instance_id,

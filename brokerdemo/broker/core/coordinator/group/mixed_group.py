@@ -185,7 +185,7 @@ class MixedGroup(ConsumerGroup):
     # --- conversion between the protocols
 
     @classmethod
-    def of_classic(cls, classic: ClassicGroup, context: CoordinatorContext, now_ms: int) -> "MixedGroup":
+    def of_classic(cls, classic: ClassicGroup, context: CoordinatorContext, now_ms: int) -> MixedGroup:
         """Convert a classic group for its first consumer-protocol member. Raise `KafkaError` if that is impossible.
 
         The members keep their current partitions, and any rebalance in progress is abandoned. A cooperative member

@@ -31,15 +31,15 @@ class PatternError(ValueError):
 
 
 class Sequence(NamedTuple):
-    parts: list["Node"]
+    parts: list[Node]
 
 
 class Choice(NamedTuple):
-    options: list["Node"]
+    options: list[Node]
 
 
 class Repeat(NamedTuple):
-    body: "Node"
+    body: Node
     least: int
     most: int | None
 

@@ -80,7 +80,7 @@ def request_within(ms: float) -> SimpleNamespace:
 class Supervisor:
     """A stand-in for `ClusterContext`, with the parts that a drain and a topic creation use."""
 
-    def __init__(self, cluster: "AdministeredCluster") -> None:
+    def __init__(self, cluster: AdministeredCluster) -> None:
         self.zk, self.nursery = cluster.server.client(), cluster.nursery
         self.coordination = self
         self.brokers = SimpleNamespace(by_id={}, drains=Counter())

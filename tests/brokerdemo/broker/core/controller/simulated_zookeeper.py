@@ -94,7 +94,7 @@ class SimulatedZooKeeper:
         self.nodes = {path: node for path, node in self.nodes.items() if node[1].ephemeral_owner != session_id}
         self.notify()
 
-    def client(self) -> "SimulatedClient":
+    def client(self) -> SimulatedClient:
         self.sessions += 1
         return SimulatedClient(self, self.sessions)
 
@@ -167,13 +167,13 @@ class SimulatedClient:
     async def wait_for(self, state: coordination.ConnectionState) -> None:
         await self._travel()
 
-    def watch_data(self, path: str) -> "SimulatedWatch":
+    def watch_data(self, path: str) -> SimulatedWatch:
         return SimulatedWatch(self, lambda: self._server.nodes.get(path), lambda item: item[1].mzxid)
 
-    def watch_exists(self, path: str) -> "SimulatedWatch":
+    def watch_exists(self, path: str) -> SimulatedWatch:
         return SimulatedWatch(self, lambda: self._server.nodes.get(path, (b"", None))[1], lambda stat: stat.mzxid)
 
-    def watch_children(self, path: str) -> "SimulatedWatch":
+    def watch_children(self, path: str) -> SimulatedWatch:
         return SimulatedWatch(self, lambda: self._server.children(path) if path in self._server.nodes else None, tuple)
 
 

@@ -74,14 +74,14 @@ class Reply:
 class Connection:
     """A producer's connection: unread batches and pending responses. It ends when the broker's process does."""
 
-    node: "Node"
+    node: Node
     process: Any
     unread: deque[Reply] = field(default_factory=deque)
     replies: deque[Reply] = field(default_factory=deque)
 
 
 class SimulatedProducer:
-    def __init__(self, simulation: "Simulation") -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
         self._connection: Connection | None = None
         self._abandoned: list[Connection] = []  # by the producer; the broker may still read what was sent
@@ -169,7 +169,7 @@ class SimulatedProducer:
         elif node.acts:
             self._append(node, connection.unread.popleft())
 
-    def _append(self, node: "Node", reply: Reply) -> None:
+    def _append(self, node: Node, reply: Reply) -> None:
         """Handle a batch as the Produce handler and the replica manager do."""
         partition, batch = node.partition, batch_of(reply.sequence)
         assert partition is not None

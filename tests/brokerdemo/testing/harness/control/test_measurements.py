@@ -107,39 +107,39 @@ Cause = Callable[["Brokers", int, Sequence[int]], list[Fault]]
 """A function that injects faults, given the leader and the followers of a partition."""
 
 
-def cut_from_clients(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
+def cut_from_clients(brokers: Brokers, leader: int, others: Sequence[int]) -> list[Fault]:
     """Cut the leader off from clients, which causes no failover."""
     with brokers.cut(leader, "clients") as fault:
         time.sleep(LONG_S)
     return [fault]
 
 
-def cut_one_way(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
+def cut_one_way(brokers: Brokers, leader: int, others: Sequence[int]) -> list[Fault]:
     with brokers.cut(leader, "coordination", one_way=True) as fault:
         brokers.recovered(fault)
     return [fault]
 
 
-def slow_disk(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
+def slow_disk(brokers: Brokers, leader: int, others: Sequence[int]) -> list[Fault]:
     with brokers.disk(leader, "slow", "1s") as fault:
         time.sleep(LONG_S)
     return [fault]
 
 
-def full_disk(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
+def full_disk(brokers: Brokers, leader: int, others: Sequence[int]) -> list[Fault]:
     with brokers.disk(leader, "full") as fault:
         brokers.recovered(fault)
     return [fault]
 
 
-def two_of_three(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
+def two_of_three(brokers: Brokers, leader: int, others: Sequence[int]) -> list[Fault]:
     """Kill both followers, so that writes are rejected until one of them is back."""
     faults = [*brokers.kill_together(*others)]
     time.sleep(LONG_S)
     return faults
 
 
-def kill_while_another_hangs(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
+def kill_while_another_hangs(brokers: Brokers, leader: int, others: Sequence[int]) -> list[Fault]:
     hung = brokers.pause(others[0])
     killed = brokers.kill(leader)
     time.sleep(LONG_S)
@@ -152,7 +152,7 @@ CAUSES = (cut_from_clients, cut_one_way, slow_disk, full_disk, two_of_three, kil
 @pytest.mark.long
 @pytest.mark.brokers(n=3, session_timeout=f"{SESSION_TIMEOUT_MS}ms", topics={})
 @pytest.mark.parametrize("cause", CAUSES)
-def test_reported_times_match_those_of_independent_clients(cause: Cause, brokers: "Brokers") -> None:
+def test_reported_times_match_those_of_independent_clients(cause: Cause, brokers: Brokers) -> None:
     topic = brokers.topic("judged", partitions=PARTITIONS)
     brokers.load("50/s")
     leader = brokers.leader(topic, 0)
@@ -176,6 +176,6 @@ def test_reported_times_match_those_of_independent_clients(cause: Cause, brokers
 
 
 @pytest.mark.brokers(n=3, session_timeout=f"{SESSION_TIMEOUT_MS}ms", topics={})
-async def test_a_hang_is_detected_by_the_session_timeout(brokers: "Brokers") -> None:
+async def test_a_hang_is_detected_by_the_session_timeout(brokers: Brokers) -> None:
     async with brokers.aio.paused("controller") as fault:
         assert (await brokers.aio.recovered(fault)).detected_by == "session_timeout"

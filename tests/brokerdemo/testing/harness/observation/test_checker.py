@@ -93,7 +93,7 @@ def test_each_invariant_fails_the_check(found, events, second, problem, tmp_path
 
 
 @pytest.mark.brokers(n=1, topics={})
-def test_lost_records_are_found(brokers: "Brokers") -> None:
+def test_lost_records_are_found(brokers: Brokers) -> None:
     """With a single replica, restarting on an empty disk loses all acknowledged records."""
     brokers.load("100/s")
     assert brokers.check().lost == 0

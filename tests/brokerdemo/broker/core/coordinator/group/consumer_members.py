@@ -131,7 +131,7 @@ class Coordinator:
 class Asked:
     """A heartbeat request in flight."""
 
-    sender: "Consumer"
+    sender: Consumer
 
 
 class Consumer:

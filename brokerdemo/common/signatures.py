@@ -1,0 +1,10 @@
+"""Reads the signatures of functions, whose annotations may name something that exists only for a type checker."""
+
+import inspect
+from annotationlib import Format
+from collections.abc import Callable
+
+
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """Return a function's signature, with a ForwardRef for each undefined name. Raises ValueError if it has none."""
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
