@@ -188,7 +188,7 @@ class Service:
 
     def read_config(self, server_id: int) -> Config:
         """Return the settings with which `coordination serve` would run a server."""
-        with unobserved(), mock.patch.object(main, "run", lambda config, *_, **_options: config):
+        with unobserved(), mock.patch.object(cli, "run", lambda config, *_, **_options: config):
             options = PARSER.parse_args(["serve", "--config", str(self.disks[server_id].path / "zoo.cfg")])
             if not isinstance(config := options.run(options), Config) and self.commits.was_removed(server_id):
                 self._configure(server_id)  # its own line is missing

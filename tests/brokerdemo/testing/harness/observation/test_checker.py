@@ -99,5 +99,5 @@ def test_lost_records_are_found(brokers: Brokers) -> None:
     assert brokers.check().lost == 0
     brokers.restart(1, clean=True)
     brokers.event("first_ack")
-    with pytest.raises(AssertionError, match="acknowledged records at offset 0 are gone"):
+    with pytest.raises(AssertionError, match=r"acknowledged records? at offset 0 (is|are) gone"):
         brokers.check()
