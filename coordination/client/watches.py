@@ -119,6 +119,12 @@ class WatchTable:
         watches.mode = max(reader.mode for reader in watches.readers)
         return watches.mode
 
+    def persistent_was_set(self, path: str) -> None:
+        """Make the iterators that rely on this watch read again, because their reads may have overtaken it."""
+        for reader in self._by_path[path].readers:
+            if reader.mode == ONCE:
+                reader.recheck()
+
     def fired(self, event: int, server_path: str) -> None:
         """Deliver a watch event to the znode's iterators, and to those of ancestors with a recursive watch."""
         top = path = self._servers.client_path(server_path)
@@ -382,3 +388,4 @@ class TreeWatch:
 
     async def _set(self) -> None:
         await self._session.call(self.path, AddWatch, self._session.watches.set_persistent(self.path))
+        self._session.watches.persistent_was_set(self.path)

@@ -15,6 +15,7 @@ from brokerdemo.broker import znodes
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.controller_context import in_batches
 from coordination.client.watches import TreeWatch
+from coordination.errors import MarshallingError
 
 type Apply = Callable[[str, int, tuple[bytes, coordination.Stat] | None], None]
 
@@ -24,7 +25,7 @@ class _FollowedTopic:
     """The followed partitions of a topic. A recreated topic gets a new instance, which tells their reads apart."""
 
     numbers: set[int] = field(default_factory=set)
-    own_watches: list[trio.CancelScope] = field(default_factory=list)
+    own_watches: dict[int, trio.CancelScope] = field(default_factory=dict)
 
 
 class StateWatch:
@@ -40,15 +41,15 @@ class StateWatch:
         self._tree: TreeWatch | None = None
 
     def follow(self, topic: str, numbers: Iterable[int]) -> None:
-        """Start following these partitions of a topic."""
+        """Read these partitions of a topic, even if they were followed before, and follow them."""
         followed = self._topics.setdefault(topic, _FollowedTopic())
-        added = sorted(set(numbers) - followed.numbers)
+        added = sorted(numbers)
         followed.numbers.update(added)
         self._read_soon((topic, number) for number in added)
 
     def forget(self, topic: str) -> None:
         """Stop following a topic, and discard its reads that are on their way."""
-        for scope in self._topics.pop(topic, _FollowedTopic()).own_watches:
+        for scope in self._topics.pop(topic, _FollowedTopic()).own_watches.values():
             scope.cancel()
 
     @property
@@ -61,8 +62,9 @@ class StateWatch:
         """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
         try:
             await self._watch_tree()
-        except* coordination.UnimplementedError:
+        except* coordination.UnimplementedError, MarshallingError:  # the second comes from WatchManagerOptimized
             self._tree = None
+        self._read_all_soon()  # the session may have come from a server that has recursive watches
         await self._watch_each()
 
     def _read_soon(self, partitions: Iterable[tuple[str, int]]) -> None:
@@ -72,6 +74,9 @@ class StateWatch:
                 self._unread[topic, number] = followed
         if self._unread:
             self._has_unread.set()
+
+    def _read_all_soon(self) -> None:
+        self._read_soon((name, number) for name, topic in self._topics.items() for number in topic.numbers)
 
     async def _take_unread(self) -> list[tuple[tuple[str, int], _FollowedTopic]]:
         await self._has_unread.wait()
@@ -86,7 +91,7 @@ class StateWatch:
             nursery.start_soon(self._read_changes)
             async for paths in changes:
                 if paths is None:  # after a reconnect, anything may have changed
-                    self._read_soon((name, number) for name, topic in self._topics.items() for number in topic.numbers)
+                    self._read_all_soon()
                 else:
                     self._read_soon(sorted(filter(None, map(znodes.partition_of_state_path, paths))))
 
@@ -104,8 +109,9 @@ class StateWatch:
             while True:
                 for (topic, number), followed in await self._take_unread():
                     if self._topics.get(topic) is followed:
-                        scope = trio.CancelScope()
-                        followed.own_watches.append(scope)
+                        if number in followed.own_watches:
+                            followed.own_watches[number].cancel()
+                        scope = followed.own_watches[number] = trio.CancelScope()
                         nursery.start_soon(self._watch_one, topic, number, scope)
 
     async def _watch_one(self, topic: str, number: int, scope: trio.CancelScope) -> None:

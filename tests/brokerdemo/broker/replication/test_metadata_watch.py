@@ -1,5 +1,6 @@
 """The metadata watches: replies that are handled out of order, changes between sessions, and old servers."""
 
+from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -13,9 +14,10 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache, topic_id_bytes
 from brokerdemo.broker.replication import metadata_watch
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
-from brokerdemo.broker.znodes import Config, ReplicaAssignment, Topic, Worker
+from brokerdemo.broker.znodes import Config, PartitionState, ReplicaAssignment, Topic, Worker
 from brokerdemo.kafka.errors import ErrorCode
 from coordination.client.watches import TreeWatch
+from coordination.errors import MarshallingError
 from tests.brokerdemo.broker.conftest import Cluster
 from tests.brokerdemo.broker.serving.admin_requests import Client, client  # noqa: F401 - a fixture
 
@@ -125,3 +127,100 @@ async def test_every_partition_keeps_its_own_watch_on_a_server_without_recursive
         lambda cache: all(3 not in partition.state.isr for partition in cache.topics["t"].partitions.values())
     )
     assert len(rejected) <= 3, "each rejection costs a broker its connection"
+
+
+# --- The watch on the partitions' states misses no change after a reconnect, or after an edit of a topic.
+
+ELSEWHERE = ReplicaAssignment((2,))
+WITHIN_S = 5
+
+
+def state_at(leader_epoch: int) -> bytes:
+    return PartitionState(2, leader_epoch, (2,), 1).encode()
+
+
+@pytest.fixture
+async def followed(cluster: Cluster, replicas, nursery: trio.Nursery) -> Any:
+    """The metadata of a broker that has read a topic with two partitions."""
+    await cluster.zk.create(znodes.topic_path("t"), Topic("id", {0: ELSEWHERE, 1: ELSEWHERE}).encode())
+    for number in (0, 1):
+        await cluster.zk.create(znodes.state_path("t", number), state_at(0), makepath=True)
+    nursery.start_soon(watch_of(cluster, replicas).run)
+    assert await replicas.metadata.until(lambda: "t" in replicas.metadata.topics, 20)
+    assert await replicas.metadata.until(lambda: replicas.metadata.topics["t"].led, 20)
+    return replicas.metadata
+
+
+async def test_states_are_followed_after_a_move_to_a_server_without_recursive_watches(
+    cluster: Cluster, followed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An ensemble has members of both kinds during its upgrade from ZooKeeper 3.5."""
+    was_rejected = trio.Event()
+
+    async def reject(_watch: TreeWatch) -> None:
+        was_rejected.set()
+        raise coordination.UnimplementedError
+
+    monkeypatch.setattr(TreeWatch, "_set", reject)
+    await cluster.zk.set_session_timeout(12_000)  # reconnects
+    await was_rejected.wait()
+    await cluster.zk.set(znodes.state_path("t", 0), state_at(1))
+    assert await followed.until(lambda: followed.partition("t", 0).state.leader_epoch == 1, WITHIN_S)
+
+
+async def test_a_topic_that_is_created_before_the_recursive_watch_is_set_again_is_noticed(
+    cluster: Cluster, followed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Calls that have waited for a planned reconnect are sent in any order, so a listing may overtake the addWatch."""
+    session, is_adding, has_listed = cluster.zk._session, trio.Event(), trio.Event()
+    call, recheck = session.call, coordination.WatchStream.recheck
+    listings: list[Any] = []
+
+    def recheck_listing_last(stream: Any) -> None:
+        if stream.path == znodes.TOPICS:
+            listings.append(stream)
+        else:
+            recheck(stream)
+
+    async def call_add_watch_last(path: str, request: Any, *fields: Any) -> Any:
+        if request.__name__ == "AddWatch" and not is_adding.is_set():
+            is_adding.set()
+            monkeypatch.setattr(coordination.WatchStream, "recheck", recheck)
+            recheck(*listings)
+            await has_listed.wait()
+            await cluster.zk.create(znodes.topic_path("u"), Topic("other", {0: ELSEWHERE}).encode())
+        answer = await call(path, request, *fields)
+        if path == znodes.TOPICS and request.__name__ == "GetChildren2":
+            has_listed.set()
+        return answer
+
+    monkeypatch.setattr(coordination.WatchStream, "recheck", recheck_listing_last)
+    monkeypatch.setattr(session, "call", call_add_watch_last)
+    await cluster.zk.set_session_timeout(12_000)
+    await has_listed.wait()
+    assert await followed.until(lambda: "u" in followed.topics, WITHIN_S)
+
+
+async def test_a_partition_that_is_put_back_into_its_topic_is_read_again(cluster: Cluster, followed) -> None:
+    path = znodes.topic_path("t")
+    await cluster.zk.set(path, Topic("id", {0: ELSEWHERE}).encode())
+    assert await followed.until(lambda: followed.partition("t", 1) is None, 20)
+    await cluster.zk.set(path, Topic("id", {0: ELSEWHERE, 1: ELSEWHERE}).encode())
+    assert await followed.until(lambda: followed.partition("t", 1) is not None, 20)
+    assert await followed.until(lambda: followed.topics["t"].led, WITHIN_S)
+
+
+async def test_states_are_followed_on_a_server_whose_watch_manager_has_no_recursive_watches(
+    cluster, replicas, nursery, monkeypatch
+) -> None:
+    """Apache ZooKeeper with WatchManagerOptimized answers an addWatch with a marshalling error."""
+
+    async def reject(watch: TreeWatch) -> None:
+        raise MarshallingError(watch.path)
+
+    monkeypatch.setattr(TreeWatch, "_set", reject)
+    await cluster.zk.create(znodes.topic_path("t"), Topic("id", {0: ELSEWHERE}).encode())
+    await cluster.zk.create(znodes.state_path("t", 0), state_at(0), makepath=True)
+    nursery.start_soon(watch_of(cluster, replicas).run)
+    metadata = replicas.metadata
+    assert await metadata.until(lambda: "t" in metadata.topics and metadata.topics["t"].led, WITHIN_S)
