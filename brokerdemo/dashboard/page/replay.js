@@ -34,7 +34,7 @@ class Player {
       this.playButton,
       control("▶▶", "One event forward", () => this.step(1)),
       this.speed,
-      ...(leave ? [control("Back to live", "Back to the present", leave)] : []),
+      ...(leave ? [button({ onclick: leave }, "Back to live")] : []),
     );
   }
 
@@ -87,8 +87,7 @@ class Player {
         const mark = button({
           class: `${isCrowded ? "crowded" : ""} ${step.is_loss ? "loss" : ""}`,
           tabindex: -1,
-          title: step.title,
-          "aria-label": `${duration(step.ms)}: ${step.title}`,
+          title: `${duration(step.ms)}: ${step.title}`,
           onclick: () => {
             this.stop();
             this.seek(step.at_s);

@@ -26,9 +26,9 @@ class PartitionRow {
     this.name = name;
     this.epoch = element("span", { class: "epoch" });
     this.note = element("small", { class: "note" });
-    const isShort = topicOf(name).length <= SHORT_NAME;
     const label = element("span", {}, shortName(name), " ", this.epoch);
-    this.button = button({ title: name, "aria-label": !isShort && name }, label, " ", this.note);
+    const fullName = shortName(name) !== name && element("span", { class: "hidden" }, name); // for screen readers
+    this.button = button({ title: name }, label, " ", this.note, fullName);
     this.cells = new Map(brokers.map((id) => [id, element("td")]));
     this.logs = new Map();
     [this.owner, this.lag] = [element("span"), element("b", { class: "lag" })];

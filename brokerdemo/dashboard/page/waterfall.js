@@ -44,9 +44,8 @@ class Waterfall {
       return part;
     });
     const cells = { name: `${title} (${faults[0]})`, took: outcome, bar, lost };
-    const row = item.firstChild ?? item.appendChild(button({ onclick: () => this.choose(id) }));
-    const ariaLabel = `${title}, ${outcome}${lost && `, ${lost}`}: slow motion`;
-    Object.assign(row, { ariaLabel, ariaCurrent: isChosen ? "true" : null, disabled: !complete });
+    const row = item.firstChild ?? item.appendChild(button({ title: "Slow motion", onclick: () => this.choose(id) }));
+    Object.assign(row, { ariaCurrent: isChosen ? "true" : null, disabled: !complete });
     row.replaceChildren(...Object.keys(cells).map((kind) => element("span", { class: `row-${kind}` }, cells[kind])));
   }
 }

@@ -60,7 +60,7 @@ def test_brokers_on_an_external_zookeeper_have_their_znodes_and_no_server_to_kil
         assert texts(page, ".workers:not(.deleted)") == [f"/workers/{broker}" for broker in (1, 2, 3)]
         assert page.get_by_role("button", name="coordination server").count() == 0
         page.get_by_role("button", name="Kill broker 2").click()
-        page.get_by_role("button", name="kill broker 2, ").click()
+        page.get_by_role("button", name="kill broker 2 (").click()
         page.get_by_text("Broker 2 is killed.", exact=True).wait_for()
         assert "/workers/2" in page.evaluate("player.captioned.map((step) => step.title).join()")
         page.keyboard.press("Escape")
