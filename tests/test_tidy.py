@@ -77,7 +77,7 @@ SANS_IO = (
     "brokerdemo.testing.explore.zookeeper.clean_runs",
     "brokerdemo.testing.explore.zookeeper.points",
     "brokerdemo.testing.explore.zookeeper.repeated_writes",
-    "brokerdemo.testing.explore.zookeeper.run",
+    "brokerdemo.testing.explore.zookeeper.observations",
     "brokerdemo.testing.explore.zookeeper.tree",
     "brokerdemo.testing.harness.zookeeper.history",
     "brokerdemo.testing.harness.zookeeper.points",

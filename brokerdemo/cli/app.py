@@ -177,7 +177,7 @@ def globals_first(argv: list[str]) -> list[str]:
             front.append(word)
         elif option == "--cluster":
             value = value if equals else next(words, "")
-            if not value:
+            if not value or value.startswith("-"):
                 raise ClusterError(Code.USAGE, "--cluster needs a name", "", "brokerdemo status --cluster default")
             front += ["--cluster", value]
         else:

@@ -5,8 +5,8 @@ noncharacters, which are reserved for internal use, so that they survive the esc
 
 NO_COLOR, `--no-color`, TERM=dumb and a stdout that is not a terminal turn colours off; FORCE_COLOR turns them on.
 On a terminal, long lines of text are wrapped between words; in a pipe they stay whole.
-`--ascii` or a locale without UTF-8 keeps the output in ASCII. With `--json` stdout holds one JSON object, or one per
-line for streams.
+`--ascii` or an encoding other than UTF-8 keeps the output in ASCII. With `--json` stdout holds one JSON object, or one
+per line for streams.
 
 A command whose output cannot be written still runs to completion, so that its exit code stays meaningful. Commands that
 only stream output call `stop_when_output_ends` instead.

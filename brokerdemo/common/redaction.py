@@ -21,6 +21,7 @@ _ASSIGNMENT = r"""\w+=(?:[^\s'"\\`;&|()<>{]|'[^']*'|"[^"\\`({]*")*\s+"""
 _PROGRAM = re.compile(rf"\s*(?:env\s+)?(?:{_ASSIGNMENT})*(?P<program>[\w./~][\w./+-]*)(?=[\s;&|]|$)")
 _ONLY_PLACEHOLDERS = re.compile(r"\s*[\w./~+-]+( +\{(broker|bootstrap|zookeeper|destination)\})*\s*")
 _PLAIN = re.compile(r"\$\{\w+\}|[-+\d.,_]*[A-Za-z._-]{0,40}(, ?[A-Za-z._-]{1,40})*")
+_COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 _WORD = re.compile(r"""[^\s'"`;&|()<>\\]+""")
 _QUOTED_VALUE = re.compile(r"""(?:=|\s-[\w-]+\s+)(['"])(?P<value>.*?)\1""")
 _NAME_OR_ADDRESS = re.compile(r"\$.*|[\w.-]+\.[a-z]{1,5}|(,?(localhost|[\d.]+):\d+)+")
@@ -59,11 +60,12 @@ def may_repeat(arguments: Sequence[str]) -> bool:
 
 
 def shown_output(output: str, command: str, secrets: Iterable[str] = ()) -> str:
-    """Return what a command has printed, without the values that it was given.
+    """Return what a command has printed, without colours and the values that it was given.
 
     Those are the values of its options, of its assignments and of the variables that it names, and whatever is not
     plain in its other arguments and in the environment. File names and addresses stay. `secrets` are hidden too.
     """
+    output = _COLOUR.sub("", output)  # its last letter would also join a secret that follows it
     if shows_secrets():
         return output
     candidates = set(_values_in(command))

@@ -1,5 +1,6 @@
 """What surrounds each run of a test with the `explore` marker: its variables, its setup, and its destination."""
 
+import multiprocessing
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -59,7 +60,7 @@ def explored_environment(
 
     `host` is the address on which the proxy listens.
     """
-    with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
+    with pytest.MonkeyPatch.context() as patch, _without_fork_server(), ExitStack() as stack:
         for name, value in RunVariables().of_instance("1").items():
             patch.setenv(name, value)
         if destination:
@@ -71,6 +72,18 @@ def explored_environment(
             proxied = stack.enter_context(_proxied(parse_destination(destination), point, host))
             patch.setenv(DESTINATION_VARIABLE, proxied.address)
         yield proxied
+
+
+@contextmanager
+def _without_fork_server() -> Iterator[None]:
+    """Let `multiprocessing` spawn its children. Those of its fork server would get the variables of the first run."""
+    chosen = multiprocessing.get_start_method(allow_none=True)
+    if multiprocessing.get_start_method() == "forkserver":
+        multiprocessing.set_start_method("spawn", force=True)
+    try:
+        yield
+    finally:
+        multiprocessing.set_start_method(chosen, force=True)
 
 
 def _set_up(command: str) -> None:

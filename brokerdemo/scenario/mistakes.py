@@ -36,6 +36,7 @@ _ADVICE = {
     r"event loop|unrecognized yield|asyncio": "scenarios run under trio, not asyncio: write `await trio.sleep(1)`",
     r"^scenario\(\) takes 0": "write `@scenario()` with parentheses, and name its arguments",
     r"takes 0 positional arguments but 1": "the function must take the cluster: `async def name(cluster):`",
+    r"pickle.*brokerdemo_scenarios": "a new process cannot import a scenario's file: put the target in another module",
     r"'await' outside|'async with' outside": "the function must begin with `async def`",
 }
 """What to write instead, keyed by a regular expression that matches the message of an error."""

@@ -64,7 +64,7 @@ def _is_declaration(statement: ast.stmt) -> bool:
     match statement:
         case ast.AsyncFunctionDef() | ast.FunctionDef() | ast.ClassDef():
             return len(statement.decorator_list) <= 1  # a further decorator may run the scenario
-        case ast.Assign() | ast.AnnAssign() | ast.Expr():
+        case ast.Assign() | ast.AnnAssign() | ast.TypeAlias() | ast.Expr():
             has_call = any(isinstance(node, ast.Call) for node in ast.walk(statement))
             return not has_call and "argv" not in _names_in(statement)
     return False

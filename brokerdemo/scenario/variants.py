@@ -198,6 +198,8 @@ def _argument(scenario: Scenario, parameter: inspect.Parameter, value: object) -
 
 
 def _converted(text: str, wanted: Any) -> object:
+    if isinstance(wanted, typing.TypeAliasType):
+        return _converted(text, wanted.__value__)
     container, items = typing.get_origin(wanted) or wanted, typing.get_args(wanted)
     if container is UnionType and len(others := [it for it in items if it is not NoneType]) == 1:
         return None if text.lower() == "none" else _converted(text, others[0])

@@ -424,6 +424,10 @@ def test_version(cli: Cli) -> None:
     assert cli("--version").lines == cli("version").lines
 
 
+def test_another_option_is_not_the_name_of_a_cluster(cli: Cli) -> None:
+    assert "--cluster needs a name" in cli("status --cluster --help").err
+
+
 @pytest.mark.parametrize("name", ["--cluster=b", "--cluster b"])
 def test_the_cluster_option_may_stand_anywhere(start_fake: Any, cli: Cli, name: str) -> None:
     start_fake("a")

@@ -124,3 +124,8 @@ async def test_a_program_that_fails_or_cannot_start_does_not_reveal_its_argument
     with pytest.raises(ClusterError, match="cannot be started") as caught:
         await Program("'./missing --login swordfish'", "", tmp_path / "output").start()
     assert "swordfish" not in str(caught.value)
+
+
+def test_colours_are_removed_and_hide_no_secret():
+    output = "\x1b[1;35mValueError\x1b[0m: \x1b[35mswordfish\x1b[0m"
+    assert shown_output(output, "service", ["swordfish"]) == "ValueError: [hidden]"

@@ -36,6 +36,7 @@ def test_python_runs_a_scenario_with_the_options_and_exit_code_of_the_command(tm
     ("source", "is_run"),
     [
         (MINE, True),
+        (f"type Ids = list[int]\n{MINE}type Names = list[str]\n", True),
         (f"LOW = 1\n{MINE}LIMIT = 3\n{MINE.replace('mine', 'other')}def helper():\n    print()\n", True),
         (f"{MINE}if __name__ == '__main__':\n    pass\n", False),
         (f"if __name__ == '__main__':\n    pass\n{MINE}", False),

@@ -48,6 +48,15 @@ def test_each_value_changes_the_scenario(flag, read, expected):
     assert list(map(read, variants(flag, settings={"reassign.delay.ms": "1"}))) == expected
 
 
+def test_a_value_is_converted_to_the_type_behind_an_alias():
+    type Ids = tuple[int, ...]
+
+    @scenario()
+    async def typed(cluster, ids: Ids = (1,)): ...
+
+    assert [it.arguments["ids"] for it in variants_of(typed, parse_flags(["ids=1+2,3"]))] == [(1, 2), (3,)]
+
+
 def test_an_annotation_may_exist_only_for_a_type_checker():
     @scenario()
     async def typed(cluster: Undefined, count: int = 1, size: Undefined = 1): ...  # noqa: F821
