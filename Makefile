@@ -145,7 +145,7 @@ format: $(STAMP)  ## format the code, and fix what the linter can
 
 RUN_EXAMPLE := $(abspath $(BIN))/brokerdemo run -n 3 --topic orders:1:3 --
 
-examples: $(PRODUCT)  ## run the tests of docs/containers.md (needs Maven with Java 17, Go and Node 20)
+examples: $(PRODUCT)  ## run the tests of docs/containers.md (needs Maven 3.10, Java 25, Go 1.27 and Node 26)
 	cd examples/junit && $(RUN_EXAMPLE) mvn -q -B test
 	cd examples/go && go mod tidy && $(RUN_EXAMPLE) go test -count=1 -p 1 ./...
 	cd examples/node && npm install --no-package-lock --no-audit --no-fund && $(RUN_EXAMPLE) node --test --test-concurrency=1

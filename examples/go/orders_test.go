@@ -1,7 +1,6 @@
 package orders
 
 import (
-	"context"
 	"os"
 	"os/exec"
 	"strings"
@@ -31,7 +30,7 @@ func TestNoOrderIsLost(t *testing.T) {
 	}
 	defer client.Close()
 	send := func(value string) {
-		if err := client.ProduceSync(context.Background(), kgo.StringRecord(value)).FirstErr(); err != nil {
+		if err := client.ProduceSync(t.Context(), kgo.StringRecord(value)).FirstErr(); err != nil {
 			t.Fatal(err)
 		}
 	}

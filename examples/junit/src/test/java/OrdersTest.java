@@ -10,7 +10,7 @@ class OrdersTest {
     static void brokerdemo(String arguments) throws Exception {
         var command = ("brokerdemo " + arguments).split(" ");
         var process = new ProcessBuilder(command).redirectErrorStream(true).start();
-        var output = new String(process.getInputStream().readAllBytes());
+        var output = process.inputReader().readAllAsString();
         assertEquals(0, process.waitFor(), output);
     }
 
