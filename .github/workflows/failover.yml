@@ -6,12 +6,12 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with: { path: branch }
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with: { path: main, ref: "${{ github.base_ref }}" }
-      - uses: actions/setup-python@v5
-        with: { python-version: "3.12" }
+      - uses: actions/setup-python@v7
+        with: { python-version: "3.15" }
       - working-directory: branch
         run: |
           pip install -e .

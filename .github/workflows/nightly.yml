@@ -11,7 +11,7 @@ jobs:
     outputs:
       parts: ${{ steps.make.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: make
         run: echo "parts=$(make long-parts)" >> "$GITHUB_OUTPUT"
 
@@ -24,32 +24,32 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the upgrade tests check out earlier releases
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.12"
+          python-version: "3.15"
       - run: make test-long-${{ matrix.part }}
 
   new-examples:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.12"
+          python-version: "3.15"
       - run: make test-all HYPOTHESIS_PROFILE=brokerdemo
 
   new-seeds:
     runs-on: ubuntu-latest
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.12"
+          python-version: "3.15"
       - name: Simulate 2,000 new seeds
         shell: bash # with pipefail
         run: |
@@ -58,7 +58,7 @@ jobs:
           make simulate SEEDS="$first-$((first + 1999))" 2>&1 | tee -a simulation.txt
       # A seed replays only on the commit on which it failed.
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: failing-seeds-${{ github.sha }}
           path: simulation.txt
