@@ -2,7 +2,7 @@
 
     python -m bench.frameworks [--only WORD] [--build DIRECTORY] [--kafka-version 4]
 
-It builds the pipelines in `bench/pipelines`, which needs Maven with Java 17, Go, Node and pip.
+It builds the pipelines in `bench/pipelines`, which needs Maven 3.10, Java 25, Go 1.27, Node 26 and pip.
 """
 
 import argparse

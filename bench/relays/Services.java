@@ -1,81 +1,75 @@
-import java.io.BufferedReader;
-import java.io.InputStreamReader;
-import java.time.Duration;
-import java.util.HashMap;
-import java.util.List;
-import java.util.Map;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
+String name;
+String bootstrap;
+String identity;
+final BufferedReader requests = new BufferedReader(new InputStreamReader(System.in));
+
 /** The Java services of bench.like_kafka. An exception ends the process. */
-public class Services {
-    static String name, bootstrap, identity;
-    static final BufferedReader REQUESTS = new BufferedReader(new InputStreamReader(System.in));
-
-    public static void main(String[] arguments) throws Exception {
-        name = arguments[0];
-        bootstrap = arguments[1];
-        identity = arguments[2];
-        Thread.setDefaultUncaughtExceptionHandler((thread, error) -> exitOnError(error));
-        switch (name) {
-            case "java_defaults" -> source(Map.of());
-            case "java_delivery_6s" -> source(Map.of("delivery.timeout.ms", 6000, "request.timeout.ms", 3000));
-            case "java_transaction" -> transactions();
-            case "java_commit_5s" -> relay("classic", Duration.ofSeconds(5));
-            case "java_consumer_protocol" -> relay("consumer", Duration.ofSeconds(60));
-            default -> throw new IllegalArgumentException(name);
-        }
+void main(String[] arguments) throws Exception {
+    name = arguments[0];
+    bootstrap = arguments[1];
+    identity = arguments[2];
+    Thread.setDefaultUncaughtExceptionHandler((_, error) -> exitOnError(error));
+    switch (name) {
+        case "java_defaults" -> source(Map.of());
+        case "java_delivery_6s" -> source(Map.of("delivery.timeout.ms", 6000, "request.timeout.ms", 3000));
+        case "java_transaction" -> transactions();
+        case "java_commit_5s" -> relay("classic", Duration.ofSeconds(5));
+        case "java_consumer_protocol" -> relay("consumer", Duration.ofSeconds(60));
+        default -> throw new IllegalArgumentException(name);
     }
+}
 
-    static void exitOnError(Throwable error) {
-        if (error != null) {
-            System.err.println(error);
-            Runtime.getRuntime().halt(1);
-        }
+void exitOnError(Throwable error) {
+    if (error != null) {
+        System.err.println(error);
+        Runtime.getRuntime().halt(1);
     }
+}
 
-    static KafkaProducer<String, String> producer(Map<String, Object> settings) {
-        var all = new HashMap<>(settings);
-        all.put("bootstrap.servers", bootstrap);
-        return new KafkaProducer<>(all, new StringSerializer(), new StringSerializer());
+KafkaProducer<String, String> producer(Map<String, Object> settings) {
+    var all = new HashMap<>(settings);
+    all.put("bootstrap.servers", bootstrap);
+    return new KafkaProducer<>(all, new StringSerializer(), new StringSerializer());
+}
+
+void send(KafkaProducer<String, String> producer, String order) {
+    producer.send(new ProducerRecord<>(name + "-out", order), (_, error) -> exitOnError(error));
+}
+
+void source(Map<String, Object> settings) {
+    try (var producer = producer(settings)) {
+        requests.lines().forEach(order -> send(producer, order));
     }
+}
 
-    static void send(KafkaProducer<String, String> producer, String order) {
-        producer.send(new ProducerRecord<>(name + "-out", order), (metadata, error) -> exitOnError(error));
-    }
+void transactions() {
+    var producer = producer(Map.of("transactional.id", identity));
+    producer.initTransactions();
+    requests.lines().forEach(order -> {
+        producer.beginTransaction();
+        send(producer, order);
+        producer.commitTransaction();
+    });
+}
 
-    static void source(Map<String, Object> settings) {
-        try (var producer = producer(settings)) {
-            REQUESTS.lines().forEach(order -> send(producer, order));
-        }
-    }
-
-    static void transactions() {
-        var producer = producer(Map.of("transactional.id", identity));
-        producer.initTransactions();
-        REQUESTS.lines().forEach(order -> {
-            producer.beginTransaction();
-            send(producer, order);
-            producer.commitTransaction();
-        });
-    }
-
-    static void relay(String protocol, Duration commitTimeout) {
-        var producer = producer(Map.of());
-        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "group.id", identity,
-            "group.protocol", protocol, "auto.offset.reset", "earliest", "enable.auto.commit", false);
-        var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
-        consumer.subscribe(List.of(name + "-in"));
-        while (true) {
-            var orders = consumer.poll(Duration.ofMillis(200));
-            if (!orders.isEmpty()) {
-                orders.forEach(order -> send(producer, order.value()));
-                producer.flush();
-                consumer.commitSync(commitTimeout);
-            }
+void relay(String protocol, Duration commitTimeout) {
+    var producer = producer(Map.of());
+    Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "group.id", identity,
+        "group.protocol", protocol, "auto.offset.reset", "earliest", "enable.auto.commit", false);
+    var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
+    consumer.subscribe(List.of(name + "-in"));
+    while (true) {
+        var orders = consumer.poll(Duration.ofMillis(200));
+        if (!orders.isEmpty()) {
+            orders.forEach(order -> send(producer, order.value()));
+            producer.flush();
+            consumer.commitSync(commitTimeout);
         }
     }
 }

@@ -20,7 +20,7 @@ _PIP = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-versio
 def install(shape: str, name: str, variant: str, directory: Path) -> str:
     """Build a service if necessary, copy the sample inputs to `directory`, and return the command that runs it there.
 
-    The Python programs are linked into `directory` as `python/`. The JVM services need Maven and Java 17.
+    The Python programs are linked into `directory` as `python/`. The JVM services need Maven and Java 25.
     """
     shutil.copytree(SOURCES / "samples", directory, dirs_exist_ok=True)
     if shape == "spring" or shape.startswith("streams_"):

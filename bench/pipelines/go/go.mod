@@ -1,5 +1,5 @@
 module pipeline
 
-go 1.24
+go 1.27
 
-require github.com/IBM/sarama v1.62.0
+require github.com/IBM/sarama v1.63.0

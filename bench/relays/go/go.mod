@@ -1,9 +1,9 @@
 module services
 
-go 1.24
+go 1.27
 
 require (
-	github.com/IBM/sarama v1.62.0
+	github.com/IBM/sarama v1.63.0
 	github.com/segmentio/kafka-go v0.4.51
-	github.com/twmb/franz-go v1.22.3
+	github.com/twmb/franz-go v1.22.6
 )

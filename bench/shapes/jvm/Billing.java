@@ -18,7 +18,7 @@ record Invoice(UUID id, long orderId, String customer, int totalCents) {}
 /** Writes a JSON invoice for each JSON order with Spring Boot. The profile "lossy" selects that variant. */
 @SpringBootApplication
 public class Billing {
-    public static void main(String[] arguments) {
+    static void main(String[] arguments) {
         SpringApplication.run(Billing.class, arguments);
     }
 

@@ -25,7 +25,7 @@ public class Topologies {
     private static final JsonMapper JSON = new JsonMapper();
     private static final int LARGE_ORDER_CENTS = 10_000;
 
-    public static void main(String[] arguments) {
+    static void main(String[] arguments) {
         String shape = arguments[0], name = arguments[1];
         boolean isLossy = arguments[2].equals("lossy");
 
@@ -40,7 +40,7 @@ public class Topologies {
         KStream<String, String> orders = builder.stream(name + "-in");
         switch (shape) {
             case "filter" -> orders
-                .filter((key, order) -> JSON.readTree(order).get("cents").asInt() >= LARGE_ORDER_CENTS)
+                .filter((_, order) -> JSON.readTree(order).get("cents").asInt() >= LARGE_ORDER_CENTS)
                 .to(name + "-out");
             case "join" -> orders
                 .join(
@@ -68,7 +68,7 @@ public class Topologies {
         }
 
         var streams = new KafkaStreams(builder.build(), settings);
-        streams.setUncaughtExceptionHandler(error -> StreamThreadExceptionResponse.REPLACE_THREAD);
+        streams.setUncaughtExceptionHandler(_ -> StreamThreadExceptionResponse.REPLACE_THREAD);
         Runtime.getRuntime().addShutdownHook(new Thread(streams::close));
         streams.start();
     }
