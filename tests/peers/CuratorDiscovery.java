@@ -1,5 +1,3 @@
-import java.util.Collection;
-import java.util.Scanner;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.retry.RetryOneTime;
@@ -9,24 +7,22 @@ import org.apache.curator.x.discovery.ServiceInstance;
 import org.apache.curator.x.discovery.UriSpec;
 
 /** A Java program with Curator's service discovery: registers "java", and lists each service named on stdin. */
-public class CuratorDiscovery {
-    public static void main(String[] arguments) throws Exception {
-        try (CuratorFramework client = CuratorFrameworkFactory.newClient(arguments[0], new RetryOneTime(1))) {
-            client.start();
-            ServiceInstance<Object> mine = ServiceInstance.builder().name("shop").id("java").address("10.0.0.2").port(81)
-                    .payload("from Java").uriSpec(new UriSpec("{scheme}://{address}:{port}")).build();
-            ServiceDiscovery<Object> discovery = ServiceDiscoveryBuilder.builder(Object.class).client(client)
-                    .basePath(arguments[1]).thisInstance(mine).build();
-            discovery.start();
-            System.out.println("registered");
-            for (Scanner asked = new Scanner(System.in); asked.hasNextLine();) {
-                Collection<ServiceInstance<Object>> found = discovery.queryForInstances(asked.nextLine());
-                StringBuilder line = new StringBuilder();
-                found.stream().filter(instance -> !instance.getId().equals("java")).forEach(instance -> line.append(
-                        instance.getId() + " " + instance.buildUriSpec() + " " + instance.getPayload() + ";"));
-                System.out.println(line);
-            }
-            discovery.close();
+void main(String[] arguments) throws Exception {
+    try (CuratorFramework client = CuratorFrameworkFactory.newClient(arguments[0], new RetryOneTime(1))) {
+        client.start();
+        ServiceInstance<Object> mine = ServiceInstance.builder().name("shop").id("java").address("10.0.0.2").port(81)
+                .payload("from Java").uriSpec(new UriSpec("{scheme}://{address}:{port}")).build();
+        ServiceDiscovery<Object> discovery = ServiceDiscoveryBuilder.builder(Object.class).client(client)
+                .basePath(arguments[1]).thisInstance(mine).build();
+        discovery.start();
+        IO.println("registered");
+        for (String service; (service = IO.readln()) != null;) {
+            Collection<ServiceInstance<Object>> found = discovery.queryForInstances(service);
+            StringBuilder line = new StringBuilder();
+            found.stream().filter(instance -> !instance.getId().equals("java")).forEach(instance -> line.append(
+                    instance.getId() + " " + instance.buildUriSpec() + " " + instance.getPayload() + ";"));
+            IO.println(line);
         }
+        discovery.close();
     }
 }

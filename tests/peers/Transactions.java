@@ -1,9 +1,4 @@
-import java.time.Duration;
-import java.util.ArrayList;
-import java.util.List;
-import java.util.Map;
-import java.util.concurrent.Callable;
-import java.util.concurrent.ExecutionException;
+import module java.base;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.FeatureUpdate;
 import org.apache.kafka.clients.admin.NewTopic;
@@ -63,7 +58,7 @@ public class Transactions {
         this.expires = expires;
     }
 
-    public static void main(String[] arguments) throws Exception {
+    static void main(String[] arguments) throws Exception {
         bootstrap = arguments[0];
         admin = Admin.create(Map.of("bootstrap.servers", bootstrap));
         for (String line : CASES) {
@@ -81,14 +76,14 @@ public class Transactions {
                 var transaction = settled();
                 result += ", " + transaction.state() + " in epoch " + transaction.producerEpoch();
             }
-            System.out.println(name + " " + step + ": " + result);
+            IO.println(name + " " + step + ": " + result);
         }
         producer.close(Duration.ZERO);
         var known = admin.describeProducers(List.of(partition)).partitionResult(partition).get().activeProducers();
         var offset = admin.listConsumerGroupOffsets(name).partitionsToOffsetAndMetadata().get().get(partition);
-        System.out.println(name + " epochs in the log: " + known.stream().map(each -> each.producerEpoch()).toList());
-        System.out.println(name + " committed offset: " + (offset == null ? null : offset.offset()));
-        System.out.println(name + " read: " + read("read_committed") + " of " + read("read_uncommitted"));
+        IO.println(name + " epochs in the log: " + known.stream().map(each -> each.producerEpoch()).toList());
+        IO.println(name + " committed offset: " + (offset == null ? null : offset.offset()));
+        IO.println(name + " read: " + read("read_committed") + " of " + read("read_uncommitted"));
     }
 
     Object perform(String step) throws Exception {

@@ -34,7 +34,7 @@ STALL_S = 20
 pytestmark = [
     pytest.mark.peers,
     pytest.mark.timeout(900),
-    pytest.mark.skipif(not (shutil.which("javac") and shutil.which("mvn")), reason="needs Java 17 and Maven"),
+    pytest.mark.skipif(not (shutil.which("javac") and shutil.which("mvn")), reason="needs Java 25 and Maven"),
     pytest.mark.brokers(
         n=3, racks=RACKS, topics={}, like_kafka=True, session_timeout=f"{SESSION_TIMEOUT_MS}ms", settings=SETTINGS
     ),

@@ -15,7 +15,7 @@ PROGRAM = Path(__file__).with_name("Transactions.java")
 pytestmark = [
     pytest.mark.peers,
     pytest.mark.timeout(900),
-    pytest.mark.skipif(not (shutil.which("javac") and shutil.which("mvn")), reason="needs Java 17 and Maven"),
+    pytest.mark.skipif(not (shutil.which("javac") and shutil.which("mvn")), reason="needs Java 25 and Maven"),
 ]
 
 
