@@ -29,7 +29,7 @@ LIBRARIES = (
     ("commons-cli", "commons-cli", "1.5.0"),
     ("ch.qos.logback", "logback-classic", "1.3.14"),
 )
-COPY_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies"
+COPY_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
 FETCH_TIMEOUT_S = 300.0
 READY_TIMEOUT_S = 60.0
 PROBE_TIMEOUT_S = 5.0

@@ -31,8 +31,8 @@ def zoo() -> Iterator[apache.Ensemble]:
 def java(main: str, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
     """Run one of ZooKeeper's own tools."""
     jars = apache.cache_dir() / "lib"
-    quiet = "-Dorg.slf4j.simpleLogger.defaultLogLevel=off"
-    command = ["java", *apache.QUICK_JVM, f"-Dlogback.configurationFile={jars / 'logback.xml'}", quiet]
+    quiet = "-Dorg.slf4j.simpleLogger.defaultLogLevel=off", "--sun-misc-unsafe-memory-access=allow"  # Netty's warning
+    command = ["java", *apache.QUICK_JVM, f"-Dlogback.configurationFile={jars / 'logback.xml'}", *quiet]
     return subprocess.run(
         [*command, "-cp", f"{jars}/*", main, *arguments], input=stdin, capture_output=True, text=True, timeout=120
     )
