@@ -209,10 +209,10 @@ def test_cancel_names_the_dead_brokers_that_it_would_need(up):
     assert move("t", [1]).returncode == 0
     cluster.call("kill", targets=3)
     stuck = move("t", [2, 3])
-    assert (stuck.returncode, "broker 3 is needed, but not live" in stuck.stderr) == (5, True)
+    assert (stuck.returncode, "broker 3 is dead" in stuck.stderr) == (5, True)
     cluster.call("kill", targets=1)
     stuck = brokerdemo("reassign cancel")
-    assert (stuck.returncode, "broker 1 is needed, but not live" in stuck.stderr) == (5, True)
+    assert (stuck.returncode, "broker 1 is dead" in stuck.stderr) == (5, True)
 
 
 @pytest.mark.long
