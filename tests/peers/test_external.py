@@ -285,7 +285,8 @@ class TestBrokersThatAreControllers:
         admin_commands_work_at_each_broker(combined)
 
     def test_the_other_scenarios_are_refused(self, combined):
-        others = {path.stem for path in (ROOT / "scenarios").glob("*.py")} - {*ONE_BROKER_DOWN, "rolling_restart"}
+        allowed = {*ONE_BROKER_DOWN, "rolling_restart", "soak"}
+        others = {path.stem for path in (ROOT / "scenarios").glob("*.py")} - allowed
         assert [name for name in sorted(others) if not combined.refuses(name)] == []
 
     def test_settings_are_restored(self, combined):

@@ -146,10 +146,8 @@ async def watch_registration(
                         is_deleted = await _delete_if_invalid(zk, path, epoch)
                         was_invalid = was_invalid or is_deleted
                     continue
-                if was_invalid:
-                    fence.fence(f"{path} was overwritten with an invalid value", has_session=True)
-                else:
-                    fence.fence(f"{path} was deleted", deleted_znode=path, has_session=True)
+                cause = "overwritten with an invalid value" if was_invalid else "deleted"
+                fence.fence(f"{path} was {cause}", deleted_znode=path, has_session=True)
                 if stat is not None:
                     await _raise_if_taken_over(zk, path, owner)
                 nursery.cancel_scope.cancel()

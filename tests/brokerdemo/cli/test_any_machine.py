@@ -44,7 +44,7 @@ def test_a_low_open_file_limit_is_reported_with_the_fix(limited: Limited) -> Non
     rejected = limited("-n 100", "up -n 5 -d --base-port auto")
     assert rejected.code == 7
     assert "only 100 files" in rejected.err
-    assert "ulimit -n 168" in rejected.err
+    assert "ulimit -n 172" in rejected.err  # unlike doctor, `up` also counts the replicas
     checked = limited("-n 100", "doctor")
     assert checked.code == 7
     assert "[FAIL] open files" in checked.out
@@ -66,7 +66,7 @@ def test_windows_gets_a_one_line_error(module: str) -> None:
 ODD_MACHINE = """
 import errno, os, socket
 
-def refuse(pid):
+def refuse(pid, flags=0):
     raise OSError(errno.ENOSYS, "pidfd_open")
 
 os.pidfd_open = refuse

@@ -117,7 +117,7 @@ def test_d_detaches_and_ctrl_c_in_a_kill_leaves_the_fault(terminal: Callable[[st
     follower = terminal("events -f")
     follower.until("fault_injected")
     window.type(b"\x03")
-    window.until("the fault stays: 1 is still down")
+    window.until("broker 1 is dead but registered")
     assert window.exit_code() == 130
     follower.type(b"\x03")
     assert follower.exit_code() == 130

@@ -28,7 +28,7 @@ from tests.brokerdemo.cli.witness import state_path
 from tests.brokerdemo.cli.witness_claims import LATE_S, OUTAGE_S, Sequence
 from tests.brokerdemo.observe.recorded import command_of
 
-COMMANDS = {"exit": "signal|break-disk", "delete": "zk delete", "request": "on ", "kill": "kill|on "}
+COMMANDS = {"exit": "signal|break-disk", "delete": "zk delete|zk set /workers", "request": "on ", "kill": "kill|on "}
 """The commands that cause each kind of fault, unless the command is named like the kind."""
 DESTRUCTIVE = "--lose-disk|--power-cut|--unclean|--clean|remove"
 DELAYING = "slow|cut|pause|STOP"
