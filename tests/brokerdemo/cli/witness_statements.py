@@ -740,7 +740,8 @@ def _(change, seen):
 def _(gap, seen):
     # `test_waits.py` checks stock producers, and also that no wait is too short.
     attempts = seen.sequence.witness.attempts[gap.partition]
-    longest_s = max(ended - sent for sent, ended, _ in attempts if ended > seen.t0 - LATE_S and sent < seen.ended)
+    until = seen.ended + (LATE_S if gap.is_after_incident else 0)  # a replay's results outlast its last event
+    longest_s = max(ended - sent for sent, ended, _ in attempts if ended > seen.t0 - LATE_S and sent < until)
     return gap.producer == "witness" and gap.ms / 1000 <= longest_s + 0.1
 
 
