@@ -111,6 +111,7 @@ def test_its_examples_pass(examples: str, tmp_path: Path):
         shutil.copy(ROOT / file, tmp_path)
     unpack("manual", tmp_path)
     command = [sys.executable, "-m", "pytest", "-q", "-rf", "-m", "not peers", examples]
+    command += ["-k", "not has_a_test_that_runs_it"]  # it runs no example, and names the release's test files
     done = subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     failed = set(re.findall(r"^FAILED (\S+)", done.stdout, re.MULTILINE))
     assert failed == {name for name in BREAKS if name.startswith(examples)}, done.stdout

@@ -5,6 +5,7 @@ import os
 import subprocess
 import traceback
 from collections.abc import Callable
+from urllib.error import HTTPError
 
 import trio
 
@@ -22,6 +23,9 @@ async def failure_of(function: Callable[..., object], *arguments: object) -> str
     def call() -> str:
         try:
             result = function(*arguments)
+        except HTTPError as error:
+            with error:  # it holds the open response
+                return _last_line_of(error)
         except Exception as error:
             return _last_line_of(error)
         if inspect.iscoroutine(result):

@@ -13,9 +13,9 @@ import pytest
 from bench import verdicts
 from brokerdemo.testing.certify.faults import TITLES
 
-# This test also runs beside the manual of the latest release, which has the example in certify.md.
+# This test also runs beside the manual of the latest release, which has the example in another page.
 DOCS = Path(__file__).parents[4] / "docs"
-PAGES = [*DOCS.glob("certify.md"), *DOCS.glob("services.md")]
+PAGES = [*DOCS.glob("certify-requests.md"), *DOCS.glob("services.md")]
 
 
 @pytest.fixture
