@@ -18,7 +18,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from brokerdemo.cli import COMMANDS, screen, signals
+from brokerdemo.cli import COMMANDS, plain_parameters, screen, signals
 from brokerdemo.common import redaction
 from brokerdemo.common.errors import ClusterError, Code, cause
 
@@ -69,6 +69,10 @@ Global options, exit codes and variables: brokerdemo --help --all"""
 
 class _SectionedGroup(TyperGroup):
     """The top-level command group, whose help lists the commands in sections, and then the options."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        plain_parameters.skip_validation(self, ctx)
+        return super().parse_args(ctx, args)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         sections = {"Demo": list(_DEMO_COMMANDS)}

@@ -31,7 +31,7 @@ def test_simple_commands_import_nothing_heavy(fake: Fake, home: Path) -> None:
         )
         code = (
             "import sys; from brokerdemo.__main__ import main; code = main(sys.argv[1:]);"
-            "print(code, sorted({'trio', 'rich', 'structlog', 'kazoo', 'asyncio'} & set(sys.modules)))"
+            "print(code, sorted({'trio', 'rich', 'structlog', 'kazoo', 'asyncio', 'pydantic'} & set(sys.modules)))"
         )
         done = subprocess.run([sys.executable, "-c", code, *line], capture_output=True, text=True, check=True)
         assert done.stdout.splitlines()[-1] == "0 []", line
