@@ -77,13 +77,14 @@ def explored_environment(
 @contextmanager
 def _without_fork_server() -> Iterator[None]:
     """Let `multiprocessing` spawn its children. Those of its fork server would get the variables of the first run."""
-    chosen = multiprocessing.get_start_method(allow_none=True)
-    if multiprocessing.get_start_method() == "forkserver":
-        multiprocessing.set_start_method("spawn", force=True)
+    if multiprocessing.get_start_method(allow_none=True) != "forkserver":
+        yield  # no fork server runs, and the test may still choose a method
+        return
+    multiprocessing.set_start_method("spawn", force=True)
     try:
         yield
     finally:
-        multiprocessing.set_start_method(chosen, force=True)
+        multiprocessing.set_start_method("forkserver", force=True)
 
 
 def _set_up(command: str) -> None:

@@ -14,6 +14,8 @@ Pytest loads this module wherever brokerdemo is installed, so it imports the har
 fixture. The `Brokers` class is in `brokerdemo.testing.harness.fixtures.synchronous_cluster`.
 """
 
+from __future__ import annotations  # pytest before 8.4.2 evaluates the annotations of fixtures
+
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial

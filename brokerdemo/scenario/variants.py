@@ -8,7 +8,7 @@ import inspect
 import json
 import math
 import typing
-from annotationlib import ForwardRef
+from annotationlib import Format, ForwardRef, call_evaluate_function
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -199,7 +199,7 @@ def _argument(scenario: Scenario, parameter: inspect.Parameter, value: object) -
 
 def _converted(text: str, wanted: Any) -> object:
     if isinstance(wanted, typing.TypeAliasType):
-        return _converted(text, wanted.__value__)
+        return _converted(text, call_evaluate_function(wanted.evaluate_value, Format.FORWARDREF))
     container, items = typing.get_origin(wanted) or wanted, typing.get_args(wanted)
     if container is UnionType and len(others := [it for it in items if it is not NoneType]) == 1:
         return None if text.lower() == "none" else _converted(text, others[0])

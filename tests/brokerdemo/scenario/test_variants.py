@@ -58,11 +58,13 @@ def test_a_value_is_converted_to_the_type_behind_an_alias():
 
 
 def test_an_annotation_may_exist_only_for_a_type_checker():
-    @scenario()
-    async def typed(cluster: Undefined, count: int = 1, size: Undefined = 1): ...  # noqa: F821
+    type Amount = Undefined  # noqa: F821
 
-    (variant,) = variants_of(typed, parse_flags(["count=2", "size=3"]))
-    assert variant.arguments == {"count": 2, "size": 3}
+    @scenario()
+    async def typed(cluster: Undefined, count: int = 1, size: Undefined = 1, amount: Amount = 1): ...  # noqa: F821
+
+    (variant,) = variants_of(typed, parse_flags(["count=2", "size=3", "amount=4"]))
+    assert variant.arguments == {"count": 2, "size": 3, "amount": 4}
 
 
 def test_the_command_line_replaces_a_declared_name_and_combines_with_the_others():
