@@ -1,4 +1,4 @@
-"""The fixtures, the failure report and the `explore` marker work with the oldest accepted pytest, and later ones."""
+"""The fixtures, the failure report and the `explore` marker work with the oldest pytest that runs on our Python."""
 
 import subprocess
 import sys
@@ -70,7 +70,7 @@ def test_a_subtest_fails_at_the_point(brokers, subtests):
 
 @pytest.mark.parametrize(
     "requirements",
-    ["pytest==7.0.0 pluggy==1.2.0 py tomli attrs", "pytest==8.0.0 pytest-subtests==0.14.1 attrs", "pytest==9.0.0", ""],
+    ["pytest==7.3.2 pluggy==1.2.0", "pytest==8.0.0 pytest-subtests==0.14.1 attrs", "pytest==9.0.0", ""],
     ids=["oldest", "8", "9", "installed"],
 )
 def test_the_plugin_works(project: Path, requirements: str) -> None:
