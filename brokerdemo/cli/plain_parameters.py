@@ -1,6 +1,6 @@
-"""Lets a command start without pydantic, whose import takes as long as all the rest of `status`.
+"""Keeps typer from importing pydantic, which would nearly double the run time of a command such as `status`.
 
-typer validates every parameter with pydantic. Nearly all of ours are texts or flags, which need no validation, because
+typer validates every parameter with pydantic. Nearly all of ours are strings or flags, which need no validation:
 the commands parse them. If typer stops calling `get_runtime_param`, the commands still work, only more slowly.
 """
 
@@ -11,14 +11,14 @@ _PLAIN = (str, str | None, bool, bool | None, list[str], list[str] | None)
 
 
 class _Unvalidated:
-    """Takes the place of typer's `RuntimeParam`."""
+    """Replaces typer's validator, `RuntimeParam`, and accepts every value."""
 
     def coerce(self, value: object, **_context: object) -> object:
         return list(value) if isinstance(value, tuple) else value
 
 
 def skip_validation(command: Any, context: Any) -> None:
-    """Pass the texts and flags of a command, and of its subcommands, to their functions as they were parsed."""
+    """Turn off typer's validation for the string and boolean parameters of a command and its subcommands."""
     declared = inspect.signature(command.callback).parameters.values() if command.callback else ()
     plain = {parameter.name for parameter in declared if _is_plain(parameter.annotation)}
     for parameter in command.get_params(context):

@@ -1,4 +1,4 @@
-"""Reads the signatures of functions, whose annotations may name something that exists only for a type checker."""
+"""Reads a function's signature even if its annotations use names that are imported only under `TYPE_CHECKING`."""
 
 import inspect
 from annotationlib import Format

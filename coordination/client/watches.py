@@ -120,7 +120,7 @@ class WatchTable:
         return watches.mode
 
     def persistent_was_set(self, path: str) -> None:
-        """Make the iterators that rely on this watch read again, because their reads may have overtaken it."""
+        """Make the one-shot iterators of `path` read again, in case they read before the server had this watch."""
         for reader in self._by_path[path].readers:
             if reader.mode == ONCE:
                 reader.recheck()

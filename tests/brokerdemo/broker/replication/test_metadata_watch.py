@@ -154,7 +154,7 @@ async def followed(cluster: Cluster, replicas, nursery: trio.Nursery) -> Any:
 async def test_states_are_followed_after_a_move_to_a_server_without_recursive_watches(
     cluster: Cluster, followed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An ensemble has members of both kinds during its upgrade from ZooKeeper 3.5."""
+    """During an upgrade from ZooKeeper 3.5, only some servers of an ensemble have recursive watches."""
     was_rejected = trio.Event()
 
     async def reject(_watch: TreeWatch) -> None:
