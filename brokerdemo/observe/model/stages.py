@@ -65,8 +65,11 @@ class Milestones:
 
     @property
     def has_left(self) -> bool:
-        """True if an event has shown that the target's process or registration has ended."""
-        return any((self.certificate, self.unregistered, self.exited, self.lost, self.returned))
+        """True if an event has shown that the target's registration has ended.
+
+        The exit of its process is no such event. It may arrive first, and does not say what has ended the session.
+        """
+        return any((self.certificate, self.unregistered, self.lost, self.returned))
 
 
 class StepTimes(NamedTuple):

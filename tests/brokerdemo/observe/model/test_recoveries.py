@@ -265,12 +265,29 @@ def test_a_loss_that_only_the_next_controller_reports_has_waited_for_its_electio
     assert detection_and_election(log) == (10, 300)
 
 
-def test_the_vacancy_of_master_dates_a_loss_of_which_there_is_no_other_sign() -> None:
+def test_the_vacancy_of_master_dates_a_loss_of_which_the_return_is_the_only_other_sign() -> None:
     log = Log()
     log.inject(0, "kill", 1)
     log.add(5, "process_exited", process="broker 1", broker=1, pid=2, certainty="proven", expected=False)
     log.add(300, "controller_elected", 2, controller_epoch=2, vacant_ms=10)
+    assert detection_and_election(log) == (None, None)  # the broker may still be registered
+    log.start(400, 1)
     assert detection_and_election(log) == (290, 300)
+
+
+@pytest.mark.parametrize(
+    ("signal", "cause"), [("TERM", "goodbye"), ("KILL", "certificate"), ("KILL", "session_timeout")]
+)
+def test_a_recovery_waits_for_its_cause_if_the_exit_of_the_controller_is_reported_first(signal, cause):
+    log = Log()
+    log.inject(0, "kill", 4, signal=signal)
+    log.add(1_030, "controller_elected", 2, controller_epoch=2, vacant_ms=10)
+    log.add(1_035, "process_exited", process="broker 4", broker=4, pid=2, certainty="proven", expected=False)
+    assert not log.model.fault("f1").recovered
+    log.add(1_040, "registration_ended", broker=4, by=cause)
+    assert log.model.fault("f1").recovered
+    assert log.report()["detected_by"] == cause
+    assert detection_and_election(log) == (1_020, 1_030)
 
 
 def test_the_vacancy_of_master_dates_the_death_of_the_controller_however_late_other_signs_come() -> None:
