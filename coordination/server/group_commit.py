@@ -29,7 +29,7 @@ from collections.abc import Callable
 from coordination.processors.connection import Connection
 from coordination.processors.stats import Histogram
 from coordination.server.client_port import ClientPort
-from coordination.server.server_config import SLOW_SYNC_MS
+from coordination.server.storage_config import SLOW_SYNC_MS
 from coordination.storage import TransactionLog
 
 TO_THREAD_ABOVE_US = 3000.0

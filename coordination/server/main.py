@@ -31,11 +31,12 @@ from coordination.server.client_listeners import (
 )
 from coordination.server.client_port import ClientPort
 from coordination.server.client_sockets import Listener
+from coordination.server.config_diagnostics import KEYS_NAMED_MAX, Diagnostics
 from coordination.server.ensemble_member import EnsembleMember
 from coordination.server.four_letter_words import FourLetterWords
 from coordination.server.group_commit import LogWriter
 from coordination.server.member_ports import listen_host, open_member_listeners
-from coordination.server.server_config import KEYS_NAMED_MAX, Config
+from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_loop import ServerLoop, Standalone
 from coordination.server.server_stats import ServerStats, StorageStats
@@ -107,7 +108,7 @@ async def _serve(
     ready_fd: int | None,
     server_log: ServerLog,
 ) -> int:
-    _log_ignored_settings(config, server_log)
+    _log_ignored_settings(config.diagnostics, server_log)
     server = _Server(config, listeners, server_log)
     try:
         async with trio.open_nursery() as nursery:
@@ -145,8 +146,8 @@ class _Server:
         tune_collector()
         self._log_writer = LogWriter(
             MemoryLog() if self._store is None else self._store.log,
-            sync=config.force_sync,
-            slow_sync_ms=config.slow_sync_ms,
+            sync=config.storage.force_sync,
+            slow_sync_ms=config.storage.slow_sync_ms,
             on_slow_sync=lambda took_ms: server_log.write("slow_sync", took_ms=took_ms),
         )
         self._port = ClientPort(pipeline, listeners, server_log, config.client_port)
@@ -203,8 +204,8 @@ class _Server:
         config, server_log, member, snapshotter = self._config, self._server_log, self._member, self._snapshotter
         if snapshotter is not None:
             nursery.start_soon(snapshotter.run)
-            if config.purge_interval_h > 0:
-                nursery.start_soon(snapshotter.purge_every, config.purge_interval_h)
+            if config.storage.purge_interval_h > 0:
+                nursery.start_soon(snapshotter.purge_every, config.storage.purge_interval_h)
         if admin_listeners:
             take_snapshot = None if snapshotter is None else snapshotter.take_snapshot
             start_admin_ports(nursery, config, admin_listeners, self._stats, take_snapshot, server_log)
@@ -238,14 +239,14 @@ def _first(items: Sequence[str]) -> list[str]:
     return [*items[:KEYS_NAMED_MAX], f"and {others:,} more"] if others > 0 else list(items)
 
 
-def _log_ignored_settings(config: Config, server_log: ServerLog) -> None:
-    for key in _first(config.unknown_keys):
-        hint = {"did_you_mean": config.did_you_mean[key]} if key in config.did_you_mean else {}
+def _log_ignored_settings(diagnostics: Diagnostics, server_log: ServerLog) -> None:
+    for key in _first(diagnostics.unknown_keys):
+        hint = {"did_you_mean": diagnostics.did_you_mean[key]} if key in diagnostics.did_you_mean else {}
         server_log.write("config_unknown_key", key=key, **hint)
-    for warning in _first(config.warnings):
+    for warning in _first(diagnostics.warnings):
         server_log.write("config_without_effect", what=warning)
-    if config.keys_without_effect:
-        server_log.write("config_keys_without_effect", keys=_first(config.keys_without_effect))
+    if diagnostics.keys_without_effect:
+        server_log.write("config_keys_without_effect", keys=_first(diagnostics.keys_without_effect))
 
 
 async def _end_at_signal(scope: trio.CancelScope, task_status: trio.TaskStatus[None]) -> None:
@@ -267,19 +268,20 @@ def check(config: Config) -> Iterator[str]:
         load_member_certificates(config.ensemble.tls.certificates, ServerLog("off"))
     yield "addresses:"
     yield from (f"  {line}" for line in _addresses(config))
+    diagnostics = config.diagnostics
     yield "settings in effect, with their defaults:"
-    yield from (f"  {key}={value}" for key, value in sorted(config.effective.items()))
-    if config.keys_without_effect:
+    yield from (f"  {key}={value}" for key, value in sorted(diagnostics.effective.items()))
+    if diagnostics.keys_without_effect:
         yield "without effect here, as this server works in another way:"
-        yield from (f"  {key}" for key in _first(config.keys_without_effect))
-    if config.unknown_keys:
+        yield from (f"  {key}" for key in _first(diagnostics.keys_without_effect))
+    if diagnostics.unknown_keys:
         yield "unknown, and ignored:"
-        for key in _first(config.unknown_keys):
-            near = config.did_you_mean.get(key)
+        for key in _first(diagnostics.unknown_keys):
+            near = diagnostics.did_you_mean.get(key)
             yield f"  {key}" + (f" (did you mean {near}?)" if near else "")
-    if config.warnings:
+    if diagnostics.warnings:
         yield "warnings:"
-        yield from (f"  {warning}" for warning in _first(config.warnings))
+        yield from (f"  {warning}" for warning in _first(diagnostics.warnings))
 
 
 def _addresses(config: Config) -> Iterator[str]:

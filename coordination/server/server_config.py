@@ -12,8 +12,7 @@
 ZooKeeper counterparts: QuorumPeerConfig and ServerConfig.
 """
 
-import re
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -28,7 +27,6 @@ from coordination.properties import (
     ConfigError,
     ConfigReader,
 )
-from coordination.server import ignored_config_keys
 from coordination.server.admin_config import (
     AdminSettings,
     AuditSettings,
@@ -41,33 +39,15 @@ from coordination.server.admin_config import (
     metrics_settings,
     user_name,
 )
-from coordination.server.ensemble_config import (
-    QUORUM,
-    EnsembleSettings,
-    ensemble_settings,
-    read_ensemble_lines,
-)
-from coordination.storage.txn_log import DEFAULT_PREALLOC_BYTES
-from coordination.storage.txn_snap_log import MIN_RETAIN_COUNT
+from coordination.server.config_diagnostics import PROPERTY_WINS, Diagnostics, diagnose
+from coordination.server.ensemble_config import EnsembleSettings, ensemble_settings, read_ensemble_lines
+from coordination.server.storage_config import StorageSettings, storage_settings
 from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.wire.server_connection import WORDS
 from coordination.zab.membership import Address, Configuration
 
 ALL_WORDS = frozenset(word.decode() for word in WORDS)
 LOOPBACK = "127.0.0.1"
-SNAP_COUNT_DEFAULT = 100_000
-SLOW_SYNC_MS = 1000  # fsync.warningthresholdms
-KEYS_NAMED_MAX = 100
-"""How many keys or warnings of one kind are printed and logged."""
-_SECRETS = ("password", "digest", "secret", "token")
-_NO_SECRETS = ("connection_throttle_tokens", "digest.enabled", "admin.tokenFile")
-_COMMENT = re.compile(r"\s#")
-_PROPERTY_WINS = ("jute.", "znode.")
-"""Prefixes of the keys for which a property overrides zoo.cfg.
-
-ZooKeeper does not read these keys from zoo.cfg: it looks up the property `jute.maxbuffer`, for example, whereas the
-zoo.cfg key becomes `zookeeper.jute.maxbuffer`.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +81,7 @@ class Config:
     data_dir: Path | None = None
     """The data directory, or None for an in-memory server."""
     data_log_dir: Path | None = None
+    storage: StorageSettings = field(default_factory=StorageSettings)
     pipeline: Settings = field(default_factory=Settings)
     client_port: ClientPortSettings = field(default_factory=ClientPortSettings)
     outstanding_max: int = 10_000
@@ -111,45 +92,17 @@ class Config:
     """The path of the zoo.cfg that the settings were read from."""
     ensemble: EnsembleSettings | None = None
     """The ensemble settings, or None for a standalone server."""
-    force_sync: bool = True
     listen_backlog: int = -1
     """The length of the accept queue; -1 selects the default."""
-
     port_unification: bool = False
     """The plain client port also accepts TLS clients."""
     certificates_reloaded: bool = False
     """Reload the key store and the trust store when their files change."""
-    directory_autocreate: bool = True
-    """Create the data directory if it does not exist."""
-    prealloc_bytes: int = DEFAULT_PREALLOC_BYTES
-    log_bytes_max: int = 0
-    """Roll the txn log when its file exceeds this size (txnLogSizeLimitInKb). If 0, roll it only at snapshots."""
-    snapshot_compression: str = ""
-    """The compression of new snapshots: "gz", or "" for none."""
-    snap_count: int = SNAP_COUNT_DEFAULT
-    snap_log_bytes: int = 4 << 30
-    """Take a snapshot after at most this many bytes of txn log (snapSizeLimitInKb); 0 means unlimited."""
-    snap_retain_count: int = MIN_RETAIN_COUNT
-    purge_interval_h: int = 0
-    """Hours between purges of old snapshots and logs, the first at startup. 0 (the default) disables purging."""
     log: LogSettings = field(default_factory=LogSettings)
     audit: AuditSettings | None = None
     admin: AdminSettings | None = None
     metrics: MetricsSettings | None = None
-    slow_sync_ms: int = SLOW_SYNC_MS
-    text: str = ""
-    """The text of zoo.cfg, with secrets masked."""
-    properties: Mapping[str, str] = field(default_factory=dict)
-    """The properties, with secrets masked."""
-    unknown_keys: tuple[str, ...] = ()
-    effective: Mapping[str, str] = field(default_factory=dict)
-    """Every setting in effect, with its value or default. Secrets are masked."""
-    did_you_mean: Mapping[str, str] = field(default_factory=dict)
-    """Maps each of the first unknown keys to the most similar known key."""
-    keys_without_effect: tuple[str, ...] = ()
-    """Keys that Apache ZooKeeper knows and this server ignores."""
-    warnings: tuple[str, ...] = ()
-    """Warnings about settings that do not have the effect that the user probably expects."""
+    diagnostics: Diagnostics = field(default_factory=Diagnostics)
     places: Mapping[str, str] = field(default_factory=dict)
     """The file and line where each key is set, for error messages."""
 
@@ -173,7 +126,7 @@ def build(
     properties = {key.removeprefix("-D"): value for key, value in properties.items()}
     named = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
     merged = {**named, **zoo_cfg, **(dynamic or {})}
-    merged |= {key: value for key, value in named.items() if key.startswith(_PROPERTY_WINS)}
+    merged |= {key: value for key, value in named.items() if key.startswith(PROPERTY_WINS)}
     reader = ConfigReader(merged)
     reader.has("dynamicConfigFile")
     members = read_ensemble_lines(
@@ -213,7 +166,14 @@ def build(
         leader_serves = reader.flag("leaderServes", True)
         pipeline = replace(config.pipeline, server_id=members.my_id, leader_serves=leader_serves)
         config = replace(config, ensemble=ensemble, pipeline=pipeline)
-    return _with_options(_with_diagnostics(config, reader, merged, zoo_cfg, properties, options), options)
+    reader.effective |= {
+        "tickTime": str(config.pipeline.tick_time_ms),
+        "minSessionTimeout": str(config.pipeline.min_session_timeout_ms),
+        "maxSessionTimeout": str(config.pipeline.max_session_timeout_ms),
+    }
+    # This comes last, because a key that has not been read by now counts as unknown.
+    diagnostics = diagnose(reader, merged, zoo_cfg, properties, config.ensemble, port_option=options.get("port"))
+    return _with_options(replace(config, diagnostics=diagnostics), options)
 
 
 def _default_hosts(configuration: Configuration | None, my_id: int) -> tuple[str, ...]:
@@ -264,26 +224,11 @@ def _with_clients(
 def _with_files(config: Config, reader: ConfigReader) -> Config:
     """Return `config` with the settings for the txn log and snapshots."""
     data, data_log = reader.text("dataDir", ""), reader.text("dataLogDir", "")
-    compression = reader.text("snapshot.compression.method", "").lower()
-    if compression not in ("", "gz", "snappy"):
-        raise ConfigError(
-            f"snapshot.compression.method={compression} is neither gz nor snappy. Leave it out for plain snapshots."
-        )
     return replace(
         config,
         data_dir=Path(data) if data else None,
         data_log_dir=Path(data_log) if data_log else None,
-        directory_autocreate=reader.flag("datadir.autocreate", True),
-        force_sync=reader.flag("forceSync", True),
-        slow_sync_ms=reader.integer("fsync.warningthresholdms", SLOW_SYNC_MS, at_least=0),
-        prealloc_bytes=reader.integer("preAllocSize", DEFAULT_PREALLOC_BYTES >> 10, at_least=0) << 10,
-        log_bytes_max=max(0, reader.integer("txnLogSizeLimitInKb", -1)) << 10,
-        snapshot_compression="gz" if compression else "",
-        snap_count=reader.integer("snapCount", SNAP_COUNT_DEFAULT, at_least=2),
-        snap_log_bytes=max(0, reader.integer("snapSizeLimitInKb", 4 << 20)) << 10,
-        # ZooKeeper also enforces a minimum of three.
-        snap_retain_count=max(MIN_RETAIN_COUNT, reader.integer("autopurge.snapRetainCount", MIN_RETAIN_COUNT)),
-        purge_interval_h=max(0, reader.integer("autopurge.purgeInterval", 0)),
+        storage=storage_settings(reader),
     )
 
 
@@ -332,82 +277,6 @@ def _pipeline_settings(
     )
 
 
-def _with_diagnostics(
-    config: Config,
-    reader: ConfigReader,
-    merged: Mapping[str, str],
-    zoo_cfg: Mapping[str, str],
-    properties: Mapping[str, str],
-    options: Mapping[str, Any],
-) -> Config:
-    """Return `config` with its diagnostics: the effective settings, unknown and ignored keys, and warnings."""
-    used = reader.effective | {
-        "tickTime": str(config.pipeline.tick_time_ms),
-        "minSessionTimeout": str(config.pipeline.min_session_timeout_ms),
-        "maxSessionTimeout": str(config.pipeline.max_session_timeout_ms),
-        "autopurge.snapRetainCount": str(config.snap_retain_count),
-    }
-    ignored_config_keys.check_ignored(reader, merged)
-    unknown = sorted(key for key in merged if key not in reader.read and not ignored_config_keys.is_known(key))
-    nearest = {key: ignored_config_keys.nearest(key, reader.read) for key in unknown[:KEYS_NAMED_MAX]}
-    ensemble_keys: frozenset[str] = frozenset()
-    warnings: list[str] = []
-    if config.ensemble is not None:
-        if not {"clientPort", "secureClientPort"} & merged.keys() and options.get("port") is None:
-            warnings.append("clientPort is not set: clients are served on 2181, where Apache ZooKeeper serves none")
-        own = config.ensemble.configuration.members[config.ensemble.my_id]
-        role = "observer" if own.observes else "participant"
-        if merged.get("peerType", role).lower() != role:
-            warnings.append(f"peerType={merged['peerType']} has no effect: the line server.{own.id} says {role}")
-        ensemble_keys = ignored_config_keys.of_members(merged)
-    without_effect = filter(ignored_config_keys.has_no_effect, merged.keys() - ensemble_keys)
-    ignored = sorted(key for key in without_effect if not authentication.knows(key))
-    unused = {*unknown, *ignored}
-    named = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
-    return replace(
-        config,
-        text="".join(f"{key}={_masked(key, value, unused)}\n" for key, value in zoo_cfg.items()),
-        properties={key: _masked(key, value, unused) for key, value in properties.items()},
-        unknown_keys=tuple(unknown),
-        effective={key: value if key in _NO_SECRETS else _masked(key, value) for key, value in used.items()},
-        did_you_mean={key: name for key, name in nearest.items() if name is not None},
-        keys_without_effect=tuple(ignored),
-        warnings=(*warnings, *_warnings(merged, ensemble_keys, unused, zoo_cfg, named)),
-    )
-
-
-def _warnings(
-    merged: Mapping[str, str],
-    ensemble_keys: Container[str],
-    unused: Container[str],
-    zoo_cfg: Mapping[str, str],
-    properties: Mapping[str, str],
-) -> Iterator[str]:
-    """Yield a warning for each setting that does not have the effect that the user probably expects."""
-    yield from ignored_config_keys.explanations({key: merged[key] for key in merged if key not in ensemble_keys})
-    if "secureClientPortAddress" in merged and "secureClientPort" not in merged:
-        yield "secureClientPortAddress has no effect without secureClientPort"
-    if merged.get("skipACL", "no").lower() not in ("no", "false") and merged["skipACL"] != "yes":
-        yield f"skipACL={merged['skipACL']} has no effect: as in Apache ZooKeeper, only skipACL=yes turns ACLs off"
-    for key, value in zoo_cfg.items():
-        if _COMMENT.search(value) and _masked(key, value, unused) == value:
-            yield f"{key}={value}: what follows the # belongs to the value. A comment needs a line of its own"
-    for key in ("dataDir", "dataLogDir"):
-        if zoo_cfg.get(key, "").startswith(("~", '"', "'", "$")):
-            yield f"{key}={zoo_cfg[key]} is taken as it is written, as a path relative to the current directory"
-    if any(key.startswith(QUORUM) for key in zoo_cfg) and not {"sslQuorum", "portUnification"} & merged.keys():
-        yield "ssl.quorum.* have no effect without sslQuorum=true: members connect to each other without TLS"
-    for key, value in properties.items():
-        if zoo_cfg.get(key, value) != value and not key.startswith(_PROPERTY_WINS):
-            yield f"{key} of the properties has no effect, because zoo.cfg has another value, which wins"
-    if merged.get("snapshot.compression.method", "").lower() == "snappy":
-        yield "snapshot.compression.method=snappy: snappy is only read, snapshots are written with gzip"
-    if "ssl.ciphersuites" in merged and "TLSv1.2" not in merged.get("ssl.enabledProtocols", ""):
-        yield "ssl.ciphersuites has no effect here: it applies only to TLS 1.2, which is disabled"
-    elif "ssl.ciphersuites" in merged:
-        yield "ssl.ciphersuites applies only to TLS 1.2; all TLS 1.3 suites remain enabled"
-
-
 def _remove_member_line(merged: dict[str, str], address: Address | None) -> None:
     """Remove the `server.N` lines from `merged`. If clientPort is not set, take it from `address`."""
     for key in [key for key in merged if key.startswith("server.")]:
@@ -436,16 +305,10 @@ def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
     if config.data_dir is None and config.ensemble is not None:
         raise ConfigError("a member of an ensemble needs a data directory: acknowledged writes must be durable.")
     if config.data_dir is None and not options.get("in_memory"):
-        for key in (key for key, near in config.did_you_mean.items() if near == "dataDir"):
+        for key in (key for key, near in config.diagnostics.did_you_mean.items() if near == "dataDir"):
             raise ConfigError(f"{key} is unknown, so there is no data directory. Did you mean dataDir?")
         raise ConfigError("no data directory. Give --data DIR (or dataDir in zoo.cfg), or --in-memory to keep nothing.")
     return config
-
-
-def _masked(key: str, value: str, unused: Container[str] = ()) -> str:
-    """Return a value for display. The names of our own secrets are known, but an `unused` key may hold anything."""
-    is_secret = any(each in key.lower() for each in _SECRETS)
-    return "***" if is_secret or key.removeprefix("zookeeper.") in unused else value
 
 
 def _words(text: str, *, read_only_mode: bool) -> frozenset[str]:

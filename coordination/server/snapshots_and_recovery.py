@@ -45,7 +45,7 @@ def open_store(config: Config) -> TxnSnapLog:
     """
     assert config.data_dir is not None
     for directory in (config.data_dir, config.data_log_dir or config.data_dir):
-        if not config.directory_autocreate and not (directory / VERSION_DIRECTORY).is_dir():
+        if not config.storage.directory_autocreate and not (directory / VERSION_DIRECTORY).is_dir():
             raise ConfigError(
                 f"datadir.autocreate=false and there is no {directory / VERSION_DIRECTORY}. "
                 "Create it, mount the right file system, or remove the line."
@@ -53,10 +53,10 @@ def open_store(config: Config) -> TxnSnapLog:
     return TxnSnapLog.open(
         config.data_dir,
         config.data_log_dir,
-        prealloc_bytes=config.prealloc_bytes,
-        retain_count=config.snap_retain_count,
-        log_bytes_max=config.log_bytes_max,
-        compression=config.snapshot_compression,
+        prealloc_bytes=config.storage.prealloc_bytes,
+        retain_count=config.storage.snap_retain_count,
+        log_bytes_max=config.storage.log_bytes_max,
+        compression=config.storage.snapshot_compression,
     )
 
 
@@ -256,8 +256,8 @@ class Snapshotter:
         self._writer = writer
         self._server_log = server_log
         self._stats = stats
-        self._snap_count = config.snap_count
-        self._snap_log_bytes = config.snap_log_bytes
+        self._snap_count = config.storage.snap_count
+        self._snap_log_bytes = config.storage.snap_log_bytes
         self._due_at = 0
         self._due_bytes: int | None = None
         self._wanted = trio.Event()
@@ -267,7 +267,7 @@ class Snapshotter:
         self._txns_left = 0  # txns remaining until the next snapshot, saved while paused
         self.schedule(store.newest_snapshot_zxid())
         has_new_txns = pipeline.tree.last_zxid > store.newest_snapshot_zxid()
-        if has_new_txns and not config.purge_interval_h and self._has_room(config):
+        if has_new_txns and not config.storage.purge_interval_h and self._has_room(config):
             # A member waits for the next txn. Its new epoch begins with a zxid that is in no log, and recovery falls
             # back from a damaged snapshot only if the log has the txn that it is named after.
             last_zxid = pipeline.tree.last_zxid
@@ -276,7 +276,7 @@ class Snapshotter:
     def _has_room(self, config: Config) -> bool:
         """Return True if a snapshot at the start leaves space for the txn log, without which the server exits."""
         tree = self._pipeline.tree
-        needed_bytes = tree.data_bytes + NODE_BYTES * len(tree.nodes) + config.prealloc_bytes
+        needed_bytes = tree.data_bytes + NODE_BYTES * len(tree.nodes) + config.storage.prealloc_bytes
         return shutil.disk_usage(self._store.directory).free > 2 * needed_bytes
 
     def schedule(self, from_zxid: int) -> None:

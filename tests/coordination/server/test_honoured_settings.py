@@ -23,7 +23,7 @@ from tests.coordination.server.configurations import REMOTE, configure
     ],
 )
 def test_a_setting_whose_effect_would_be_missed_is_a_warning(zoo_cfg: dict[str, str], warning: str) -> None:
-    (only,) = configure({"dataDir": "/data", **zoo_cfg}).warnings
+    (only,) = configure({"dataDir": "/data", **zoo_cfg}).diagnostics.warnings
     assert warning in only
 
 
@@ -39,7 +39,7 @@ def test_an_ipv6_ensemble_serves_ipv6_clients() -> None:
 
 
 def test_a_mistyped_tls_key_of_members_is_unknown() -> None:
-    assert configure(REMOTE | {"ssl.quorum.clientauth": "none"}).unknown_keys == ("ssl.quorum.clientauth",)
+    assert configure(REMOTE | {"ssl.quorum.clientauth": "none"}).diagnostics.unknown_keys == ("ssl.quorum.clientauth",)
 
 
 def test_the_client_address_of_the_own_line_leaves_the_secure_port_open() -> None:

@@ -85,19 +85,22 @@ def test_an_obsolete_election_algorithm_is_rejected() -> None:
 def test_only_keys_without_effect_are_listed_as_such() -> None:
     groups = {"group.1": "1:2:3", "weight.1": "1", "weight.2": "1", "weight.3": "1", "leaderServes": "no"}
     config = configure(REMOTE | groups | {"java.security.auth.login.config": "/jaas", "flushDelay": "5"})
-    assert config.keys_without_effect == ("flushDelay",)
+    assert config.diagnostics.keys_without_effect == ("flushDelay",)
     assert not config.pipeline.leader_serves
 
 
 def test_the_value_of_an_unknown_key_is_never_shown() -> None:
     config = build({"dataDir": "/x", "hook": "swordfish # a"}, {"-Dzookeeper.repo": "swordfish"}, {})
-    assert (config.text, config.properties) == ("dataDir=/x\nhook=***\n", {"zookeeper.repo": "***"})
-    assert "swordfish" not in str(config.warnings)
+    assert (config.diagnostics.text, config.diagnostics.properties) == (
+        "dataDir=/x\nhook=***\n",
+        {"zookeeper.repo": "***"},
+    )
+    assert "swordfish" not in str(config.diagnostics.warnings)
 
 
 def test_a_trailing_comment_is_reported() -> None:
     said = "dataDir=/x # data: what follows the # belongs to the value. A comment needs a line of its own"
-    assert configure({"dataDir": "/x # data"}).warnings == (said,)
+    assert configure({"dataDir": "/x # data"}).diagnostics.warnings == (said,)
     with pytest.raises(ConfigError, match="A comment needs a line of its own"):
         configure({"dataDir": "/x", "tickTime": "2000 # ms"})
 
@@ -112,7 +115,7 @@ def test_a_trailing_comment_is_reported() -> None:
     ],
 )
 def test_a_misleading_line_causes_a_warning(zoo_cfg: dict[str, str], said: str) -> None:
-    (warning,) = configure({"dataDir": "/data", **zoo_cfg}).warnings
+    (warning,) = configure({"dataDir": "/data", **zoo_cfg}).diagnostics.warnings
     assert said in warning
 
 

@@ -20,8 +20,8 @@ def test_a_zoo_cfg() -> None:
     assert config.data_dir == Path("/d")
     assert config.port == 2182
     assert config.words == {"srvr", "stat", "ruok"}
-    assert config.force_sync is False
-    assert config.unknown_keys == ()
+    assert config.storage.force_sync is False
+    assert config.diagnostics.unknown_keys == ()
 
 
 def test_a_zoo_cfg_without_tick_time_gets_zookeepers_default() -> None:
@@ -50,13 +50,13 @@ def test_zoo_cfg_wins_over_a_property_with_a_warning() -> None:
     config = build(zoo_cfg, properties, IN_MEMORY)
     assert config.pipeline.auth.skip_acl is False
     assert config.pipeline.frame_bytes_max == 2000
-    (warning,) = config.warnings
+    (warning,) = config.diagnostics.warnings
     assert warning.startswith("skipACL of the properties has no effect")
 
 
 def test_a_key_that_an_option_overrides_is_not_unknown() -> None:
     config = build({"tickTime": "3000"}, {}, {**IN_MEMORY, "tick_time_ms": 2000})
-    assert (config.pipeline.tick_time_ms, config.unknown_keys) == (2000, ())
+    assert (config.pipeline.tick_time_ms, config.diagnostics.unknown_keys) == (2000, ())
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_a_number_of_connections_below_1_is_no_limit(number: str) -> None:
 @pytest.mark.parametrize("prefix", ["", "zookeeper.", "-D", "-Dzookeeper."])
 def test_a_property_may_have_the_prefix_or_not(prefix: str) -> None:
     config = build({}, {f"{prefix}snapCount": "77"}, IN_MEMORY)
-    assert (config.snap_count, config.unknown_keys) == (77, ())
+    assert (config.storage.snap_count, config.diagnostics.unknown_keys) == (77, ())
 
 
 DISTRIBUTED = """
@@ -151,11 +151,11 @@ def test_lines_are_parsed_as_by_java(text: str, key: str, value: str) -> None:
 
 def test_zookeepers_own_zoo_cfg_works_unchanged() -> None:
     config = build(parse_properties(DISTRIBUTED), {}, {})
-    assert config.unknown_keys == ()
-    assert config.warnings == ()
+    assert config.diagnostics.unknown_keys == ()
+    assert config.diagnostics.warnings == ()
     assert config.admin == AdminSettings(port=8081)
     assert config.metrics == MetricsSettings(hosts=("0.0.0.0",), port=7000, allowed_hosts=None)
-    assert (config.purge_interval_h, config.snap_retain_count) == (1, 3)
+    assert (config.storage.purge_interval_h, config.storage.snap_retain_count) == (1, 3)
 
 
 def test_admin_ports_are_off_by_default_and_on_loopback() -> None:
@@ -177,12 +177,16 @@ def test_an_unknown_key_is_logged_once_with_a_similar_one() -> None:
     config = build(
         {"clientport": "1", "noSuchKeyAtAll": "1", "initlimit": "5"}, {"zookeeper.snapcount": "9"}, IN_MEMORY
     )
-    assert config.unknown_keys == ("clientport", "initlimit", "noSuchKeyAtAll", "snapcount")
-    assert config.did_you_mean == {"clientport": "clientPort", "initlimit": "initLimit", "snapcount": "snapCount"}
+    assert config.diagnostics.unknown_keys == ("clientport", "initlimit", "noSuchKeyAtAll", "snapcount")
+    assert config.diagnostics.did_you_mean == {
+        "clientport": "clientPort",
+        "initlimit": "initLimit",
+        "snapcount": "snapCount",
+    }
 
 
 def test_a_missing_feature_is_a_warning() -> None:
-    warnings = build({"largeRequestMaxBytes": "1000", "sslQuorum": "false"}, {}, IN_MEMORY).warnings
+    warnings = build({"largeRequestMaxBytes": "1000", "sslQuorum": "false"}, {}, IN_MEMORY).diagnostics.warnings
     assert [each.partition(" ")[0] for each in warnings] == ["largeRequestMaxBytes=1000"]
 
 
@@ -191,7 +195,7 @@ SETTINGS = Path(__file__).with_name("zookeeper_settings.txt").read_text().split(
 
 def is_unknown(key: str, value: str) -> bool:
     try:
-        return bool(build({}, {key: value}, IN_MEMORY).unknown_keys)
+        return bool(build({}, {key: value}, IN_MEMORY).diagnostics.unknown_keys)
     except ConfigError:
         return False
 
@@ -204,15 +208,15 @@ def test_no_setting_of_zookeeper_3_9_is_unknown() -> None:
 
 def test_keys_without_effect_are_listed() -> None:
     config = build({"initLimit": "5", "clientPort": "0"}, {"zookeeper.maxResponseCacheSize": "9"}, IN_MEMORY)
-    assert config.keys_without_effect == ("initLimit", "maxResponseCacheSize")
-    assert config.unknown_keys == ()
+    assert config.diagnostics.keys_without_effect == ("initLimit", "maxResponseCacheSize")
+    assert config.diagnostics.unknown_keys == ()
 
 
 def test_choosing_tls_1_3_suites_is_a_warning() -> None:
     chosen = {"ssl.ciphersuites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"}
-    assert ["which is disabled" in each for each in build(chosen, {}, IN_MEMORY).warnings] == [True]
+    assert ["which is disabled" in each for each in build(chosen, {}, IN_MEMORY).diagnostics.warnings] == [True]
     chosen["ssl.enabledProtocols"] = "TLSv1.2,TLSv1.3"
-    assert ["remain enabled" in each for each in build(chosen, {}, IN_MEMORY).warnings] == [True]
+    assert ["remain enabled" in each for each in build(chosen, {}, IN_MEMORY).diagnostics.warnings] == [True]
 
 
 @pytest.mark.parametrize(
@@ -227,7 +231,7 @@ def test_choosing_tls_1_3_suites_is_a_warning() -> None:
     ],
 )
 def test_names_of_the_guide_and_mistyped_keys_get_a_hint(written: str, meant: str) -> None:
-    assert build({written: "1"}, {}, IN_MEMORY).did_you_mean == {written: meant}
+    assert build({written: "1"}, {}, IN_MEMORY).diagnostics.did_you_mean == {written: meant}
 
 
 def test_lines_of_keys_are_counted_as_an_editor_counts_them() -> None:
@@ -245,7 +249,7 @@ def test_an_error_names_file_and_line() -> None:
 def test_the_client_port_can_come_from_the_dynamic_file() -> None:
     dynamic = parse_properties("server.1=localhost:2888:3888:participant;127.0.0.1:2190\n")
     config = build({"dynamicConfigFile": "/d"}, {}, IN_MEMORY, dynamic=dynamic)
-    assert (*config.hosts, config.port, config.unknown_keys) == ("127.0.0.1", 2190, ())
+    assert (*config.hosts, config.port, config.diagnostics.unknown_keys) == ("127.0.0.1", 2190, ())
     assert build({"clientPort": "2191"}, {}, IN_MEMORY, dynamic=dynamic).port == 2191
     with pytest.raises(ConfigError, match="ensemble"):
         build({}, {}, IN_MEMORY, dynamic={**dynamic, "server.2": "h:1:2"})
@@ -253,7 +257,7 @@ def test_the_client_port_can_come_from_the_dynamic_file() -> None:
 
 def test_retention_below_three_is_three() -> None:
     config = build({"autopurge.snapRetainCount": "1"}, {}, IN_MEMORY)
-    assert (config.snap_retain_count, config.effective["autopurge.snapRetainCount"]) == (3, "3")
+    assert (config.storage.snap_retain_count, config.diagnostics.effective["autopurge.snapRetainCount"]) == (3, "3")
 
 
 @pytest.mark.parametrize(

@@ -15,9 +15,11 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from coordination.connect_string import parse
 from coordination.processors.context import Settings
 from coordination.processors.pipeline import Pipeline
+from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import StorageStats
 from coordination.server.snapshots_and_recovery import Snapshotter, recover
+from coordination.server.storage_config import StorageSettings
 from coordination.storage import StorageError, TxnSnapLog
 from coordination.storage.log_file import TXN_HEADER_BYTES
 from coordination.storage.snapshot import snapshot_files
@@ -135,8 +137,7 @@ async def test_a_server_takes_a_snapshot_when_it_starts(
     has_txn, is_member, free_bytes, purge_interval_h, written, tmp_path, nursery, monkeypatch
 ) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: Mock(free=free_bytes))
-    config = Mock(snap_count=100_000, snap_log_bytes=0, prealloc_bytes=64 << 20, ensemble=Mock() if is_member else None)
-    config.purge_interval_h = purge_interval_h
+    config = Config(storage=StorageSettings(purge_interval_h=purge_interval_h), ensemble=Mock() if is_member else None)
     pipeline, zxids = Pipeline(Settings(), 0), []
     pipeline.tree.last_zxid = int(has_txn)
     with closing(TxnSnapLog.open(tmp_path)) as store:

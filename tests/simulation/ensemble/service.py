@@ -194,7 +194,8 @@ class Service:
                 self._configure(server_id)  # its own line is missing
                 config = options.run(options)
         assert isinstance(config, Config), f"server {server_id} rejects its settings"
-        return replace(config, purge_interval_h=self.parameters.purge_interval_s / 3600)
+        storage = replace(config.storage, purge_interval_h=self.parameters.purge_interval_s / 3600)
+        return replace(config, storage=storage)
 
     def start(self, server_id: int) -> None:
         """Start a server, unless it is running."""
