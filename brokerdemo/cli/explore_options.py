@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from brokerdemo.broker.settings.assignments import parse_assignments
 from brokerdemo.cli import program_options
@@ -46,40 +46,55 @@ _MAY_CHANGE = ("jobs", "proxy_host")
 _NAMES_IN_ERRORS = {"command": "the command", "kafka_version": "the Kafka version (--kafka-version)"}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
-    """The options that decide what is explored and how it is judged, as they were typed. `--resume` restores them."""
+@dataclass(frozen=True, kw_only=True)
+class ProgramOptions:
+    """The program, and what it needs besides Kafka."""
 
     command: str = ""
+    setup: str = ""
+    destination: str = ""
+    proxy_host: str = ""
+    instances: str = "1"
+    stop_within: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class RecordOptions:
+    """The records that the program reads and writes."""
+
     topic: list[str] = field(default_factory=list)
     reads: list[str] = field(default_factory=list)
     writes: list[str] = field(default_factory=list)
+    group: str = ""
     feed: str = ""
     feed_from: list[str] = field(default_factory=list)
+    feed_command: str = ""
+    key_delimiter: str = ""
     header: list[str] = field(default_factory=list)
     encode: str = ""
     decode: str = ""
     id: list[str] = field(default_factory=list)
-    group: str = ""
-    brokers: str = str(BROKERS)
-    stop_within: str = ""
-    key_delimiter: str = ""
-    feed_command: str = ""
     id_field: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class VerdictOptions:
+    """What the program must do to pass."""
+
+    check: str = ""
     once: bool = False
     filter: bool = False
     ordered: bool = False
-    odd_input: bool = False
-    setup: str = ""
-    check: str = ""
-    destination: str = ""
-    proxy_host: str = ""
-    instances: str = "1"
-    at: list[str] = field(default_factory=list)
     accept: list[str] = field(default_factory=list)
     strict: bool = False
     within: str = "15s"
-    jobs: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClusterOptions:
+    """The brokers, their listeners and their behaviour."""
+
+    brokers: str = str(BROKERS)
     host: str = ""
     advertise: str = ""
     tls: bool = False
@@ -97,9 +112,21 @@ class Options:
         texts = {name: getattr(self, name.replace("-", "_")) for name in _BEHAVIOUR}
         return {name: Setting(text, f"--{name}") for name, text in texts.items() if text}
 
-    def with_behaviour(self, behaviour: Mapping[str, Setting]) -> Options:
+    def with_behaviour(self, behaviour: Mapping[str, Setting]) -> Self:
         texts: dict[str, Any] = {name.replace("-", "_"): setting.value for name, setting in behaviour.items()}
         return replace(self, **texts)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Options(ClusterOptions, VerdictOptions, RecordOptions, ProgramOptions):
+    """The options that decide what is explored and how it is judged, as they were typed. `--resume` restores them.
+
+    The groups are base classes, because `progress.json` stores every option under its own name.
+    """
+
+    at: list[str] = field(default_factory=list)
+    odd_input: bool = False
+    jobs: str = ""
 
 
 def new_exploration(options: Options, origin: Path | None = None) -> Exploration:
@@ -199,7 +226,7 @@ def _input_digest(exploration: Exploration) -> str:
     return digest.hexdigest()
 
 
-def _cluster(options: Options) -> ClusterSpec:
+def _cluster(options: ClusterOptions) -> ClusterSpec:
     cluster = program_options.cluster_options(
         options.host,
         options.advertise,
@@ -211,7 +238,7 @@ def _cluster(options: Options) -> ClusterSpec:
     return ClusterSpec(cluster).changed(brokers=_brokers(options), topics=(), base_port=0, logs_requests=True)
 
 
-def _brokers(options: Options) -> int:
+def _brokers(options: ClusterOptions) -> int:
     if (brokers := opt.whole(options.brokers, "--brokers")) < BROKERS:
         raise opt.usage(f"explore kills brokers, so it needs at least {BROKERS}", "leave out --brokers")
     return brokers
@@ -298,7 +325,7 @@ def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool)
     )
 
 
-def _records(options: Options, service: ServiceSpec) -> int:
+def _records(options: RecordOptions, service: ServiceSpec) -> int:
     """Return the number of records that each run is fed. A rate, as `certify` takes it, leaves the default."""
     records = 0
     is_rate = options.feed.endswith("/s")

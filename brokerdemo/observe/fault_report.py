@@ -273,17 +273,32 @@ class ClientReport(TypedDict):
     groups: list[GroupImpact]
 
 
-@final
-class FaultReport(FaultIdentity, ClientReport, FaultDetails):
-    """A fault, and the cluster's recovery from it so far."""
+class TargetReport(TypedDict):
+    """What a fault has hit, and the state in which it has found the cluster."""
 
-    schema: str
     signal: str | None
     roles: list[str]
     """The target's roles before the fault: any of `controller`, `leader` and `follower`; or `coordination`."""
     pid: int | None
     t_ns: int
     """The instant of the fault, on the monotonic clock."""
+    led: list[str]
+    """The partitions that the target led."""
+    follows: list[str]
+    """The partitions in which the target was an in-sync follower."""
+    probed: list[str]
+    """The prober's partitions that the target led."""
+    controller_before: Controller | None
+    coordination_leader_before: CoordinationLeader | None
+    session_timeout_ms: int | None
+    conditions: Conditions | None
+    external: NotRequired[bool]
+    """True on an external cluster. With ZooKeeper, its controller epochs only count the elections that were seen."""
+
+
+class FailoverReport(TypedDict):
+    """How and when the target of a fault was replaced."""
+
     detected_by: str | None
     """`certificate`, `session_timeout`, `goodbye` (a controlled shutdown), `bounced` (the broker registered again),
     `deletion` (of its znode), `exit` (of a coordination server), or `unknown` if no event shows the cause."""
@@ -299,34 +314,33 @@ class FaultReport(FaultIdentity, ClientReport, FaultDetails):
     certificate_ms: float | None
     """When the supervisor closed the target's session."""
     healed_ms: float | None
-    led: list[str]
-    """The partitions that the target led."""
-    follows: list[str]
-    """The partitions in which the target was an in-sync follower."""
     moved: list[MovedLeader]
     offline: list[str]
     """The affected partitions that no live broker can lead."""
     refused: list[str]
     """The prober's partitions whose new leader rejects writes, because too few replicas are in sync."""
-    probed: list[str]
-    """The prober's partitions that the target led."""
     handed_over: bool
     """Whether the target was the controller and elected the new leaders itself before it shut down."""
-    controller_before: Controller | None
     new_controller: Controller | None
     """The same as `controller_before` if the controller did not change."""
-    coordination_leader_before: CoordinationLeader | None
     new_coordination_leader: CoordinationLeader | None
+    coordinators: NotRequired[list[MovedCoordinator]]
+    """Present if the target coordinated consumer groups, and another broker has taken them over."""
+    awaited_broker: NotRequired[list[str]]
+    """The stages that could not be reached until a broker had returned, or was elected uncleanly."""
     replica_moves: ReplicaMovesReport | None
     """Null if no replica move was scheduled."""
-    session_timeout_ms: int | None
-    conditions: Conditions | None
+
+
+@final
+class FaultReport(FaultIdentity, TargetReport, FailoverReport, ClientReport, FaultDetails):
+    """A fault, and the cluster's recovery from it so far."""
+
+    schema: str
     notes: list[str]
     """Sentences about anything else that is notable."""
     moments: NotRequired[MomentsReport]
     """Absent for a request fault, after which the partitions are not checked."""
-    coordinators: NotRequired[list[MovedCoordinator]]
-    """Present if the target coordinated consumer groups, and another broker has taken them over."""
     users: NotRequired[UsersReport]
     """Absent if the cluster has no topic of a user. `acked`, `acked_lost` and `duplicates` are about the prober."""
     lost_brokers: NotRequired[list[int]]
@@ -337,12 +351,8 @@ class FaultReport(FaultIdentity, ClientReport, FaultDetails):
     """The id of the cluster's latest stop other than a sequel, if that began after this fault. `timeline` takes it."""
     given_up: NotRequired[list[GivenUp]]
     """The records of any topic that the fault, or an unclean election after it, has given up."""
-    awaited_broker: NotRequired[list[str]]
-    """The stages that could not be reached until a broker had returned, or was elected uncleanly."""
     last_check: NotRequired[ProberCheck]
     """The prober's latest check of this fault. Unlike the fields above, it may include the effects of later faults."""
-    external: NotRequired[bool]
-    """True on an external cluster. With ZooKeeper, its controller epochs only count the elections that were seen."""
     repair: NotRequired[list[str]]
     """From `kill`, `pause` and `timeline`: the commands that would now bring back the processes of that command."""
     degraded: NotRequired[Degraded | None]

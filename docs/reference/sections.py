@@ -294,11 +294,11 @@ def keys_of(typed_dict: type) -> Iterator[tuple[Field, list[type]]]:
     """Yield each key of a TypedDict, with the TypedDicts in its type. The keys that all events share are omitted."""
     own = read_class(typed_dict)
     names = module(typed_dict.__module__).names
-    for key in own.fields:
-        yield key, [names[name] for name in re.findall(r"\w+", key.type) if is_typeddict(names.get(name))]
     for base in own.bases:
         if is_typeddict(base) and base not in EVENT_BASES:
             yield from keys_of(base)
+    for key in own.fields:
+        yield key, [names[name] for name in re.findall(r"\w+", key.type) if is_typeddict(names.get(name))]
 
 
 def keys_table(typed_dict: type) -> str:
