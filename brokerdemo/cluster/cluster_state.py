@@ -80,6 +80,12 @@ class ClusterState:
         """The replicas that each partition has once its reassignment, if any, is complete."""
         return {key: partition.target for key, partition in self.partitions.items()}
 
+    def partition_count(self, topic: str) -> int:
+        """Return the number of partitions that a topic has, or that it gets once the controller has placed it."""
+        if topic in self.unplaced:
+            return self.unplaced[topic].partitions
+        return sum(key.topic == topic for key in self.partitions)
+
     def users(self) -> ClusterState:
         """Return a copy of this state without the internal topics."""
         partitions = {key: partition for key, partition in self.partitions.items() if key.topic not in OWN_TOPICS}

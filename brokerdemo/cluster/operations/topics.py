@@ -45,7 +45,7 @@ async def create(
     configs: dict[str, Any] | None = None,
     grows_to: int = 0,
 ) -> None:
-    """Place a new topic's replicas and create its znode.
+    """Create a topic's znode. Place its replicas too, unless other hosts may share the cluster.
 
     Raise ClusterError if it exists or its arguments are invalid.
     """
@@ -73,11 +73,13 @@ async def create(
         ) from None
     held = Counter(broker for replicas in [*existing.values(), *placed.values()] for broker in replicas)
     host.check_open_files(len(context.brokers.by_id), max(held[broker] for broker in context.brokers.by_id))
-    topic = znodes.Topic(
-        uuid.uuid4().hex,
-        {number: znodes.ReplicaAssignment(replicas) for number, replicas in placed.items()},
-        grows_to=grows_to,
-    ).leaving_out(absent)
+    if context.embedded:
+        assigned = {number: znodes.ReplicaAssignment(replicas) for number, replicas in placed.items()}
+        topic = znodes.Topic(uuid.uuid4().hex, assigned, grows_to=grows_to).leaving_out(absent)
+    else:
+        # A broker of another host may have joined since the read. The controller has then recorded that it has its
+        # share of the replicas, so only a placement by the controller is certain to include it.
+        topic = znodes.Topic(uuid.uuid4().hex, request=znodes.TopicRequest(partitions, rf), grows_to=grows_to)
     async with context.coordination.client("topics create") as zk:
         creations = [coordination.Create(znodes.topic_path(name), topic.encode())]
         if config:

@@ -2,8 +2,10 @@
 
 from typing import Any
 
+from brokerdemo.broker.znodes import TopicRequest
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.rejected_settings import RejectedSettings
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import Partition
 from tests.work import calls_in
 
@@ -14,6 +16,12 @@ def test_topics_of_users_may_begin_with_underscores() -> None:
     state = ClusterState(topics=names, partitions={(name, 0): offline for name in names})
     assert [topic["name"] for topic in state.topics_json()] == names[:2]
     assert [topic["name"] for topic in state.topics_json(internal=True)] == names[2:]
+
+
+def test_a_topic_that_awaits_its_placement_has_the_requested_number_of_partitions() -> None:
+    led = Partition(replicas=(1,), leader=1, leader_epoch=0, isr=(1,))
+    state = ClusterState(partitions={TopicPartition("old", 0): led}, unplaced={"new": TopicRequest(6, 3)})
+    assert [state.partition_count(topic) for topic in ("old", "new")] == [1, 6]
 
 
 # --- rejected settings

@@ -5,13 +5,20 @@ import re
 import signal
 import socket
 import time
+from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 
+import coordination
 from brokerdemo.__main__ import main
-from brokerdemo.cluster import state_dir
+from brokerdemo.broker import znodes
+from brokerdemo.cluster import cluster_state, state_dir
+from brokerdemo.cluster.operations import topics
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.errors import ClusterError, Code
 from coordination.testing.server import Server, serve
@@ -135,3 +142,33 @@ def test_the_supervisor_reports_the_granted_timeout_and_survives_the_expiry_of_i
         cluster.call("topics_create", name="after", partitions=1, rf=1)
         assert [broker["state"] for broker in cluster.call("status")["brokers"]] == ["live"]
         cluster.call("down")
+
+
+def test_a_broker_that_joins_while_a_topic_is_created_gets_its_share(up: Up, service: str, tmp_path: Path) -> None:
+    async def read() -> cluster_state.ClusterState:
+        async with coordination.connect(service) as zk:
+            return await cluster_state.read(zk)
+
+    async def create_after(stale: cluster_state.ClusterState) -> None:
+        """Create the topic as a supervisor does that has read the brokers before the third one joined."""
+        context = Mock(embedded=False)
+        context.brokers.by_id = {1: Mock(data_dir=tmp_path), 2: Mock(data_dir=tmp_path)}
+        context.remote_brokers.lost = set()
+        context.coordination.read = AsyncMock(return_value=stale)
+        context.coordination.client = lambda _purpose: coordination.connect(service)
+        with trio.fail_after(30):
+            async with coordination.connect(service) as zk, zk.watch_data(znodes.BALANCED_BROKERS) as changes:
+                async for znode in changes:
+                    if znode is not None and 3 in znodes.BalancedBrokers.decode(znode[0]).broker_epochs:
+                        break
+        await topics.create(context, "orders", 6, 2)
+
+    shared = {"connect": service, "topics": (), "session_timeout_ms": LONG_TIMEOUT_MS}
+    here = up(name="here", broker_ids=(1, 2), **shared)
+    stale = trio.run(read)
+    up(name="there", broker_ids=(3,), **shared)
+    trio.run(create_after, stale)
+    here.call("topics_create", name="later", partitions=1, rf=1)  # the controller handles the topics in order
+
+    placed = [partition.replicas for (topic, _), partition in trio.run(read).partitions.items() if topic == "orders"]
+    assert Counter(chain.from_iterable(placed)) == {1: 4, 2: 4, 3: 4}
