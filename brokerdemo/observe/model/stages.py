@@ -67,9 +67,11 @@ class Milestones:
     def has_left(self) -> bool:
         """True if an event has shown that the target's registration has ended.
 
-        The exit of its process is no such event. It may arrive first, and does not say what has ended the session.
+        The exit of its process may be reported first, and does not say what has ended the session. It counts only
+        after an outage of the supervisor's connection, in which the supervisor may have missed the other signs.
         """
-        return any((self.certificate, self.unregistered, self.lost, self.returned))
+        has_exited_unobserved = self.exited and self.reconnected
+        return any((self.certificate, self.unregistered, self.lost, self.returned, has_exited_unobserved))
 
 
 class StepTimes(NamedTuple):

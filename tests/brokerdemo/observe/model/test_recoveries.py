@@ -290,6 +290,16 @@ def test_a_recovery_waits_for_its_cause_if_the_exit_of_the_controller_is_reporte
     assert detection_and_election(log) == (1_020, 1_030)
 
 
+def test_a_recovery_is_reported_if_the_registration_has_ended_while_the_supervisor_had_no_session() -> None:
+    log = Log()
+    log.inject(0, "kill", 4)
+    log.add(5, "process_exited", process="broker 4", broker=4, pid=2, certainty="proven", expected=False)
+    log.add(9_000, "coordination_suspended")
+    log.add(13_000, "coordination_resumed")
+    log.add(13_020, "controller_elected", 2, controller_epoch=2)
+    assert log.model.fault("f1").recovered
+
+
 def test_the_vacancy_of_master_dates_the_death_of_the_controller_however_late_other_signs_come() -> None:
     log = Log()
     log.inject(0, "kill", 4)
