@@ -9,7 +9,7 @@ versions that the controller's writes check; and the `View` of scenarios and tes
 """
 
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -80,11 +80,10 @@ class ClusterState:
         """The replicas that each partition has once its reassignment, if any, is complete."""
         return {key: partition.target for key, partition in self.partitions.items()}
 
-    def partition_count(self, topic: str) -> int:
-        """Return the number of partitions that a topic has, or that it gets once the controller has placed it."""
-        if topic in self.unplaced:
-            return self.unplaced[topic].partitions
-        return sum(key.topic == topic for key in self.partitions)
+    def partition_counts(self) -> Counter[str]:
+        """Return the number of partitions that each topic has, or that it gets once the controller has placed it."""
+        requested = Counter({topic: request.partitions for topic, request in self.unplaced.items()})
+        return Counter(topic for topic, _ in self.partitions) + requested
 
     def users(self) -> ClusterState:
         """Return a copy of this state without the internal topics."""

@@ -421,7 +421,7 @@ class Startup:
         made: list[InitialTopic] = []
         for topic in wanted:
             if topic.name in existed:
-                partitions = self._context.coordination.last_known.partition_count(topic.name)
+                partitions = self._context.coordination.last_known.partition_counts()[topic.name]
                 entry, detail = InitialTopic(name=topic.name, partitions=partitions, existed=True), "already exists"
             else:
                 partitions = topic.partitions

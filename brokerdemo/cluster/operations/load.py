@@ -99,7 +99,7 @@ async def _partitions_of(context: ClusterContext, topic: str) -> int:
     state = await context.coordination.read()
     if topic not in state.topics:
         raise topics.no_topic(topic, state.topics)
-    return state.partition_count(topic)
+    return state.partition_counts()[topic]
 
 
 async def load(context: ClusterContext, request: Request) -> LoadReply:

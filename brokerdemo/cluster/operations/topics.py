@@ -1,7 +1,8 @@
 """The requests that create, list, describe, delete and rebalance topics.
 
 They read and write znodes, as any ZooKeeper client could, and wait for the effect. The supervisor places the replicas
-of a new topic with the controller's algorithm; the controller elects the leaders.
+of a new topic with the controller's algorithm, and the controller elects the leaders. With `--connect`, the controller
+does both.
 """
 
 import shlex
@@ -45,7 +46,7 @@ async def create(
     configs: dict[str, Any] | None = None,
     grows_to: int = 0,
 ) -> None:
-    """Create a topic's znode. Place its replicas too, unless other hosts may share the cluster.
+    """Create a topic's znode. With `--connect`, the topic may not have its partitions yet; see `wait_led`.
 
     Raise ClusterError if it exists or its arguments are invalid.
     """
@@ -56,9 +57,9 @@ async def create(
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics create orders") from None
     config = await checked(context, f"topic:{name}", configs or {})
     racks = state.racks
-    absent = sorted({*context.brokers.by_id, *context.remote_brokers.lost} - racks.keys() - state.draining.brokers)
+    absent = sorted(await _members(context) - racks.keys() - state.draining.brokers)
     try:
-        check_partitions(name, partitions, rf, Counter(topic for topic, _ in state.partitions))
+        check_partitions(name, partitions, rf, state.partition_counts())
     except ValueError as error:
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics list") from None
     try:
@@ -97,6 +98,15 @@ async def create(
                 Code.CONFLICT, f"{there} {name} exists already", "", f"brokerdemo topics describe {name}"
             ) from None
     context.log.emit({"event": "topic_created", "topic": name, "partitions": partitions, "rf": rf})
+
+
+async def _members(context: ClusterContext) -> set[int]:
+    """Return the brokers that belong to the cluster, whether or not they are running."""
+    if context.embedded:
+        return {*context.brokers.by_id, *context.remote_brokers.lost}
+    # Only the znodes tell which brokers another host has removed.
+    async with context.coordination.client("topics create") as zk:
+        return set(znodes.parse_ids(await zk.children(znodes.DATA_DIRECTORIES)))
 
 
 async def wait_led(context: ClusterContext, name: str, partitions: int, timeout: Timeout) -> Unmet | None:

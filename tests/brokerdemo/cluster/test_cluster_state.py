@@ -21,7 +21,7 @@ def test_topics_of_users_may_begin_with_underscores() -> None:
 def test_a_topic_that_awaits_its_placement_has_the_requested_number_of_partitions() -> None:
     led = Partition(replicas=(1,), leader=1, leader_epoch=0, isr=(1,))
     state = ClusterState(partitions={TopicPartition("old", 0): led}, unplaced={"new": TopicRequest(6, 3)})
-    assert [state.partition_count(topic) for topic in ("old", "new")] == [1, 6]
+    assert state.partition_counts() == {"old": 1, "new": 6}
 
 
 # --- rejected settings

@@ -153,7 +153,6 @@ def test_a_broker_that_joins_while_a_topic_is_created_gets_its_share(up: Up, ser
         """Create the topic as a supervisor does that has read the brokers before the third one joined."""
         context = Mock(embedded=False)
         context.brokers.by_id = {1: Mock(data_dir=tmp_path), 2: Mock(data_dir=tmp_path)}
-        context.remote_brokers.lost = set()
         context.coordination.read = AsyncMock(return_value=stale)
         context.coordination.client = lambda _purpose: coordination.connect(service)
         with trio.fail_after(30):
@@ -172,3 +171,11 @@ def test_a_broker_that_joins_while_a_topic_is_created_gets_its_share(up: Up, ser
 
     placed = [partition.replicas for (topic, _), partition in trio.run(read).partitions.items() if topic == "orders"]
     assert Counter(chain.from_iterable(placed)) == {1: 4, 2: 4, 3: 4}
+
+
+def test_a_broker_that_another_host_has_removed_cannot_take_a_replica(up: Up, service: str) -> None:
+    shared = {"connect": service, "topics": (), "session_timeout_ms": LONG_TIMEOUT_MS}
+    here = up(name="here", broker_ids=(1,), **shared)
+    up(name="there", broker_ids=(2, 3), **shared).call("remove", targets=3, drain=True)
+    with pytest.raises(ClusterError, match="topic orders cannot be created"):
+        here.call("topics_create", name="orders", partitions=1, rf=3, within_ms=2_000)
