@@ -190,7 +190,13 @@ class Seen:
         if not self._known.comparisons:
             topics = self._options.service.written("--reads and --writes", "`reads` and `writes`")
             return (f"unsent records and missing outputs, which need {topics}",)
-        return tuple(f"the contents of {comparison.expectation.outputs}" for comparison in self._known.comparisons)
+        rules = [comparison.expectation for comparison in self._known.comparisons]
+        compared = {rule.inputs for rule in rules}
+        other_inputs = [topic for topic in self._options.service.reads if topic not in compared]
+        return (
+            *(f"the contents of {rule.outputs}" for rule in rules),
+            *(f"missing outputs for the records of {topic}" for topic in other_inputs),
+        )
 
     @property
     def written(self) -> int:
@@ -386,8 +392,7 @@ async def judge(
     seen._findings = await logs.findings(may_retry=lambda batch: batch.first_sent_ns > end_ns)
     seen._unprocessed = _unprocessed(seen._findings, history, inputs_until_ns)
     seen._is_observed = bool(history.writes.batches or history.reads.topics)
-    unread = [rule.inputs for rule in options.expected if rule.inputs not in history.reads.topics]
-    seen._unused_topics = unread if options.expected else _unused_topics(options.service, history)
+    seen._unused_topics = _unused_topics(options, history)
     seen.advice = advise(seen._findings, history, await cluster.events(since=start.seq))
     seen.warnings = portability_warnings(history)
     return seen
@@ -406,11 +411,14 @@ def _drain_s(drain: str | None, expect: Collection[tuple[str, str]]) -> float | 
         raise ClusterError(Code.USAGE, f"drain takes a duration with a unit, not {drain!r}", "", "60s") from None
 
 
-def _unused_topics(service: ServiceSpec, history: ProgramHistory) -> list[str]:
+def _unused_topics(options: WatchOptions, history: ProgramHistory) -> list[str]:
     """Return the inputs of a service that no client has read, and the outputs that no client has written."""
+    inputs = [*(rule.inputs for rule in options.expected), *options.service.reads]
+    unread = [topic for topic in inputs if topic not in history.reads.topics]
+    if options.expected:
+        return unread  # an output that is missing is a finding
     written = {topic for topic, _ in history.writes.partitions}
-    unread = [topic for topic in service.reads if topic not in history.reads.topics]
-    return unread + [choice for choice in service.writes if written.isdisjoint(choice.split(","))]
+    return unread + [choice for choice in options.service.writes if written.isdisjoint(choice.split(","))]
 
 
 async def _await_markers(logs: RequestLogs, until_ns: int) -> None:

@@ -140,6 +140,13 @@ def test_the_description_of_a_service_decides_the_result(cluster, script, option
     assert (fields["verdict"], fields["lost"], fields["at_risk"], fields["accepted"]) == result
 
 
+def test_a_second_input_that_nobody_has_read_is_not_judged(cluster):
+    seen = cluster.watch("order join read invoice commit", reads=["orders", "paymnts"], writes="invoices")
+    assert seen.verdict == "not judged"
+    assert "  no client has used paymnts" in seen.lines()
+    assert "missing outputs for the records of paymnts" in seen.not_covered
+
+
 def test_requests_from_before_the_block_are_not_judged(cluster):
     cluster.write("invoices", "a", acks=1, stored=False)
     seen = cluster.watch("invoice")
