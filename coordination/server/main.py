@@ -40,7 +40,14 @@ from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_loop import ServerLoop, Standalone
 from coordination.server.server_stats import ServerStats, StorageStats
-from coordination.server.snapshots_and_recovery import Snapshotter, collector_off, open_store, recover, tune_collector
+from coordination.server.snapshots_and_recovery import (
+    Snapshotter,
+    check_directories,
+    collector_off,
+    open_store,
+    recover,
+    tune_collector,
+)
 from coordination.server.tls_socket import load_member_certificates
 from coordination.storage import LogWriteError, MemoryLog, StorageError, TxnSnapLog
 from coordination.zab.learner_handler import CommittedLog
@@ -260,9 +267,10 @@ async def _end_at_signal(scope: trio.CancelScope, task_status: trio.TaskStatus[N
 def check(config: Config) -> Iterator[str]:
     """Yield the report of `coordination serve --check zoo.cfg`: the addresses, the settings and any warnings.
 
-    This loads the certificates, but opens no port and writes no file. Raises `ConfigError` if the server would not
-    start.
+    This loads the certificates, but opens no port and writes no file. Raises `ConfigError` if the server would reject
+    its settings.
     """
+    check_directories(config)
     load_certificates(config, ServerLog("off"))
     if config.ensemble is not None and config.ensemble.tls is not None:
         load_member_certificates(config.ensemble.tls.certificates, ServerLog("off"))

@@ -38,18 +38,23 @@ from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, rea
 from coordination.zab.packets import SIGNATURE
 
 
+def check_directories(config: Config) -> None:
+    """Raise `ConfigError` if a data directory is missing, and the server may not create it."""
+    for directory in filter(None, (config.data_dir, config.data_log_dir)):
+        if not config.storage.directory_autocreate and not (directory / VERSION_DIRECTORY).is_dir():
+            raise ConfigError(
+                f"datadir.autocreate=false and there is no {directory / VERSION_DIRECTORY}. "
+                "Create it, mount the right file system, or remove the line."
+            )
+
+
 def open_store(config: Config) -> TxnSnapLog:
     """Open the txn log and snapshots in `config.data_dir`, which must be set.
 
     Raises `StorageError` or `ConfigError`.
     """
     assert config.data_dir is not None
-    for directory in (config.data_dir, config.data_log_dir or config.data_dir):
-        if not config.storage.directory_autocreate and not (directory / VERSION_DIRECTORY).is_dir():
-            raise ConfigError(
-                f"datadir.autocreate=false and there is no {directory / VERSION_DIRECTORY}. "
-                "Create it, mount the right file system, or remove the line."
-            )
+    check_directories(config)
     return TxnSnapLog.open(
         config.data_dir,
         config.data_log_dir,

@@ -119,6 +119,13 @@ def test_a_misleading_line_causes_a_warning(zoo_cfg: dict[str, str], said: str) 
     assert said in warning
 
 
+def test_check_rejects_a_missing_data_directory_that_may_not_be_created(tmp_path, capsys):
+    file = tmp_path / "zoo.cfg"
+    file.write_text(f"dataDir={tmp_path}/unmounted\ndatadir.autocreate=false\n")
+    assert main(["serve", "--check", str(file)]) == 2
+    assert "datadir.autocreate=false and there is no" in capsys.readouterr().err
+
+
 def test_check_says_what_a_server_would_do(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file, data = tmp_path / "zoo.cfg", tmp_path / "data"
     file.write_text(f"dataDir={data}\nclientPort=2181\ntickTime=2000\nsnapCuont=5\nmaxBatchSize=4\n")
