@@ -83,6 +83,7 @@ def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, h
 
     since, since_ns, topic = spy.now(), time.monotonic_ns(), spy.topic("orders", partitions=1)
     spy.create_topic("short-lived", partitions=1, within=within)
+    spy.fill("short-lived", megabytes=0.1, within=within)
     spy.delete_topic("short-lived", within=within)
     spy.configure(f"topic:{topic}", {"retention.ms": "600000"})
     spy.mark("one")
