@@ -91,7 +91,8 @@ def test_the_service_example_fails_a_delivery_timeout_below_kafkas_failover(tmp_
     # librdkafka expires no record during a reconnect backoff.
     timeouts = '"delivery.timeout.ms": 5000, "reconnect.backoff.max.ms": 500'
     impatient_shop = SHOP.replace('"enable.idempotence": True', timeouts)
-    (tmp_path / "shop").write_text(f"#!{sys.executable}{impatient_shop}")
+    lossy_shop = impatient_shop.replace("assert errors == [None], errors", "pass")  # it commits whatever the result
+    (tmp_path / "shop").write_text(f"#!{sys.executable}{lossy_shop}")
     (tmp_path / "shop").chmod(0o755)
     (tmp_path / "pytest.ini").write_text("")
     [example] = [code for code in blocks("testing.md") if "test_every_order_gets_an_invoice" in code]
@@ -100,7 +101,7 @@ def test_the_service_example_fails_a_delivery_timeout_below_kafkas_failover(tmp_
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
     code, out = run(tmp_path, *PLAIN, "--brokers-like-kafka")
     assert code == 1, out
-    assert "committed with no output in invoices" in out
+    assert "committed with no output in invoices" in out, out
 
 
 @pytest.mark.long
