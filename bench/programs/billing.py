@@ -18,15 +18,16 @@ CONSUMER: dict[str, dict[str, Any]] = {
     "consumer_protocol": {"group.protocol": "consumer"},
     "starts_at_end": {"auto.offset.reset": "latest"},
 }
+# After the group's coordinator has been down, librdkafka looks for it again only when a connection changes its state
+# (its issue 5511). Without idle connections to close, `send_offsets_to_transaction` would wait for ever.
+TRANSACTIONAL = {"transactional.id": "billing", "connections.max.idle.ms": 2000}
 
 consumer = Consumer(
     {**COMMON, "group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False}
     | ({} if VARIANT == "consumer_protocol" else {"heartbeat.interval.ms": 500})
     | CONSUMER.get(VARIANT, {})
 )
-producer = Producer(
-    {**COMMON, "enable.idempotence": True} | ({"transactional.id": "billing"} if IS_TRANSACTIONAL else {})
-)
+producer = Producer({**COMMON, "enable.idempotence": True} | (TRANSACTIONAL if IS_TRANSACTIONAL else {}))
 
 
 def delivered(error: object, record: Any) -> None:
