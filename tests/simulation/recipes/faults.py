@@ -86,6 +86,23 @@ class ProgramFaults(Impairments):
         if int.from_bytes(data[8:12]) in WRITES and self._random.random() < 0.5:
             scope, program.cancel_at_write = program.cancel_at_write, None
             program.call_soon(scope.cancel)
-            ends = self._random.choice(((program.host, ANY_HOST), (ANY_HOST, program.host)))
-            cut(self._world, *ends, self._random.uniform(1.1, 1.8) + 6 * self._world.parameters.latency_s)
+            duration_s = self._random.uniform(1.1, 1.8) + 6 * self._world.parameters.latency_s
+            if self._random.random() < 0.3:
+                self._keep_write_on_disk(socket, duration_s)
+            else:
+                ends = self._random.choice(((program.host, ANY_HOST), (ANY_HOST, program.host)))
+                cut(self._world, *ends, duration_s)
             kernel.situations["a call is cancelled while its write is held back"] += 1
+
+    def _keep_write_on_disk(self, socket: Socket, duration_s: float) -> None:
+        """Reset the connection after `duration_s`, and let the write wait for the disks until the client is back."""
+        world, hangs_s = self._world, duration_s + 3 * self._world.parameters.reaction_s
+        fault = ExitStack()
+        fault.enter_context(world.disturbed())
+        kernel.call_later(hangs_s, fault.close)
+        kernel.call_later(duration_s, socket.reset)
+        for server in world.service.servers.values():
+            if server.serves:
+                server.server._log_writer._threaded = True  # so that it answers reads while it syncs
+        for disk in world.service.disks.values():
+            disk.hangs_until_s = max(disk.hangs_until_s, kernel.now + hangs_s)

@@ -165,7 +165,9 @@ class Leases(Workload):
 
     async def _obtain(self, program: Program, lease: Lease) -> None:
         end_s = kernel.now + self._duration_s
-        with program.impatient():
+        # Few histories have leases, and only the undo of a cancelled renewal can cut a confirmed term short.
+        is_renewal = kernel.now < self._confirmed_until_s.get(program, 0)
+        with program.impatient(least_chance=0.7 if is_renewal else 0):
             if await lease.obtain() and kernel.now < end_s:
                 self._check_terms(program)
                 self._confirmed_until_s[program] = end_s

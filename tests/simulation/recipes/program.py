@@ -78,11 +78,11 @@ class Program(TrioProcess):
             await self._ending.wait()
 
     @contextmanager
-    def impatient(self) -> Iterator[trio.CancelScope]:
+    def impatient(self, least_chance: float = 0) -> Iterator[trio.CancelScope]:
         """Open a scope that may be cancelled at a random moment: within a few round trips, later, or by a fault."""
         rng, parameters = kernel.random, self._world.parameters
         with trio.CancelScope() as scope:
-            if self._world.stage is Stage.ACTIVE and rng.random() < parameters.cancel_chance:
+            if self._world.stage is Stage.ACTIVE and rng.random() < max(parameters.cancel_chance, least_chance):
                 if parameters.has_faults and rng.random() < 0.5:
                     self.cancel_at_write = scope
                 else:
