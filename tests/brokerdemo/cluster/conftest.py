@@ -138,17 +138,17 @@ class Launched:
         """Stop all clusters. Kill any process that survives, and fail the test if there was one."""
         left: dict[str, Identity] = {}
         for cluster in self._started:
-            known = state_dir.read_cluster_json(cluster.place)
-            if state_dir.is_running(cluster.place):
+            try:
                 identities = cluster.processes()
+            except KeyError:  # the test's own `down` has deleted cluster.json, and may still hold the lock
+                identities = {}
+            if state_dir.is_running(cluster.place):
                 try:
                     cluster.call("down", force=True)
                 except ClusterError:
                     pass
                 state_dir.wait_released(cluster.place)
-                left |= wait_gone(identities)
-            elif known:
-                left |= wait_gone(cluster.processes())
+            left |= wait_gone(identities)
             cluster.place.socket_path.unlink(missing_ok=True)  # a killed supervisor leaves its socket behind
         for pid, _ in left.values():
             os.kill(pid, signal.SIGKILL)

@@ -288,7 +288,12 @@ class RandomDrill(Drill):
                     problem.startswith(f"broker {broker} ") and problem.endswith(f" {broker}") for problem in problems
                 )
         if not self.has_broken_command and not self.has_crashed:
-            assert (problems, self.kafka.down()) == ([], [])
+            # A run that has lost its access to a topic cannot restore that topic's settings, and must say so.
+            unrestored = [
+                problem for problem in problems if problem.startswith("topic:payments has the run's settings")
+            ]
+            assert unrestored or self.kafka.settings["topic:payments"] == {"min.insync.replicas": "2"}
+            assert (problems, self.kafka.down()) == (unrestored if self.kafka.hidden_topics else [], [])
             # Only the controllers can tell a slow start from one that an exiting process has swallowed.
             stops_early = plan.has_stop and {"returns early", "late"} & {*plan.behaviours}
             if not stops_early or (plan.voters and not self.kafka.denied):
@@ -324,6 +329,12 @@ def test_a_late_command_of_a_killed_run_does_not_meet_the_next_runs_stop(verb):
 @given(st.sampled_from(["kill", "pause"]))
 def test_a_crash_during_a_stop_ends_it(verb):
     check(shared_plan(steps=[Step(verb, 1, ("kill", 2, 12)), Step("wait", 1, None)]))
+
+
+@given(st.just(("deny", 1, 0)))
+def test_a_run_names_the_settings_that_it_may_no_longer_restore(mishap):
+    plan = shared_plan(voters=(1, 2, 3), has_stop=False, steps=[Step("configure", 2, None), Step("restart", 1, mishap)])
+    check(replace(plan, shared=False))
 
 
 @given(st.just(0))
