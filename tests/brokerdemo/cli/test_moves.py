@@ -61,6 +61,17 @@ def test_a_wait_that_needs_a_repair_ends_and_names_it(brokers, wait):
     assert time.monotonic() - began_s < 50
 
 
+@pytest.mark.processes
+@pytest.mark.brokers(n=2, topics={"t": (1, 2)}, certificates=False, session_timeout="20s", isolate=False)
+def test_a_broker_that_is_paused_or_dead_is_not_in_sync_although_it_is_still_registered(brokers):
+    follower = 3 - brokers.leader("t", 0)
+    for fault in (brokers.pause, brokers.kill):
+        fault(follower)
+        assert follower in brokers.refresh().isr("t", 0)
+        with pytest.raises(NotInTime, match="t/0 to be in sync"):
+            brokers.in_sync(within="100ms")
+
+
 @pytest.mark.long
 @pytest.mark.brokers(n=2, topics={"t": (2, 1)})
 def test_recovered_ends_if_a_partition_has_no_replica_left(brokers):

@@ -201,7 +201,7 @@ class ClusterObserver:
         await self._wait(look, within, "replicas")
 
     async def in_sync(self, *, within: str = WITHIN) -> None:
-        """Wait until all replicas of all partitions are in sync."""
+        """Wait until all replicas of all partitions are in sync. Those of a paused or dead broker are not."""
         await self._until(View.not_in_sync, within, "replicas")
 
     async def led(self, *, within: str = WITHIN) -> None:

@@ -418,10 +418,10 @@ class View:
 
     def not_in_sync(self) -> list[str]:
         """Describe the under-replicated partitions, including internal ones. Return an empty list if there are none."""
-        # A broker that has just been killed is still in the ISRs.
-        dead = {broker["id"] for broker in self.status.get("brokers", ()) if broker["state"] == "dead"}
+        # A broker that was killed or paused stays in the ISRs until its session ends. A fenced one still copies.
+        stopped = {b["id"] for b in self.status.get("brokers", ()) if b["state"] != "live" and not b.get("fenced")}
         rows = self.partitions(internal=True)
-        names = [name for name, row in rows if not set(row["replicas"]) <= set(row["isr"]) - dead]
+        names = [name for name, row in rows if not set(row["replicas"]) <= set(row["isr"]) - stopped]
         names = self._of_run(names)
         return [f"{some(names)} to be in sync"] if names else []
 
