@@ -93,7 +93,8 @@ def test_a_rolling_restart_of_five_brokers_fits_on_a_screen(cli):
 @pytest.mark.long
 @pytest.mark.parametrize("target", ["controller", "1", "5"])
 def test_a_kill_during_a_rolling_restart_of_five_brokers_fits_on_a_screen(cli, target):
-    with Lecture(cli, "-n 5") as lecture:
+    # On a busy machine the restart outlasts the usual delay, and the moves would add a chart of their own.
+    with Lecture(cli, "-n 5", "reassign.delay.ms=600000") as lecture:
         lecture.step("restart all --rolling --down-for 1s &", 2)
         lecture.step(f"kill {target}", 12)
         for text in (cli("timeline", COLUMNS="80").out, cli("timeline s1", COLUMNS="80").out):

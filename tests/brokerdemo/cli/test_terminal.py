@@ -115,7 +115,7 @@ def test_d_detaches_and_ctrl_c_in_a_kill_leaves_the_fault(terminal: Callable[[st
 
     window = terminal("kill 1")
     follower = terminal("events -f")
-    follower.until("fault_injected")
+    follower.until("process_exited")
     window.type(b"\x03")
     window.until("broker 1 is dead but registered")
     assert window.exit_code() == 130
