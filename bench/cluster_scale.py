@@ -37,7 +37,7 @@ from matplotlib.figure import Figure
 from bench.failover import RATE_PER_S, TOPIC, Cluster, processes_of, running
 from bench.kafka_client import FailedSend, Writer
 from bench.load import cpu_s, load_average
-from bench.scale import curves
+from bench.scale import curves, save_svg
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
@@ -227,7 +227,7 @@ def main(argv: list[str] | None = None) -> int:
         if not options.json:
             print(line, flush=True)
     if options.svg is not None:
-        picture(lines).savefig(options.svg, format="svg")
+        save_svg(picture(lines), options.svg)
     if options.json:
         found = [line.as_json() for line in lines]
         result = {"schema": "brokerdemo.bench.cluster_scale/1", "load_average": load_average(), "lines": found}

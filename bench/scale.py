@@ -20,6 +20,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from matplotlib import rc_context
 from matplotlib.figure import Figure
 
 from bench import load
@@ -234,6 +235,12 @@ def curves(title: str, panels: Mapping[str, Mapping[str, Sequence[tuple[int, flo
     return figure
 
 
+def save_svg(figure: Figure, path: Path) -> None:
+    """Save a figure with its labels as text, which a screen reader and a search can find."""
+    with rc_context({"svg.fonttype": "none"}):
+        figure.savefig(path, format="svg")
+
+
 def picture(report: Report) -> Figure:
     """Draw CPU time per operation against size, with one panel for znodes and one for sessions."""
     panels: dict[str, dict[str, list[tuple[int, float]]]] = {"znodes": {}, "sessions": {}}
@@ -260,7 +267,7 @@ def main(argv: list[str] | None = None) -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, sessions + 100)), hard))
     report = run(znodes, sessions, options.seconds, lambda text: print(text, flush=True))
     if options.svg is not None:
-        picture(report).savefig(options.svg, format="svg")
+        save_svg(picture(report), options.svg)
     return 0
 
 
