@@ -101,8 +101,14 @@ class Clients {
     const acks = values[`demo ${name}`]?.acks ?? values[`producer ${name}`].acks;
     const facts = [acks && `acks=${acks}`, rate !== null && `${Math.round(rate)} records/s`];
     this.drawClient(row, name, facts, values);
-    if (!row.wait) row.append((row.wait = element("p")), (row.errors = element("p", { class: "errors" })));
-    setText(row.wait, Object.hasOwn(waits, name) ? waits[name] : "");
+    if (!row.wait) {
+      row.wait = element("p", { class: "waits" });
+      row.errors = element("p", { class: "errors" });
+      row.append(row.wait, row.errors);
+    }
+    const sentence = Object.hasOwn(waits, name) ? waits[name] : "";
+    setText(row.wait, sentence);
+    if (row.wait.title !== sentence) row.wait.title = sentence; // a low window shows only its first lines
     const counts = Object.entries(errors).map(([error, count]) => `${count} × ${error}`);
     setText(row.errors, counts.length ? `errors in total: ${counts.join(", ")}` : "");
   }

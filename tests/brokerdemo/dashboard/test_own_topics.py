@@ -20,6 +20,11 @@ AUDIT, FAILED = "shop.audit.customer-changes.v2", "shop.orders.created.v1.dead-l
 GROUPS = {"order-enrichment-service": CREATED, "payment-reconciliation": PAID}
 VISIBLE_ROWS = """() => [...document.querySelectorAll("#brokers tbody th")].filter((row) =>
   row.getBoundingClientRect().bottom <= document.querySelector(".buttons").getBoundingClientRect().top + 1).length"""
+# Which errors the producer meets depends on timing, so this measures the panel with two kinds.
+OVERFLOW_WITH_TWO_ERRORS = """(list) => {
+  list.querySelector(".errors").firstChild.data = "errors in total: 46 × NOT_LEADER_OR_FOLLOWER, 3 × REQUEST_TIMED_OUT";
+  return list.scrollHeight - list.clientHeight;
+}"""
 
 
 @contextmanager
@@ -114,6 +119,7 @@ def test_twelve_brokers_and_five_servers_fit_and_have_keys(page, tmp_path):
         for name in ("Restart broker 12", "Kill coordination server:5"):
             expect(page.get_by_role("button", name=name)).to_be_in_viewport(ratio=0.99)
         expect(page.locator(".groups li").last).to_be_in_viewport(ratio=0.99)
+        assert page.locator("#clients .lists").evaluate(OVERFLOW_WITH_TWO_ERRORS) == 0
         page.get_by_role("button", name="payment-reconciliation", exact=True).click()
         expect(page.locator(".topic .consumer .name").filter(has_text="payment-reconciliation")).to_have_count(1)
         page.get_by_role("button", name=f"{CREATED}/3").click()
