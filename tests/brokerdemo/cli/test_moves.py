@@ -63,13 +63,23 @@ def test_a_wait_that_needs_a_repair_ends_and_names_it(brokers, wait):
 
 @pytest.mark.processes
 @pytest.mark.brokers(n=2, topics={"t": (1, 2)}, certificates=False, session_timeout="20s", isolate=False)
-def test_a_broker_that_is_paused_or_dead_is_not_in_sync_although_it_is_still_registered(brokers):
-    follower = 3 - brokers.leader("t", 0)
-    for fault in (brokers.pause, brokers.kill):
-        fault(follower)
+def test_a_broker_that_cannot_copy_is_not_in_sync_although_it_is_still_in_the_isr(brokers):
+    leader = brokers.leader("t", 0)
+    follower = 3 - leader
+
+    def check_that_the_wait_fails():
         assert follower in brokers.refresh().isr("t", 0)
         with pytest.raises(NotInTime, match="t/0 to be in sync"):
             brokers.in_sync(within="100ms")
+
+    with brokers.cut(follower, leader):
+        check_that_the_wait_fails()
+    with brokers.cut(follower, "clients"):
+        brokers.in_sync()
+    brokers.pause(follower)
+    check_that_the_wait_fails()
+    brokers.kill(follower)
+    check_that_the_wait_fails()
 
 
 @pytest.mark.long

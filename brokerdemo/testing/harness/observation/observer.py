@@ -201,7 +201,10 @@ class ClusterObserver:
         await self._wait(look, within, "replicas")
 
     async def in_sync(self, *, within: str = WITHIN) -> None:
-        """Wait until all replicas of all partitions are in sync. Those of a paused or dead broker are not."""
+        """Wait until all replicas of all partitions are in sync.
+
+        A replica is not in sync while its broker is paused, dead or cut from the leader, even if the ISR lists it.
+        """
         await self._until(View.not_in_sync, within, "replicas")
 
     async def led(self, *, within: str = WITHIN) -> None:

@@ -19,6 +19,7 @@ from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.plurals import some
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.broker_stops import BrokerStop
+from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.fault_report import FaultReport, UsersReport
 from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.testing.harness.observation.unentered import warn_unless_entered
@@ -418,10 +419,15 @@ class View:
 
     def not_in_sync(self) -> list[str]:
         """Describe the under-replicated partitions, including internal ones. Return an empty list if there are none."""
-        # A broker that was killed or paused stays in the ISRs until its session ends. A fenced one still copies.
+        # A broker stays in the ISRs for a while after it was killed, paused or cut off. A fenced one still copies.
         stopped = {b["id"] for b in self.status.get("brokers", ()) if b["state"] != "live" and not b.get("fenced")}
+        faults = self.status.get("faults", ())
+
+        def is_in_sync(broker: int, row: PartitionStatus) -> bool:
+            return broker in row["isr"] and broker not in stopped and not are_cut(faults, broker, row["leader"])
+
         rows = self.partitions(internal=True)
-        names = [name for name, row in rows if not set(row["replicas"]) <= set(row["isr"]) - stopped]
+        names = [name for name, row in rows if not all(is_in_sync(broker, row) for broker in row["replicas"])]
         names = self._of_run(names)
         return [f"{some(names)} to be in sync"] if names else []
 
