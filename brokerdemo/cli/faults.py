@@ -91,9 +91,9 @@ def cut(
     No traffic gets through: existing connections stay open, and new ones hang. The fault lasts until you run `heal`.
     \f
     A leader that is cut from the coordination service stops acknowledging writes a third of the session timeout before
-    it is replaced. If the latency to the service exceeds that margin, the old and the new leader can overlap, and
-    writes with `acks=1` are lost. Writes with `acks=all` are always safe, because the old leader can neither replicate
-    them nor shrink the ISR.
+    it is replaced. With `--like-kafka`, or if the latency to the service exceeds that margin, the old and the new
+    leader can overlap, and writes with `acks=1` are lost. Writes with `acks=all` are always safe, because the old
+    leader can neither replicate them nor shrink the ISR.
 
     Links to an external coordination service, and IPv6 links, cannot be cut. A cut leaks in two cases: a process that
     dies while it is cut off resets its connections, and a process that is cut off while it is paused may send a few

@@ -77,8 +77,8 @@ def begin(*, flags: WatchFlags, as_json: opt.Json = False) -> None:
     These rules also apply to `brokers.watch()`, and to the same options of `certify`.
 
     Args:
-        --reads: Of several topics, as for a join, only the first needs outputs. The watch is not judged unless all
-            were read.
+        --reads: Of several topics, as for a join, only the first needs outputs. The watch is not judged unless a
+            record of each was read after it began.
         --writes: If the service never commits, only gaps fail: an input without an output, between two inputs that have
             one. If inputs and outputs share no id, they are paired by position. One missing output then shifts all
             later pairs, so later commits are wrongly reported as early. There is no verdict if the two topics are

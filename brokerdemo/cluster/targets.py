@@ -3,7 +3,7 @@
     target  := ["!"] part ("," ["!"] part)*
     part    := ID | ID "-" ID | "controller" | "master" | "worker" | "leader" [":" TOPIC "/" N]
              | "follower:" TOPIC "/" N | "coordinator:" (GROUP | TRANSACTIONAL_ID) | "random" | "coordination" [":" N]
-             | "coordination-leader" | "coordination-follower" | "dead" | "all"
+             | "coordination-leader" | "coordination-follower" | "rack:" NAME | "dead" | "all"
 
 The command line, scenarios and the Python API share this grammar. `find` resolves an expression to the processes of a
 running cluster, without duplicates and in the order written. `all` means every broker, but no coordination server. `!`

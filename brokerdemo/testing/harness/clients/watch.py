@@ -119,7 +119,7 @@ class Seen:
         self._options = options or WatchOptions()
         self._findings: Findings | None = None
         self._is_observed = False
-        self._unused_topics: list[str] = []
+        self._topic_doubts: list[str] = []
         self._unprocessed: list[TopicRecord] = []
         self.advice: list[Advice] = []
         self.warnings: list[Advice] = []
@@ -155,8 +155,8 @@ class Seen:
         """Why the watch has seen too little for a pass, or an empty string."""
         if not self._is_observed:
             return "no client wrote or read a record: had the service started?"
-        if self._unused_topics:
-            return f"no client has used {self._unused_topics[0]}"
+        if self._topic_doubts:
+            return self._topic_doubts[0]
         if self._unprocessed and self._options.drain_s is None:
             drain = self._options.service.written("--drain 60s", 'drain="60s"')
             return f"the service has not processed all of its input; {drain} gives it more time"
@@ -392,7 +392,7 @@ async def judge(
     seen._findings = await logs.findings(may_retry=lambda batch: batch.first_sent_ns > end_ns)
     seen._unprocessed = _unprocessed(seen._findings, history, inputs_until_ns)
     seen._is_observed = bool(history.writes.batches or history.reads.topics)
-    seen._unused_topics = _unused_topics(options, history)
+    seen._topic_doubts = _describe_unused_topics(options, history)
     seen.advice = advise(seen._findings, history, await cluster.events(since=start.seq))
     seen.warnings = portability_warnings(history)
     return seen
@@ -411,14 +411,16 @@ def _drain_s(drain: str | None, expect: Collection[tuple[str, str]]) -> float | 
         raise ClusterError(Code.USAGE, f"drain takes a duration with a unit, not {drain!r}", "", "60s") from None
 
 
-def _unused_topics(options: WatchOptions, history: ProgramHistory) -> list[str]:
-    """Return the inputs of a service that no client has read, and the outputs that no client has written."""
+def _describe_unused_topics(options: WatchOptions, history: ProgramHistory) -> list[str]:
+    """Describe the inputs of a service that no client has read, and the outputs that no client has written."""
     inputs = [*(rule.inputs for rule in options.expected), *options.service.reads]
-    unread = [topic for topic in inputs if topic not in history.reads.topics]
+    read = history.reads.topics
+    unread = [f"no client has read a record of {topic} during the watch" for topic in inputs if topic not in read]
     if options.expected:
         return unread  # an output that is missing is a finding
     written = {topic for topic, _ in history.writes.partitions}
-    return unread + [choice for choice in options.service.writes if written.isdisjoint(choice.split(","))]
+    unwritten = [choice for choice in options.service.writes if written.isdisjoint(choice.split(","))]
+    return unread + [f"no client has written a record to {choice} during the watch" for choice in unwritten]
 
 
 async def _await_markers(logs: RequestLogs, until_ns: int) -> None:

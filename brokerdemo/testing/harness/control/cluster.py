@@ -631,7 +631,7 @@ class Cluster(ClusterObserver):
         Args:
             expect: Another way to give `reads` and `writes`, such as `{"invoices": "orders"}`.
             reads: The input topic of the service. Each of its records must get an output. Of a list of topics, as
-                for a join, only the first needs outputs, but the watch is not judged unless all were read.
+                for a join, only the first needs outputs, but the watch is not judged unless a record of each is read.
             writes: The output topic, or a list of topics that each need an output for every input.
                 `"invoices,rejected"` accepts an output in either topic.
             id_of: A function that returns the id of an input or an output, or its place, as `--id` takes it:

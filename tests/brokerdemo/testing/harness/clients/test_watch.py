@@ -143,7 +143,7 @@ def test_the_description_of_a_service_decides_the_result(cluster, script, option
 def test_a_second_input_that_nobody_has_read_is_not_judged(cluster):
     seen = cluster.watch("order join read invoice commit", reads=["orders", "paymnts"], writes="invoices")
     assert seen.verdict == "not judged"
-    assert "  no client has used paymnts" in seen.lines()
+    assert "  no client has read a record of paymnts during the watch" in seen.lines()
     assert "missing outputs for the records of paymnts" in seen.not_covered
 
 
