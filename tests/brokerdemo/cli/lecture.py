@@ -243,6 +243,16 @@ class Lecture:
             self.step("elect --unclean", 0)
         self._until(lambda: self._cli("restart dead --within 2s") and self._is_healthy())
         self.step("status", SESSION_TIMEOUT_S)
+        self._until(self._has_final_snapshot)
+
+    def _has_final_snapshot(self) -> bool:
+        """Return False, and take another one, if the controller was returning leaders during the last snapshot."""
+        last = self.snapshots[-1]
+        stops = [*last.stops, *(stop for incident in last.incidents for stop in incident.get("stops", ()))]
+        if all(stop["is_over"] for stop in stops if stop["is_sequel"]):
+            return True
+        self.step("status", 0)
+        return False
 
     def check(self) -> list[dict]:
         """Stop the cluster, assert that nothing false was said, and return the cluster's events."""
