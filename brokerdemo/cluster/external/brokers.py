@@ -160,7 +160,7 @@ class BrokerControl:
         self._stepped = trio.Event()
 
     async def _guard_absences(self) -> None:
-        """Abort the run if a further failure makes its stops block other people."""
+        """Abort the run, and bring its brokers back, if a further failure makes its stops block other people."""
         harmless_s = trio.current_time()
         while True:
             await trio.sleep(CHECK_ABSENCE_S)
@@ -171,13 +171,12 @@ class BrokerControl:
             if refusal is None:
                 harmless_s = trio.current_time()
             elif trio.current_time() >= harmless_s + refusal.wait_s:
-                self._abort(refusal.error, stopped)
-
-    def _abort(self, error: ClusterError, stopped: Iterable[int]) -> None:
-        self.aborted = error
-        notices.say(f"error: {error.what}")
-        for broker in stopped:
-            self._want_back(broker)
+                self.aborted = refusal.error
+                notices.say(f"error: {refusal.error.what}")
+            # This is repeated, because a command may turn out long after the abort to have stopped another broker.
+            for broker in stopped:
+                if self.aborted is not None and self.states[broker].failure is None:
+                    self._want_back(broker)
 
     async def _run_command(self, command: Command) -> None:
         background = None

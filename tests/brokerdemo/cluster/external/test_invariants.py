@@ -331,6 +331,11 @@ def test_a_crash_during_a_stop_ends_it(verb):
     check(shared_plan(steps=[Step(verb, 1, ("kill", 2, 12)), Step("wait", 1, None)]))
 
 
+@given(st.just(("kill", 1, 1.5)))
+def test_an_aborted_run_starts_a_broker_that_it_only_later_takes_for_its_own(mishap):
+    check(shared_plan(voters=(1, 2, 3), behaviours=["hits another", "late"], steps=[Step("restart", 2, mishap)]))
+
+
 @given(st.just(("deny", 1, 0)))
 def test_a_run_names_the_settings_that_it_may_no_longer_restore(mishap):
     plan = shared_plan(voters=(1, 2, 3), has_stop=False, steps=[Step("configure", 2, None), Step("restart", 1, mishap)])
