@@ -7,6 +7,7 @@ belong to background tasks, so an interrupted request loses nothing. Times count
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from math import inf
@@ -76,7 +77,7 @@ class BrokerControl:
         self.aborted: ClusterError | None = None
         """Why the run has begun to bring its brokers back unasked. The scenario or test must then end."""
         self._admitted: guards.Reading | None = None
-        """The reading with which the latest stop has passed the guards."""
+        """The reading with which the latest stop has passed the guards. Its `stopped_by_run` includes that stop."""
         self._pauses: dict[int, FaultInjected] = {}
         self._absent: set[int] = set()
         """The brokers whose return the model has not been told yet."""
@@ -287,7 +288,8 @@ class BrokerControl:
 
         async with self._admitting:
             await self.hold_lock()
-            reading = self._admitted = await self.inspector.read_until_safe(check)
+            reading = await self.inspector.read_until_safe(check)
+            self._admitted = replace(reading, stopped_by_run={*reading.stopped_by_run, *brokers})
             for sentence, harm in guards.blocked_by(reading, set(brokers)).warnings(brokers):
                 self._warnings.add(sentence, harm)
             if self._lock.why_only_here is not None and not self.stops.rows():

@@ -133,11 +133,14 @@ def check_stop(reading: Reading, brokers: AbstractSet[int], *, is_shared: bool) 
 
 
 def check_absence(reading: Reading, brokers: AbstractSet[int]) -> Refusal | None:
-    """Return why the run must bring back these brokers, whose stops have passed `check_stop` on a shared cluster.
+    """Return why the run must bring back these brokers, which it has stopped on a shared cluster.
 
     Brokers learn of a new ISR at different times. So unless a further broker is down, the refusal must last a while.
     """
-    blocked, failed = blocked_by(reading, brokers), sorted(reading.brokers - reading.serving - brokers)
+    # A broker that a command has stopped late, or by mistake, has not passed `check_stop`. It counts as a failure.
+    admitted = brokers & reading.stopped_by_run
+    failed = sorted(reading.brokers - reading.serving - admitted)
+    blocked = blocked_by(reading, brokers)
     if topics := [*blocked.offline, *blocked.rejecting]:
         harm = f"other people's writes were blocked: {some(topics)}"
     elif failed and check_quorum(reading, brokers):
@@ -145,7 +148,8 @@ def check_absence(reading: Reading, brokers: AbstractSet[int]) -> Refusal | None
     else:
         return None
     cause = f"{processes_name(failed)} went down" if failed else "further replicas fell behind"
-    what = f"the drill has ended early, because {cause} during its stop of {processes_name(sorted(brokers))}"
+    stopped = processes_name(sorted(admitted or brokers))
+    what = f"the drill has ended early, because {cause} during its stop of {stopped}"
     return Refusal(ClusterError(Code.UNHEALTHY, f"{what}, and {harm}"), 0 if failed else METADATA_WITHIN_S)
 
 

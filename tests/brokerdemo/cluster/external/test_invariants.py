@@ -336,6 +336,12 @@ def test_an_aborted_run_starts_a_broker_that_it_only_later_takes_for_its_own(mis
     check(shared_plan(voters=(1, 2, 3), behaviours=["hits another", "late"], steps=[Step("restart", 2, mishap)]))
 
 
+@given(st.just(["fails", "background", "hits another"]))
+def test_a_broker_that_stops_long_after_its_command_ends_the_next_stop_at_once(behaviours):
+    steps = [Step("restart", 2, None), Step("restart", 1, None)]
+    check(shared_plan(voters=(1, 2, 3), start_bounces=True, behaviours=behaviours, steps=steps))
+
+
 @given(st.just(("deny", 1, 0)))
 def test_a_run_names_the_settings_that_it_may_no_longer_restore(mishap):
     plan = shared_plan(voters=(1, 2, 3), has_stop=False, steps=[Step("configure", 2, None), Step("restart", 1, mishap)])
