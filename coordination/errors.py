@@ -13,7 +13,7 @@ class CoordinationError(Exception):
 
 
 class RemoteProtocolError(CoordinationError):
-    """The peer sent bytes that violate the protocol. The connection is closed."""
+    """The peer sent bytes that violate the protocol."""
 
 
 class LocalProtocolError(CoordinationError):
@@ -284,9 +284,11 @@ class MultiError(KeeperError):
         self.error = error
 
 
-def translate(error: BaseException, path: str) -> BaseException:
-    """Convert a kazoo exception to the matching KeeperError. Return any other exception unchanged."""
+def translate(error: BaseException, path: str) -> CoordinationError:
+    """Convert the exception with which kazoo has failed a request."""
     if isinstance(error, CoordinationError):
         return error
-    code = getattr(error, "code", None)
-    return from_code(code, path) if isinstance(code, int) else error
+    if isinstance(code := getattr(error, "code", None), int):
+        return from_code(code, path)
+    # kazoo passes on other exceptions only if a reply has the wrong xid, or cannot be parsed.
+    return RemoteProtocolError(f"the reply for {path} cannot be understood: {error!r}")

@@ -275,6 +275,20 @@ async def test_garbage_after_the_handshake_prints_no_traceback(
     assert capfd.readouterr() == ("", "")
 
 
+@pytest.mark.parametrize("xid_error", [0, 4711], ids=["no body", "another xid"])
+async def test_a_malformed_reply_to_a_pending_request_is_a_protocol_error(xid_error: int) -> None:
+    async def speak(stream: trio.SocketStream) -> None:
+        await grant(stream, 5000)
+        async with aclosing(requests_on(stream)) as requests:
+            async for xid, opcode in requests:
+                await stream.send_all(reply(xid + xid_error if opcode == opcodes.SET_DATA else xid))
+
+    async with serving(speak) as hosts:
+        with pytest.raises(coordination.RemoteProtocolError, match="cannot be understood"), trio.fail_after(20):
+            async with coordination.connect(hosts, session_timeout_ms=5000, close_timeout_ms=100) as zk:
+                await zk.set("/a", b"")
+
+
 async def test_garbage_instead_of_the_handshake_raises_not_connected(capfd: pytest.CaptureFixture[str]) -> None:
     async def speak(stream: trio.SocketStream) -> None:
         await stream.receive_some()
