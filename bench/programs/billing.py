@@ -20,7 +20,8 @@ CONSUMER: dict[str, dict[str, Any]] = {
 }
 # After the group's coordinator has been down, librdkafka looks for it again only when a connection changes its state
 # (its issue 5511). Without idle connections to close, `send_offsets_to_transaction` would wait for ever.
-TRANSACTIONAL = {"transactional.id": "billing", "connections.max.idle.ms": 2000}
+# Each such close doubles the reconnection backoff, which by default grows until a transaction takes 10 s.
+TRANSACTIONAL = {"transactional.id": "billing", "connections.max.idle.ms": 2000, "reconnect.backoff.max.ms": 200}
 
 consumer = Consumer(
     {**COMMON, "group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False}
