@@ -172,12 +172,18 @@ class BrokerControl:
             if refusal is None:
                 harmless_s = trio.current_time()
             elif trio.current_time() >= harmless_s + refusal.wait_s:
-                self.aborted = refusal.error
-                notices.say(f"error: {refusal.error.what}")
-            # This is repeated, because a command may turn out long after the abort to have stopped another broker.
-            for broker in stopped:
-                if self.aborted is not None and self.states[broker].failure is None:
-                    self._want_back(broker)
+                self._abort(refusal.error, stopped)
+            # A command may turn out long after the abort to have stopped another broker.
+            if self.aborted is not None and self._lock.is_held:
+                for broker in stopped:
+                    if self.states[broker].failure is None:
+                        self._want_back(broker)
+
+    def _abort(self, error: ClusterError, stopped: Iterable[int]) -> None:
+        self.aborted = error
+        notices.say(f"error: {error.what}")
+        for broker in stopped:
+            self._want_back(broker)
 
     async def _run_command(self, command: Command) -> None:
         background = None

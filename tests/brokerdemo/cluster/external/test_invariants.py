@@ -301,10 +301,14 @@ class RandomDrill(Drill):
 
 
 def check(plan):
+    play(plan, RandomDrill)
+
+
+def play(plan, drill_class):
     async def main():
         with pytest.MonkeyPatch.context() as monkeypatch, TemporaryDirectory() as directory, trio.fail_after(3600):
             async with trio.open_nursery() as nursery:
-                await RandomDrill(plan, nursery, monkeypatch, Path(directory)).play()
+                await drill_class(plan, nursery, monkeypatch, Path(directory)).play()
                 nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
@@ -340,6 +344,17 @@ def test_an_aborted_run_starts_a_broker_that_it_only_later_takes_for_its_own(mis
 def test_a_broker_that_stops_long_after_its_command_ends_the_next_stop_at_once(behaviours):
     steps = [Step("restart", 2, None), Step("restart", 1, None)]
     check(shared_plan(voters=(1, 2, 3), start_bounces=True, behaviours=behaviours, steps=steps))
+
+
+@given(st.just(("kill", 2, 12)))
+def test_an_abort_repeats_a_resume_command_that_has_failed(mishap):
+    class CheckedBeforeCleanup(RandomDrill):
+        async def take_steps(self, mishaps):
+            await super().take_steps(mishaps)
+            assert self.kafka.down() == [2]
+
+    steps = [Step("pause", 1, None), Step("resume", 1, mishap), Step("wait", 1, None)]
+    play(shared_plan(behaviours=["blocks", "fails"], steps=steps), CheckedBeforeCleanup)
 
 
 @given(st.just(("deny", 1, 0)))
