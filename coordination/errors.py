@@ -285,7 +285,7 @@ class MultiError(KeeperError):
 
 
 def translate(error: BaseException, path: str) -> CoordinationError:
-    """Convert the exception with which kazoo has failed a request."""
+    """Convert kazoo's exception for a failed request to a KeeperError, or to RemoteProtocolError if it has no code."""
     if isinstance(error, CoordinationError):
         return error
     if isinstance(code := getattr(error, "code", None), int):

@@ -77,7 +77,7 @@ class BrokerControl:
         self.aborted: ClusterError | None = None
         """Why the run has begun to bring its brokers back unasked. The scenario or test must then end."""
         self._admitted: guards.Reading | None = None
-        """The reading with which the latest stop has passed the guards. Its `stopped_by_run` includes that stop."""
+        """The cluster's state when the guards last allowed a stop. `stopped_by_run` includes that stop's brokers."""
         self._pauses: dict[int, FaultInjected] = {}
         self._absent: set[int] = set()
         """The brokers whose return the model has not been told yet."""
@@ -161,7 +161,7 @@ class BrokerControl:
         self._stepped = trio.Event()
 
     async def _guard_absences(self) -> None:
-        """Abort the run, and bring its brokers back, if a further failure makes its stops block other people."""
+        """Abort the run and restore the brokers that it has stopped, if their absence begins to harm other users."""
         harmless_s = trio.current_time()
         while True:
             await trio.sleep(CHECK_ABSENCE_S)

@@ -133,7 +133,7 @@ def check_stop(reading: Reading, brokers: AbstractSet[int], *, is_shared: bool) 
 
 
 def check_absence(reading: Reading, brokers: AbstractSet[int]) -> Refusal | None:
-    """Return why the run must bring back these brokers, which it has stopped on a shared cluster.
+    """Return a refusal if keeping these brokers stopped now harms other users of a shared cluster, or else None.
 
     Brokers learn of a new ISR at different times. So unless a further broker is down, the refusal must last a while.
     """

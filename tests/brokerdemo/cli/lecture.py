@@ -243,16 +243,16 @@ class Lecture:
             self.step("elect --unclean", 0)
         self._until(lambda: self._cli("restart dead --within 2s") and self._is_healthy())
         self.step("status", SESSION_TIMEOUT_S)
-        self._until(self._has_final_snapshot)
+        deadline = time.monotonic() + HEALTHY_WITHIN_S
+        while self._snapshot_shows_automatic_move():  # during that, the displays rightly say "so far"
+            assert time.monotonic() < deadline, "a move of the controller does not end"
+            self.step("status", 0.2)
 
-    def _has_final_snapshot(self) -> bool:
-        """Return False, and take another one, if the controller was returning leaders during the last snapshot."""
+    def _snapshot_shows_automatic_move(self) -> bool:
+        """Return True if the controller was moving leaders or replicas by itself during the latest snapshot."""
         last = self.snapshots[-1]
         stops = [*last.stops, *(stop for incident in last.incidents for stop in incident.get("stops", ()))]
-        if all(stop["is_over"] for stop in stops if stop["is_sequel"]):
-            return True
-        self.step("status", 0)
-        return False
+        return any(stop["is_sequel"] and not stop["is_over"] for stop in stops)
 
     def check(self) -> list[dict]:
         """Stop the cluster, assert that nothing false was said, and return the cluster's events."""
