@@ -67,19 +67,20 @@ def test_a_broker_that_cannot_copy_is_not_in_sync_although_it_is_still_in_the_is
     leader = brokers.leader("t", 0)
     follower = 3 - leader
 
-    def check_that_the_wait_fails():
+    def check_that_the_waits_fail():
         assert follower in brokers.refresh().isr("t", 0)
-        with pytest.raises(NotInTime, match="t/0 to be in sync"):
-            brokers.in_sync(within="100ms")
+        for wait in (brokers.in_sync, brokers.steady):
+            with pytest.raises(NotInTime, match="t/0 to be in sync"):
+                wait(within="100ms")
 
     with brokers.cut(follower, leader):
-        check_that_the_wait_fails()
+        check_that_the_waits_fail()
     with brokers.cut(follower, "clients"):
         brokers.in_sync()
     brokers.pause(follower)
-    check_that_the_wait_fails()
+    check_that_the_waits_fail()
     brokers.kill(follower)
-    check_that_the_wait_fails()
+    check_that_the_waits_fail()
 
 
 @pytest.mark.long

@@ -148,3 +148,19 @@ async def test_the_next_test_may_stop_a_broker_again(drill, autojump_clock):
     for held in (False, True):
         await drill("drill_lock", held=held)
     await drill("kill", 3)
+
+
+async def test_between_two_tests_an_aborted_run_leaves_another_drills_broker_down(drill, autojump_clock, tmp_path):
+    drill.kafka.settings["topic:payments"] = {MIN_ISR: "2"}
+    await drill.begin(machine=tmp_path, locks_per_test=True, kill="false {broker}")
+    await drill("drill_lock", held=True)
+    await drill.fails("kill", 3)  # the run will take the next stop of broker 3 for a late effect of this command
+    await drill("pause", 2)
+    await drill.kafka.restart(1)
+    await trio.sleep(30)
+    assert await why_aborted(drill)
+    await drill("drill_lock", held=False)
+
+    await drill.kafka.kill(3)
+    await trio.sleep(30)
+    assert drill.kafka.down() == [3]

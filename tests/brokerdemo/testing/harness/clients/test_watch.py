@@ -147,6 +147,12 @@ def test_a_second_input_that_nobody_has_read_is_not_judged(cluster):
     assert "missing outputs for the records of paymnts" in seen.not_covered
 
 
+def test_an_output_that_nobody_has_written_is_not_judged(cluster):
+    seen = cluster.watch("invoice", writes="invoces")
+    assert seen.verdict == "not judged"
+    assert "  no client has written a record to invoces during the watch" in seen.lines()
+
+
 def test_requests_from_before_the_block_are_not_judged(cluster):
     cluster.write("invoices", "a", acks=1, stored=False)
     seen = cluster.watch("invoice")
