@@ -197,6 +197,10 @@ BREAKAGES = {
     "gives-throttled-partitions-one-turn": Breakage(
         "brokerdemo.broker.core.replication.throttle", {"now_s + leader_wait_s, False": "now_s + leader_wait_s, True"}
     ),
+    "fails-heartbeats-while-loading": Breakage(
+        "brokerdemo.broker.serving.request_handlers.group_membership",
+        {"ErrorCode.NONE if is_loading else error": "error"},
+    ),
 }
 
 _LOG_MODEL = ("tests/brokerdemo/broker/storage/test_log_model.py", "three_replicas")

@@ -14,6 +14,7 @@ from brokerdemo.broker.settings.definitions import KAFKA_DEFAULTS
 from . import coordination_server, operations
 from .burst import Burst
 from .checks import recovery
+from .checks.error_invariants import ErrorInvariants
 from .checks.fence_invariants import FenceInvariants
 from .checks.marker_invariants import MarkerInvariants
 from .checks.records import check_records
@@ -73,6 +74,7 @@ class History:
             MarkerInvariants(cluster, replication),
             ZnodeInvariants(cluster),
             ThrottleInvariants(cluster),
+            ErrorInvariants(),
         ]
         cluster.observers += [FenceInvariants(cluster), SampleInvariants(), Situations(), self._moments]
         self._ledger = Ledger(cluster, replication)

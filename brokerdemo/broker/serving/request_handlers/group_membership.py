@@ -147,7 +147,12 @@ def sync_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> N
         group.sync(body, pending.answer, monotonic_ms())
         apis.groups.process_outputs(shard, group)
 
-    apis.groups.when_ready(body.group_id, sync, lambda error: pending.answer(rejected_sync(error)))
+    def reject(error: ErrorCode) -> None:
+        # Clients treat this error of a SyncGroup as fatal. Like Kafka 3, make the member join again instead.
+        is_loading = error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        pending.answer(rejected_sync(ErrorCode.REBALANCE_IN_PROGRESS if is_loading else error))
+
+    apis.groups.when_ready(body.group_id, sync, reject)
 
 
 @handles(HEARTBEAT)
@@ -164,7 +169,12 @@ def heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> No
             apis.groups.member_served(shard, body.group_id)
         answer(error)
 
-    apis.groups.when_ready(body.group_id, beat, answer)
+    def reject(error: ErrorCode) -> None:
+        # Clients treat this error of a Heartbeat as fatal, so Kafka reports success. A loading group cannot rebalance.
+        is_loading = error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        answer(ErrorCode.NONE if is_loading else error)
+
+    apis.groups.when_ready(body.group_id, beat, reject)
 
 
 @handles(LEAVE_GROUP)

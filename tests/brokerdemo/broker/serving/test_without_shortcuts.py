@@ -22,7 +22,13 @@ from brokerdemo.common.internal_topics import OFFSETS_TOPIC, PROBER_TOPIC, TRANS
 from brokerdemo.common.listeners import PLAINTEXT
 from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
-from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, HEARTBEAT, FindCoordinatorRequest, HeartbeatRequest
+from brokerdemo.kafka.api.group_membership import (
+    FIND_COORDINATOR,
+    HEARTBEAT,
+    JOIN_GROUP,
+    SYNC_GROUP,
+    FindCoordinatorRequest,
+)
 from brokerdemo.kafka.api.group_offsets import (
     OFFSET_COMMIT,
     OFFSET_FETCH,
@@ -49,6 +55,7 @@ from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
 
 LIKE_KAFKA = {"like_kafka": True, "session_timeout_ms": 30_000}
 ANSWERED_WITHIN_S = 10  # before the session of a dead broker ends
+LOADING = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 ORDERS = MetadataRequest(topics=[MetadataRequestTopic(name="orders")])
 
 
@@ -154,13 +161,24 @@ async def test_a_write_does_not_wait_for_a_dead_transaction_coordinator(cluster:
     assert await client.write(-1, "shop") == ErrorCode.NOT_ENOUGH_REPLICAS
 
 
-async def test_a_loading_coordinator_rejects_requests(cluster: Cluster, client: Client, monkeypatch) -> None:
+@pytest.mark.parametrize(
+    ("api", "fields", "error"),
+    [
+        (JOIN_GROUP, {"session_timeout_ms": 10_000, "protocol_type": "consumer", "protocols": []}, LOADING),
+        (SYNC_GROUP, {"generation_id": 1, "assignments": []}, ErrorCode.REBALANCE_IN_PROGRESS),
+        (HEARTBEAT, {"generation_id": 1}, ErrorCode.NONE),
+    ],
+    ids=["JoinGroup", "SyncGroup", "Heartbeat"],
+)
+async def test_a_loading_coordinator_responds_at_once_as_clients_expect(
+    api: Api, fields: dict[str, Any], error: ErrorCode, cluster: Cluster, client: Client, monkeypatch
+) -> None:
     monkeypatch.setattr(coordinator_runtime.StateLog, "load", AsyncMock(return_value=False))
     await cluster.topic(OFFSETS_TOPIC, (1,))
-    heartbeat = HeartbeatRequest(group_id="shop", generation_id=1, member_id="first")
-    assert (await client.ask(HEARTBEAT, heartbeat)).error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    request = api.request(group_id="shop", member_id="first", **fields)
+    assert (await client.ask(api, request)).error_code == error
     fence(client)
-    assert (await client.ask(HEARTBEAT, heartbeat)).error_code == ErrorCode.NOT_COORDINATOR
+    assert (await client.ask(api, request)).error_code == ErrorCode.NOT_COORDINATOR
 
 
 async def test_a_busy_transaction_rejects_requests(cluster: Cluster, client: Client) -> None:
@@ -292,7 +310,7 @@ async def test_the_next_coordinator_fences_a_repeated_init_producer_id(
 
     async def init(**producer: int) -> Any:
         request = InitProducerIdRequest(transactional_id="shop", transaction_timeout_ms=60_000, **producer)
-        retriable = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR)
+        retriable = (LOADING, ErrorCode.NOT_COORDINATOR)
         while (response := await client.ask(INIT_PRODUCER_ID, request)).error_code in retriable:
             pass
         return response
