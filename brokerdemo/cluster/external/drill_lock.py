@@ -206,11 +206,12 @@ class DrillLock:
     async def _try(self, joins: bool) -> str | None:
         """Confirm or begin the membership. Return the other run that holds the lock, if any."""
         async with self._asking:
-            if self._member is not None and await self._confirm(self._member):
-                return None
+            if self._member is not None:
+                await self._send_heartbeat(self._member)
+            # A coordinator that is loading accepts any heartbeat, so only the description shows who is the member.
             if (holder := self._other_member(await self._describe())) is not None:
                 return None if self._machine is not None and holder in self._machine.enclosing else holder
-            if joins:
+            if joins and self._member is None:
                 await self._join("")
             return None
 
@@ -232,16 +233,16 @@ class DrillLock:
         error = (await self._ask(HEARTBEAT, request)).error_code
         _check(error, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.GROUP_ID_NOT_FOUND)
 
-    async def _confirm(self, member: _Member) -> bool:
+    async def _send_heartbeat(self, member: _Member) -> None:
+        """Keep the membership alive, or forget it if it has expired."""
         request = HeartbeatRequest(group_id=DRILL_GROUP, generation_id=member.generation, member_id=member.id)
         error = (await self._ask(HEARTBEAT, request)).error_code
         if error in (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION):
             await self._join(member.id)
-            return True
-        _check(error, ErrorCode.UNKNOWN_MEMBER_ID)
-        if error:
+        elif error == ErrorCode.UNKNOWN_MEMBER_ID:
             self._member = None
-        return not error
+        else:
+            _check(error)
 
     async def _join(self, member_id: str) -> None:
         self._member = None

@@ -110,6 +110,7 @@ class FakeKafka:
         self.voters, self.controller = voters, voters[0] if voters else 3
         self.topics, self.topic_ids, self.settings, self.moves = {}, {}, {}, []
         self.groups = {}
+        self.is_loading_groups = False
         self.client_id = ""
         """The sender of the request that is being answered."""
         self.hidden_topics = set()
@@ -322,6 +323,8 @@ class FakeKafka:
     def _describe_group(self, broker, request):
         (name,) = request.groups
         error = 0 if broker == self._coordinator() else ErrorCode.NOT_COORDINATOR
+        if not error and self.is_loading_groups:
+            error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         described = groups.DescribedGroup(error_code=error, group_id=name)
         if not error and (member := self._member_of(name)):
             described.members, described.group_state = [member], "Stable"
@@ -363,6 +366,8 @@ class FakeKafka:
             return _result(ErrorCode.GROUP_AUTHORIZATION_FAILED)
         if broker != self._coordinator():
             return _result(ErrorCode.NOT_COORDINATOR)
+        if self.is_loading_groups:
+            return _result()
         if (member := self._member_of(request.group_id)) is None or member.member_id != request.member_id:
             return _result(ErrorCode.UNKNOWN_MEMBER_ID)
         self.groups[request.group_id].heard_s = trio.current_time()

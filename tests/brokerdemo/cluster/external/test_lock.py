@@ -74,6 +74,19 @@ async def test_a_holder_whose_session_has_expired_stops_no_broker(with_groups, a
     await has_killed.wait()
 
 
+async def test_a_loading_coordinator_confirms_no_expired_session(with_groups, autojump_clock, nursery, tmp_path):
+    drill, kafka = with_groups, with_groups.kafka
+    await drill.begin(machine=tmp_path)
+    kafka.groups[DRILL_GROUP].member = None
+    kafka.is_loading_groups = True
+    has_killed = in_background(nursery, drill, "kill", 2)
+    await trio.sleep(5)
+    assert drill.ran == []
+    kafka.is_loading_groups = False
+    await has_killed.wait()
+    assert kafka.groups[DRILL_GROUP].member is not None
+
+
 async def test_a_stop_beside_the_runs_dead_coordinator_is_not_delayed(with_groups, autojump_clock, tmp_path):
     with_groups.kafka.voters = (101,)
     await with_groups.begin(machine=tmp_path)
