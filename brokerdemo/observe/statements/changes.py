@@ -169,10 +169,20 @@ def _of_partition(change: PartitionChange) -> Iterator[Listed]:
             yield t.TopicChanged((key.topic,), exists=is_created)
         return
     names = (str(key),)
+    of_replicas = list(_of_replicas(names, before, after))
+    # One read of the znodes may find several changes. A replica is added and joins the ISR before it is elected.
+    yield from (step for step in of_replicas if step.broker == after.leader)
     if after.leader != before.leader:
         yield t.LeaderChanged(names, before.leader, after.leader, after.leader_epoch)
     if change.is_takeover:
         yield t.ReplicaChanged(names, after.leader, ReplicaStep.LEADS)
+    yield from (step for step in of_replicas if step.broker != after.leader)
+
+
+def _of_replicas(
+    names: tuple[str, ...], before: entities.Partition, after: entities.Partition
+) -> Iterator[t.ReplicaChanged]:
+    """Yield the changes of a partition's replicas and ISR."""
     if not before.is_assigned:
         return  # its replicas were only inferred, so a difference need not be a change
     # Until an event reports the ISR of a new partition, all replicas stand in for it, even those on dead brokers.

@@ -144,6 +144,14 @@ def test_the_replay_continues_with_the_reassignment(start):
     started["t_ns"] = planned["t_ns"] + 1
     assert titles_of(Recording(events).replay("f1")) == titles_of(replay)
 
+    # A read of the znodes may be the first to see both that the new replica has joined the ISR and that it leads.
+    joined = next(e for e in events if e["event"] == "isr_changed" and new in e["isr"])
+    found = {"partition": 0, "leader": new, "leader_epoch": 2, "replicas": [new, other, old], "isr": [new, other]}
+    found |= {"adding": [new], "removing": [old], "waiting_for": []}
+    joined |= {"event": "znodes_read", "source": "znodes", "partitions": {"t/0": found}}
+    titles = titles_of(Recording(events).replay("f1"))
+    assert titles.index(f"Broker {new} joins the ISR of t/0.") < titles.index(f"t/0: leader {other} -> {new}, epoch 2.")
+
 
 @pytest.mark.long
 def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
