@@ -120,7 +120,7 @@ def test_twelve_brokers_and_five_servers_fit_and_have_keys(page, tmp_path):
             expect(page.get_by_role("button", name=name)).to_be_in_viewport(ratio=0.99)
         expect(page.locator(".groups li").last).to_be_in_viewport(ratio=0.99)
         assert page.locator("#clients .lists").evaluate(OVERFLOW_WITH_TWO_ERRORS) == 0
-        assert page.locator(".producers .waits").evaluate("(waits) => waits.title === waits.textContent")
+        assert page.locator(".producers .waits").evaluate("(waits) => waits.title && waits.title === waits.textContent")
         page.get_by_role("button", name="payment-reconciliation", exact=True).click()
         expect(page.locator(".topic .consumer .name").filter(has_text="payment-reconciliation")).to_have_count(1)
         page.get_by_role("button", name=f"{CREATED}/3").click()

@@ -13,11 +13,14 @@ TRANSIENT_ERRORS = {
     for request, legal in LEGAL_ERRORS.items()
     if "NOT_COORDINATOR" in legal.before
 }
-"""The transient errors of each request that a coordinator serves."""
+"""For each request to a coordinator, the names of the transient errors that Kafka can return."""
 
 
 class ErrorInvariants(Observer):
-    """The simulated clients retry after any retriable error, whereas a stock client fails after an unexpected one."""
+    """Fails the history if a coordinator's retriable error is not in `TRANSIENT_ERRORS`.
+
+    Such an error crashes a stock client. The simulated clients would just retry.
+    """
 
     def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
         expected = TRANSIENT_ERRORS.get(request.api.name)

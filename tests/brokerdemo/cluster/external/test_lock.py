@@ -80,7 +80,7 @@ async def test_a_loading_coordinator_confirms_no_expired_session(with_groups, au
     kafka.groups[DRILL_GROUP].member = None
     kafka.is_loading_groups = True
     has_killed = in_background(nursery, drill, "kill", 2)
-    await trio.sleep(5)
+    await trio.sleep(5)  # simulated time, in which the lock is tried several times
     assert drill.ran == []
     kafka.is_loading_groups = False
     await has_killed.wait()

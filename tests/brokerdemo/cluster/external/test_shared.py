@@ -157,10 +157,10 @@ async def test_between_two_tests_an_aborted_run_leaves_another_drills_broker_dow
     await drill.fails("kill", 3)  # the run will take the next stop of broker 3 for a late effect of this command
     await drill("pause", 2)
     await drill.kafka.restart(1)
-    await trio.sleep(30)
+    await trio.sleep(30)  # simulated time, in which the run aborts and both brokers return
     assert await why_aborted(drill)
     await drill("drill_lock", held=False)
 
     await drill.kafka.kill(3)
-    await trio.sleep(30)
+    await trio.sleep(30)  # long enough for the run to start that broker, which it must not
     assert drill.kafka.down() == [3]
