@@ -5,6 +5,7 @@
     api/                                          the messages of each API
     schema.py                                     how a message is declared
     message_codec.py                              how a declaration becomes the functions that read and write it
+    resources.py                                  what a request names, and how it is rejected
     record_batch.py                               the records inside Produce and Fetch
     errors.py                                     error codes
     min_isr.py                                    how many in-sync replicas a write with acks=all needs

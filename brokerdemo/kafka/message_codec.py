@@ -15,7 +15,7 @@ from typing import Any, get_args, get_origin
 
 from brokerdemo.kafka.errors import ProtocolError
 from brokerdemo.kafka.frames import ONE_BYTE, Chunk, read_unsigned_varint, skip_tagged_fields, unsigned_varint
-from brokerdemo.kafka.schema import RECORDS, Field
+from brokerdemo.kafka.schema import RECORDS, Field, fields_in
 
 VARIABLE = ("string", "bytes", RECORDS, "array", "message")  # the kinds of values that have no fixed size
 INTEGERS = "bhiq"
@@ -83,10 +83,6 @@ class Source:
         self.names[name] = getattr(compiled, method)
         return name, compiled.size
 
-    def fields(self, message: Any) -> dict[str, Field]:
-        """Return the message's fields that exist in this version."""
-        return {name: field for name, field in message.__fields__.items() if field.since <= self.version <= field.until}
-
 
 Reader = Callable[[memoryview, int], Any]
 
@@ -131,7 +127,7 @@ class ReaderSource(Source):
 
     def message(self, target: str, message: Any) -> None:
         self.line(f"{target} = new({self.name_of(message)})")
-        fields = self.fields(message)
+        fields = fields_in(message, self.version)
         for name, field in message.__fields__.items():
             if name not in fields or field.tag is not None:
                 self.line(f"{target}.{name} = {self.default(name, field)}")
@@ -300,7 +296,7 @@ class WriterSource(Source):
             self.line("return slices")
 
     def message(self, source: str, message: Any) -> None:
-        fields = self.fields(message)
+        fields = fields_in(message, self.version)
         for name, field in fields.items():
             if field.tag is None:
                 self.value(f"{source}.{name}", field.type, field.nullable_since)

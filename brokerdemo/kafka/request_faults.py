@@ -21,6 +21,8 @@ from typing import Final, Literal, NamedTuple, Self
 from brokerdemo.common.durations import format_ms, parse_ms
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.transaction_versions import V2, transaction_version
+lazy from brokerdemo.kafka.resources import ResourceType
+lazy from brokerdemo.kafka.server_connection import Request
 
 DURATION_MS_MAX: Final = 3_600_000
 KILL_CLIENT_AFTER_MS: Final = 250
@@ -365,13 +367,13 @@ class Point:
         return fnmatchcase(topic, self.topic or "*")
 
     @property
-    def spares_other_topics(self) -> bool:
-        """True if the point selects a topic, and Kafka returns its error for that topic and not for the whole request.
+    def rejects_topics(self) -> bool:
+        """True if Kafka returns the error for single topics, so that the others of the request are served.
 
         For example, a commit gets TOPIC_AUTHORIZATION_FAILED for one topic, but NOT_COORDINATOR for all of them.
         """
-        is_of_partitions = self.request in ("Fetch", "ListOffsets") or self.error in _ERRORS_OF_A_TOPIC
-        return bool(self.topic) and is_of_partitions and self.request != "ConsumerGroupHeartbeat"
+        is_of_topics = self.request in ("Fetch", "ListOffsets", "Metadata") or self.error in _ERRORS_OF_A_TOPIC
+        return is_of_topics and self.request != "ConsumerGroupHeartbeat"
 
     @property
     def persists_for_records(self) -> bool:
@@ -460,6 +462,21 @@ class RequestFacts(NamedTuple):
     """True if the request has a transactional id."""
     version: int = 0
     """The version of the request."""
+
+    @classmethod
+    def of(cls, request: Request, topic_names: Mapping[bytes, str]) -> Self:
+        """Describe a request. `topic_names` has the name of each topic id."""
+        resources = [resource.resolved(topic_names) for resource in request.body.named_resources(request.version)]
+        names = {kind: tuple(it.name for it in resources if it.type is kind) for kind in ResourceType}
+        return cls(
+            request.api.name,
+            request.client_id or "",
+            topics=names[ResourceType.TOPIC],
+            groups=tuple(filter(None, names[ResourceType.GROUP])),
+            acks=request.body.acks if request.api.name == "Produce" else None,
+            transactional=any(names[ResourceType.TRANSACTIONAL_ID]),
+            version=request.version,
+        )
 
 
 def unmet_condition(point: Point, facts: RequestFacts) -> str:

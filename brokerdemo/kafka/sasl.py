@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator, Mapping
 from functools import lru_cache
 
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.resources import RequestBody
 from brokerdemo.kafka.schema import Int16, Int64, message, since
 
 PLAIN = "PLAIN"
@@ -30,7 +31,7 @@ Passwords = Callable[[str], bytes | None]
 
 
 @message
-class SaslHandshakeRequest:
+class SaslHandshakeRequest(RequestBody):
     """SaslHandshake (key 17): choose a SASL mechanism.
 
     The tokens then travel in SaslAuthenticate requests. Apache Kafka also serves version 0, after which they travel in
@@ -50,7 +51,7 @@ SASL_HANDSHAKE = Api(17, SaslHandshakeRequest, SaslHandshakeResponse, versions=(
 
 
 @message
-class SaslAuthenticateRequest:
+class SaslAuthenticateRequest(RequestBody):
     """SaslAuthenticate (key 36): one token of a SASL exchange."""
 
     auth_bytes: bytes

@@ -34,7 +34,7 @@ Records = Annotated[memoryview, RECORDS]
 RecordsOrSlice = Annotated[memoryview | Sized, RECORDS]
 
 LATEST = 1 << 15
-REQUIRED: Any = object()
+REQUIRED: Any = sentinel("REQUIRED")
 
 
 class Field:
@@ -59,6 +59,11 @@ class Field:
         self.nullable_since = nullable_since
         self.tag = tag
         self.written_null = written_null
+
+
+def fields_in(message: Any, version: int) -> dict[str, Field]:
+    """Return the fields that one version of a message has."""
+    return {name: field for name, field in message.__fields__.items() if field.since <= version <= field.until}
 
 
 def since[T](version: int, default: T, *, until: int = LATEST, nullable: int = 0) -> T:
@@ -109,7 +114,7 @@ def message[T](cls: type[T]) -> type[T]:
 
 def _compile_constructor_and_call_it(self: Any, **values: Any) -> None:
     cls = type(self)
-    parameters, body, names = [], [], {"NOT_GIVEN": object()}
+    parameters, body, names = [], [], {"NOT_GIVEN": sentinel("NOT_GIVEN")}
     for name, field in cls.__fields__.items():
         value = name
         if field.default is REQUIRED:

@@ -37,14 +37,18 @@ from brokerdemo.kafka.transaction_versions import V1, V2
 
 
 @dataclass(slots=True)
-class Request:
+class Request[Body = Any]:
     """A decoded request. `body` is an instance of `api.request`."""
 
-    api: Api[Any, Any]
+    api: Api[Body, Any]
     version: int
     correlation_id: int
     client_id: str | None
-    body: Any
+    body: Body
+
+    def rejected(self: Request[Any], error: ErrorCode, reason: str | None = None) -> Any:
+        """Return the response that rejects the whole request. `reason` is its error message, if it has one."""
+        return self.body.rejected(self.version, error, reason)
 
     def frame(self, response: Any) -> list[Chunk]:
         """Encode the response to this request as a frame: bytes, interleaved with the log slices of a Fetch
@@ -200,7 +204,7 @@ class ServerConnection:
                 raise ProtocolError(f"the client asks for API key {key}, which this broker does not have")
             if not api.first_version <= version <= api.last_version:
                 if api is API_VERSIONS:
-                    request = Request(api, 0, correlation_id, None, None)
+                    request: Request = Request(api, 0, correlation_id, None, None)
                     return self._api_versions(request, ErrorCode.UNSUPPORTED_VERSION)
                 raise ProtocolError(f"the client asks for {api.name} version {version}; this broker has {api}")
             if version < OLDEST_IN_KAFKA_4.get(api.name, 0) and not self._features().has_legacy_versions:

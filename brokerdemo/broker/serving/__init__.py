@@ -10,7 +10,7 @@ The path of a request fault:
    matching requests in a shared append-only file (`broker/serving/request_tally.py`).
 3. While a rule is armed, `broker/serving/connection.py` passes each request to `broker/serving/request_interceptor.py`,
    which injects the fault before the handler runs or intercepts the response. `broker/serving/fault_states.py` brings
-   about the state that an error describes.
+   about the state that an error describes, and `broker/serving/resource_filter.py` rejects a part of a request.
 4. The broker emits an event when the fault triggers. The supervisor then signals a process, if the rule asks for that,
    and starts a timeline.
 

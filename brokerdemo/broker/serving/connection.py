@@ -33,6 +33,7 @@ from coordination.errors import SessionExpiredError
 from coordination.exception_groups import first_leaf
 from coordination.faults.sockets import TcpSocket, network
 
+ANONYMOUS = "User:ANONYMOUS"  # Kafka's principal for a client that has not authenticated
 # Reading from a client pauses while it has more than this many pending responses.
 UNANSWERED_MAX = 1000
 # Other tasks get a turn after this long. One read can bring hundreds of requests, each with a write to a slow disk.
@@ -118,17 +119,17 @@ class PendingResponse:
         self.connection.end(reason)
 
 
-Handler = Callable[[Any, Request, PendingResponse], Awaitable[None] | None]
+type Handler[Body] = Callable[[Any, Request[Body], PendingResponse], Awaitable[None] | None]
 """A request handler. It responds through the `PendingResponse`; an awaitable that it returns runs in its own task."""
-HANDLERS: dict[Api[Any, Any], Handler] = {}
+HANDLERS: dict[Api[Any, Any], Handler[Any]] = {}
 """The handler of each API, as registered with `@handles`."""
 
 
-def handles[H: Handler](api: Api[Any, Any]) -> Callable[[H], H]:
-    """Register the decorated function as the handler of `api`. `listener` imports all handler modules."""
+def handles[Body](api: Api[Body, Any], *more: Api[Any, Any]) -> Callable[[Handler[Body]], Handler[Body]]:
+    """Register the decorated function as the handler of some APIs. `listener` imports all handler modules."""
 
-    def register(handler: H) -> H:
-        HANDLERS[api] = handler
+    def register(handler: Handler[Body]) -> Handler[Body]:
+        HANDLERS.update(dict.fromkeys((api, *more), handler))
         return handler
 
     return register
@@ -171,6 +172,8 @@ class Connection:
         self._socket = client
         self.address = address
         """The client's `host:port`."""
+        self.principal = ANONYMOUS
+        """The user as whom the client has authenticated, in the form `User:NAME`."""
         self._apis = apis
         self._protocol = protocol
         self._nursery = nursery

@@ -158,12 +158,6 @@ async def elect_followers(apis: KafkaApis, point: Point, body: FetchRequest) -> 
         await apis.metadata.until(have_resigned, ELECTED_WITHIN_S)
 
 
-def topic_name(apis: KafkaApis, topic: Any) -> str:
-    """Return the name of a topic that a request identifies by name or by id."""
-    name = getattr(topic, "name", None) or getattr(topic, "topic", None)
-    return name or apis.metadata.names.get(getattr(topic, "topic_id", b""), "")
-
-
 def _group(apis: KafkaApis, body: Any) -> Any:
     shard = apis.groups.now(body.group_id)
     return None if isinstance(shard, ErrorCode) else shard.groups.get(body.group_id)
@@ -185,7 +179,8 @@ def _served(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple
     """Yield the selected partitions that this broker serves to the consumer, as their leader or as a follower."""
     may_follow = bool(body.rack_id) and apis.replica_manager.followers_serve and apis.may_serve()
     for topic in body.topics:
-        for asked in topic.partitions if point.concerns(name := topic_name(apis, topic)) else ():
+        name = topic.topic or apis.metadata.names.get(topic.topic_id, "")
+        for asked in topic.partitions if point.concerns(name) else ():
             replica = apis.replica_manager.replicas.get((name, asked.partition))
             leads = not isinstance(apis.led_replica(name, asked.partition), ErrorCode)
             if replica is not None and (leads or (may_follow and serves_as_follower(replica))):

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain, filterfalse
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -26,24 +26,14 @@ from brokerdemo.broker.serving.connection import REQUEST_FAULTS, PendingResponse
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_log import content_hash
 from brokerdemo.broker.serving.request_tally import Tally
+from brokerdemo.broker.serving.resource_filter import serve_except
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import FetchRequest, FetchResponse
-from brokerdemo.kafka.api.group_membership import TRANSACTION, FindCoordinatorRequest
-from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
-from brokerdemo.kafka.api.metadata import MetadataResponse
-from brokerdemo.kafka.api.produce import (
-    ACKS_ALL,
-    PartitionProduceData,
-    PartitionProduceResponse,
-    ProduceRequest,
-    ProduceResponse,
-)
-from brokerdemo.kafka.api.reassignments import ElectLeadersRequest
-from brokerdemo.kafka.api.transactions import AddPartitionsToTxnRequest
-from brokerdemo.kafka.error_responses import error_response, reject_metadata, topic_results
+from brokerdemo.kafka.api.produce import ACKS_ALL, PartitionProduceData, ProduceRequest, ProduceResponse
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.request_faults import (
+    CONTROLLER_REQUESTS,
     IMPLICIT_ADDS,
     REBALANCE_ERRORS,
     Action,
@@ -52,6 +42,7 @@ from brokerdemo.kafka.request_faults import (
     Rule,
     unmet_condition,
 )
+from brokerdemo.kafka.resources import Resource, ResourceType
 from brokerdemo.kafka.server_connection import Request
 
 Serve = Callable[[], None]
@@ -84,7 +75,7 @@ def _serve(armed: list[_ArmedRule], apis: KafkaApis, request: Request, pending: 
     if isinstance(request.body, FetchRequest) and request.body.replica.replica_id >= 0:
         serve()  # faults apply to clients, not to replication
         return
-    facts = _facts(apis, request)
+    facts = RequestFacts.of(request, apis.metadata.names)
     injection: _Injection | None = None
     for armed_rule in armed:
         rule, tally = armed_rule.rule, armed_rule.tally
@@ -129,28 +120,6 @@ def _records(topic: str, data: PartitionProduceData) -> list[str]:
         )
         return [f"{topic} {content_hash(record)}" for record in records]
     return []
-
-
-def _facts(apis: KafkaApis, request: Request) -> RequestFacts:
-    body = request.body
-    groups = [body.group_id] if getattr(body, "group_id", "") else []
-    topics = getattr(body, "topics", None) or []
-    transactional = bool(getattr(body, "transactional_id", None))
-    match body:
-        case ProduceRequest():
-            topics = body.topic_data
-        case ElectLeadersRequest():
-            topics = body.topic_partitions or []
-        case OffsetFetchRequest():
-            groups = [group.group_id for group in body.all_groups]
-            topics = [topic for group in body.all_groups for topic in group.topics or ()]
-        case FindCoordinatorRequest():
-            transactional = body.key_type == TRANSACTION
-            groups = [] if transactional else body.all_keys
-    names = [fault_states.topic_name(apis, topic) for topic in topics] + (getattr(body, "topic_names", None) or [])
-    acks = getattr(body, "acks", None)
-    client_id = request.client_id or ""
-    return RequestFacts(request.api.name, client_id, tuple(names), tuple(groups), acks, transactional, request.version)
 
 
 @dataclass(slots=True)
@@ -292,7 +261,8 @@ class _Injection:
         point, body, error = self._point, self.request.body, ErrorCode[self._point.error]
 
         def respond(code: ErrorCode = error) -> None:
-            self.pending.answer(error_response(self.request, code))
+            reason = code.message if point.request in CONTROLLER_REQUESTS else None
+            self.pending.answer(self.request.rejected(code, reason))
 
         if point.ms:
             self.armed.tally.note_error(time.monotonic_ns(), "")
@@ -309,42 +279,22 @@ class _Injection:
         elif error is ErrorCode.FENCED_LEADER_EPOCH:
             self.pending.connection.start_soon(self._serve_after_election, self.request)
         elif error is ErrorCode.SASL_AUTHENTICATION_FAILED:
-            respond()
+            self.pending.answer(self.request.rejected(error, "Authentication failed (an injected fault)"))
             self.apis.client_notices.login_rejected(self.request.client_id or "", f"the injected fault {point}")
             self.pending.connection.end()
-        elif point.request == "Metadata":
-            self.pending.intercept = self._reject_topics
-            self.serve()
-        elif point.spares_other_topics and not all(map(point.concerns, self.facts.topics)):
-            self._reject_selected_topics(error)
+        elif point.rejects_topics:
+            self._serve_except(lambda resource: resource.type is ResourceType.TOPIC and point.concerns(resource.name))
         else:
             respond()
 
-    def _is_selected(self, topic: Any) -> bool:
-        return self._point.concerns(fault_states.topic_name(self.apis, topic))
+    def _serve_except(self, is_rejected: Callable[[Resource], bool]) -> None:
+        """Return the error for some resources of the request, and serve the others."""
+        error = ErrorCode[self._point.error]
 
-    def _reject_selected_topics(self, error: ErrorCode) -> None:
-        """Return the error for the topics that the point selects, and serve the other topics of the request."""
-        body, rejection = self.request.body, error_response(self.request, error)
-        if isinstance(body, AddPartitionsToTxnRequest):  # Kafka adds all partitions or none
-            for spared in filterfalse(self._is_selected, topic_results(rejection)[0]):
-                for partition in spared.results_by_partition:
-                    partition.partition_error_code = ErrorCode.OPERATION_NOT_ATTEMPTED
-            self.pending.answer(rejection)
-            return
+        def error_of(resource: Resource) -> ErrorCode:
+            return error if is_rejected(resource) else ErrorCode.NONE
 
-        def respond(response: Any) -> None:
-            for served, rejected in zip(topic_results(response), topic_results(rejection), strict=True):
-                served[:] = [*filterfalse(self._is_selected, served), *filter(self._is_selected, rejected)]
-            if topics:
-                body.topics = topics  # the request log describes the whole request
-            self.pending.answer(response)
-
-        # An OffsetFetch has its topics within its groups. It has no effect, so it can be served whole.
-        if topics := [] if isinstance(body, OffsetFetchRequest) else body.topics:
-            body.topics = list(filterfalse(self._is_selected, topics))
-        self.pending.intercept = respond
-        self.serve()
+        serve_except(error_of, self.pending, self.serve, self.apis.metadata.names, takes_effect=self._point.after)
 
     async def _serve_after_deletion(self) -> None:
         await fault_states.delete_next_record(self.apis, self._point, self.request.body)
@@ -355,12 +305,6 @@ class _Injection:
         await fault_states.elect_followers(self.apis, self._point, self.request.body)
         self.serve()
 
-    def _reject_topics(self, response: MetadataResponse) -> None:
-        for topic in response.topics:
-            if self._point.concerns(topic.name or ""):
-                reject_metadata(topic, ErrorCode[self._point.error])
-        self.pending.answer(response)
-
     def _reject_records(self, body: ProduceRequest) -> None:
         """Return the error for the selected partitions of a Produce request, and serve its other partitions."""
         point, error = self._point, ErrorCode[self._point.error]
@@ -370,34 +314,22 @@ class _Injection:
             for data in topic.partition_data
             if point.concerns(topic.name) and (not self.repeats_for or self.repeats_for in _records(topic.name, data))
         ]
-        partitions = {(name, data.index) for name, data in selected}
+        partitions = {Resource(ResourceType.TOPIC, name, partition=data.index) for name, data in selected}
         if point.ms:
             records = (record for name, data in selected for record in _records(name, data))
             self.armed.tally.note_error(time.monotonic_ns(), next(records, "") if point.persists_for_records else "")
 
         def respond(response: ProduceResponse) -> None:
-            for topic in response.responses:
-                served = [
-                    result for result in topic.partition_responses if (topic.name, result.index) not in partitions
-                ]
-                rejected = [index for name, index in sorted(partitions) if name == topic.name]
-                topic.partition_responses = served + [
-                    PartitionProduceResponse(index=index, error_code=error) for index in rejected
-                ]
             self._report()
             self.pending.answer(response)
 
         if not point.after:
-            for topic in body.topic_data:
-                topic.partition_data = [
-                    data for data in topic.partition_data if (topic.name, data.index) not in partitions
-                ]
             for name, data in selected:
                 # Remember the rejection, so that batches in flight behind this one fail too, as with a real error.
                 if replica := self.apis.replica_manager.replicas.get((name, data.index)):
                     self.apis.rejected.note(name, data.index, data.records or b"", error, replica.log.producers)
         self.pending.intercept = respond
-        self.serve()
+        self._serve_except(partitions.__contains__)
 
     def _stop_process(self) -> None:
         """Stop this process until the supervisor kills it, so that nothing after the faulted request takes effect."""

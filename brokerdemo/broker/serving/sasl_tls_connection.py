@@ -23,7 +23,9 @@ from brokerdemo.kafka.sasl import (
     SASL_HANDSHAKE,
     AuthenticationError,
     Exchange,
+    SaslAuthenticateRequest,
     SaslAuthenticateResponse,
+    SaslHandshakeRequest,
     SaslHandshakeResponse,
 )
 from brokerdemo.kafka.server_connection import Request, ServedApis, ServerConnection
@@ -176,7 +178,7 @@ class SecureConnection(Connection):
         else:
             self.end(f"the client asks for {request.api.name} before it has authenticated")
 
-    def _begin_exchange(self, request: Request) -> None:
+    def _begin_exchange(self, request: Request[SaslHandshakeRequest]) -> None:
         mechanism = request.body.mechanism
         error = ErrorCode.NONE if mechanism in MECHANISMS else ErrorCode.UNSUPPORTED_SASL_MECHANISM
         if self._known:
@@ -188,24 +190,23 @@ class SecureConnection(Connection):
             self._apis.client_notices.login_rejected(request.client_id or "", f"{mechanism[:40]}: {error.message}")
         self._begin_response(request).answer(SaslHandshakeResponse(error_code=error, mechanisms=MECHANISMS))
 
-    def _authenticate(self, request: Request, pending: PendingResponse) -> None:
+    def _authenticate(self, request: Request[SaslAuthenticateRequest], pending: PendingResponse) -> None:
         exchange = self._exchange
         if exchange is None:
-            error = ErrorCode.ILLEGAL_SASL_STATE
-            pending.answer(SaslAuthenticateResponse(error_code=error, error_message=error.message, auth_bytes=b""))
+            pending.answer(request.rejected(ErrorCode.ILLEGAL_SASL_STATE, ErrorCode.ILLEGAL_SASL_STATE.message))
             return
         try:
             answer = SaslAuthenticateResponse(auth_bytes=exchange.step(request.body.auth_bytes))
         except AuthenticationError as failure:
-            error = ErrorCode.SASL_AUTHENTICATION_FAILED
             message = f"{exchange.mechanism}: {failure}"
-            pending.answer(SaslAuthenticateResponse(error_code=error, error_message=message, auth_bytes=b""))
+            pending.answer(request.rejected(ErrorCode.SASL_AUTHENTICATION_FAILED, message))
             self._apis.channel.log("info", "connection_ended", client=self.address, reason=message)
             self._apis.client_notices.login_rejected(request.client_id or "", message)
             self.end()
             return
         if exchange.user:
             self._known, self._exchange = True, None
+            self.principal = f"User:{exchange.user}"
             self._protocol.frames.frame_bytes_max = FRAME_BYTES_MAX
             if exchange.has_repeated_nonce and self._apis.request_log is not None:
                 self._apis.request_log.repeated_nonce(request, self.address, self.client_software)

@@ -1,13 +1,15 @@
 """Kafka's APIs: the request and response schemas, and the versions that a broker advertises.
 
 The handler of a request is in the file of the same name in `broker/serving/request_handlers/`. If Apache Kafka 4 has
-more versions of a request, its docstring lists them.
+more versions of a request, its docstring lists them. Types such as `TopicName` declare the resources that a request
+names; see `kafka/resources.py`.
 """
 
 from collections.abc import Callable
 
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.message_codec import reader, writer
+from brokerdemo.kafka.resources import RequestBody
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, tagged
 
 API_VERSIONS_KEY = 18
@@ -35,6 +37,8 @@ class Api[Request, Response]:
         self.name = request.__name__.removesuffix("Request")
         self.request = request
         self.response = response
+        if issubclass(request, RequestBody):
+            request.response_type = response
         self.first_version, self.last_version = versions
         self.sent_version = self.last_version if sends is None else sends
         self.flexible_since = flexible_since
@@ -85,7 +89,7 @@ class _ByVersion[Function](dict[int, Function]):
 
 
 @message
-class ApiVersionsRequest:
+class ApiVersionsRequest(RequestBody):
     """ApiVersions (key 18): list the APIs and versions that a broker supports.
 
     A client sends it first, in the newest version that it knows. A broker without that version responds in version 0,

@@ -1,6 +1,10 @@
 """The schemas of the APIs for access control lists, SCRAM credentials and delegation tokens."""
 
+from typing import override
+
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.resources import RequestBody
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message, since
 
 # --- access control lists
@@ -9,7 +13,7 @@ LITERAL = 3  # pattern type
 
 
 @message
-class DescribeAclsRequest:
+class DescribeAclsRequest(RequestBody):
     """DescribeAcls (key 29): the access control lists that match a filter."""
 
     resource_type_filter: Int8
@@ -60,7 +64,7 @@ class AclCreation:
 
 
 @message
-class CreateAclsRequest:
+class CreateAclsRequest(RequestBody):
     """CreateAcls (key 30): add entries to access control lists."""
 
     creations: list[AclCreation]
@@ -93,7 +97,7 @@ class DeleteAclsFilter:
 
 
 @message
-class DeleteAclsRequest:
+class DeleteAclsRequest(RequestBody):
     """DeleteAcls (key 31): remove the entries of access control lists that match filters."""
 
     filters: list[DeleteAclsFilter]
@@ -139,7 +143,7 @@ class UserName:
 
 
 @message
-class DescribeUserScramCredentialsRequest:
+class DescribeUserScramCredentialsRequest(RequestBody):
     """DescribeUserScramCredentials (key 50): the SCRAM mechanisms of the given users, or else of all."""
 
     users: list[UserName] | None
@@ -188,11 +192,18 @@ class ScramCredentialUpsertion:
 
 
 @message
-class AlterUserScramCredentialsRequest:
+class AlterUserScramCredentialsRequest(RequestBody):
     """AlterUserScramCredentials (key 51): set or delete the passwords of users."""
 
     deletions: list[ScramCredentialDeletion]
     upsertions: list[ScramCredentialUpsertion]
+
+    @override
+    def rejected(self, version: int, error: ErrorCode, reason: str | None = None) -> AlterUserScramCredentialsResponse:
+        """Return one result for each user, however many changes concern that user."""
+        names = dict.fromkeys([change.name for change in self.deletions] + [change.name for change in self.upsertions])
+        results = [UserChangeResult(user=name, error_code=error, error_message=reason) for name in names]
+        return AlterUserScramCredentialsResponse(results=results)
 
 
 @message
@@ -222,7 +233,7 @@ class Principal:
 
 
 @message
-class CreateDelegationTokenRequest:
+class CreateDelegationTokenRequest(RequestBody):
     """CreateDelegationToken (key 38): obtain a token with which other processes can authenticate."""
 
     owner_principal_type: str | None = since(3, None)
@@ -247,7 +258,7 @@ class CreateDelegationTokenResponse:
 
 
 @message
-class RenewDelegationTokenRequest:
+class RenewDelegationTokenRequest(RequestBody):
     """RenewDelegationToken (key 39): extend the life of a token."""
 
     hmac: bytes
@@ -262,7 +273,7 @@ class RenewDelegationTokenResponse:
 
 
 @message
-class ExpireDelegationTokenRequest:
+class ExpireDelegationTokenRequest(RequestBody):
     """ExpireDelegationToken (key 40): shorten the life of a token."""
 
     hmac: bytes
@@ -277,7 +288,7 @@ class ExpireDelegationTokenResponse:
 
 
 @message
-class DescribeDelegationTokenRequest:
+class DescribeDelegationTokenRequest(RequestBody):
     """DescribeDelegationToken (key 41): the tokens of the given owners, or else of all."""
 
     owners: list[Principal] | None

@@ -1,8 +1,10 @@
 """The schemas of the APIs that read and change configs and feature levels."""
 
 from enum import IntEnum
+from typing import Annotated, Any
 
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.resources import RequestBody, ResourceType
 from brokerdemo.kafka.schema import Int8, Int16, Int32, message, since
 
 
@@ -14,6 +16,15 @@ class ConfigResource(IntEnum):
     BROKER_LOGGER = 8
     CLIENT_METRICS = 16
     GROUP = 32
+
+
+def _configured(entry: Any) -> ResourceType | None:
+    types = {ConfigResource.TOPIC: ResourceType.TOPIC, ConfigResource.GROUP: ResourceType.GROUP}
+    return types.get(entry.resource_type)
+
+
+ConfigResourceCode = Annotated[Int8, "a ConfigResource"]
+ConfigResourceName = Annotated[str, "string", _configured]
 
 
 class ConfigType(IntEnum):
@@ -49,13 +60,13 @@ class ConfigOperation(IntEnum):
 
 @message
 class DescribeConfigsResource:
-    resource_type: Int8  # a ConfigResource
-    resource_name: str
+    resource_type: ConfigResourceCode
+    resource_name: ConfigResourceName
     configuration_keys: list[str] | None
 
 
 @message
-class DescribeConfigsRequest:
+class DescribeConfigsRequest(RequestBody):
     """DescribeConfigs (key 32): the settings of topics and brokers, with the source of each value."""
 
     resources: list[DescribeConfigsResource]
@@ -87,8 +98,8 @@ class DescribeConfigsResourceResult:
 class DescribeConfigsResult:
     error_code: Int16 = 0
     error_message: str | None = None
-    resource_type: Int8
-    resource_name: str
+    resource_type: ConfigResourceCode
+    resource_name: ConfigResourceName
     configs: list[DescribeConfigsResourceResult]
 
 
@@ -109,13 +120,13 @@ class AlterableConfig:
 
 @message
 class AlterConfigsResource:
-    resource_type: Int8  # a ConfigResource
-    resource_name: str
+    resource_type: ConfigResourceCode
+    resource_name: ConfigResourceName
     configs: list[AlterableConfig]
 
 
 @message
-class AlterConfigsRequest:
+class AlterConfigsRequest(RequestBody):
     """AlterConfigs (key 33): replace all settings of a topic or a broker. IncrementalAlterConfigs is its successor."""
 
     resources: list[AlterConfigsResource]
@@ -126,8 +137,8 @@ class AlterConfigsRequest:
 class AlterConfigsResourceResponse:
     error_code: Int16 = 0
     error_message: str | None = None
-    resource_type: Int8
-    resource_name: str
+    resource_type: ConfigResourceCode
+    resource_name: ConfigResourceName
 
 
 @message
@@ -148,13 +159,13 @@ class ConfigChange:
 
 @message
 class ConfigChanges:
-    resource_type: Int8  # a ConfigResource
-    resource_name: str
+    resource_type: ConfigResourceCode
+    resource_name: ConfigResourceName
     configs: list[ConfigChange]
 
 
 @message
-class IncrementalAlterConfigsRequest:
+class IncrementalAlterConfigsRequest(RequestBody):
     """IncrementalAlterConfigs (key 44): change single settings of a topic or a broker (KIP-339)."""
 
     resources: list[ConfigChanges]
@@ -185,7 +196,7 @@ class FeatureUpdate:
 
 
 @message
-class UpdateFeaturesRequest:
+class UpdateFeaturesRequest(RequestBody):
     """UpdateFeatures (key 57): change the level of features such as `transaction.version`, all or none.
 
     Apache Kafka also has version 2, which omits the results of the single features.

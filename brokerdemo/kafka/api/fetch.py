@@ -7,6 +7,7 @@ which only KRaft replicas use.
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
+from brokerdemo.kafka.resources import PartitionIndex, RequestBody, TopicId, TopicName
 from brokerdemo.kafka.schema import (
     NO_UUID,
     Int8,
@@ -32,7 +33,7 @@ class ReplicaState:
 
 @message
 class FetchPartition:
-    partition: Int32
+    partition: PartitionIndex
     current_leader_epoch: Int32 = since(9, -1)
     fetch_offset: Int64
     last_fetched_epoch: Int32 = since(12, -1)
@@ -45,8 +46,8 @@ class FetchPartition:
 
 @message
 class FetchTopic:
-    topic: str = until(12, "")
-    topic_id: Uuid = since(13, NO_UUID)
+    topic: TopicName = until(12, "")
+    topic_id: TopicId = since(13, NO_UUID)
     partitions: list[FetchPartition]
 
 
@@ -58,7 +59,7 @@ class ForgottenTopic:
 
 
 @message
-class FetchRequest:
+class FetchRequest(RequestBody):
     cluster_id: str | None = tagged(0, 12, None)
     replica_id: Int32 = until(14, -1)
     replica_state: ReplicaState | None = tagged(1, 15, None)
@@ -71,6 +72,8 @@ class FetchRequest:
     topics: list[FetchTopic]
     forgotten_topics_data: list[ForgottenTopic] = since(7, [])
     rack_id: str = since(11, "")
+
+    rejected = RequestBody.rejected_entries  # the response's own error code is for fetch sessions
 
     @property
     def replica(self) -> ReplicaState:
@@ -98,7 +101,7 @@ class AbortedTransaction:
 
 @message
 class PartitionData:
-    partition_index: Int32
+    partition_index: PartitionIndex
     error_code: Int16 = 0
     high_watermark: Int64
     last_stable_offset: Int64 = since(4, -1)
@@ -115,8 +118,8 @@ class PartitionData:
 
 @message
 class FetchableTopicResponse:
-    topic: str = until(12, "")
-    topic_id: Uuid = since(13, NO_UUID)
+    topic: TopicName = until(12, "")
+    topic_id: TopicId = since(13, NO_UUID)
     partitions: list[PartitionData]
 
 

@@ -4,37 +4,49 @@ The APIs are FindCoordinator, JoinGroup, LeaveGroup, SyncGroup, Heartbeat and Co
 """
 
 from collections.abc import Mapping
-from typing import Any, Self
+from typing import Annotated, Any, Self, override
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.errors import ProtocolError
 from brokerdemo.kafka.message_codec import reader, writer
+from brokerdemo.kafka.resources import Errors, GroupId, MemberId, RequestBody, ResourceType, TopicName
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Uuid, message, since, until
 
 GROUP, TRANSACTION = 0, 1  # key types
 
 
+def _coordinated(request: FindCoordinatorRequest) -> ResourceType:
+    return ResourceType.TRANSACTIONAL_ID if request.key_type == TRANSACTION else ResourceType.GROUP
+
+
+CoordinatorKey = Annotated[str, "string", _coordinated]
+
+
 @message
-class FindCoordinatorRequest:
+class FindCoordinatorRequest(RequestBody):
     """FindCoordinator (key 10): which broker coordinates a consumer group or a transactional producer.
 
     librdkafka sends lz4 batches uncompressed to a broker without this API. Apache Kafka also has versions 5
     (TRANSACTION_ABORTABLE) and 6 (share groups).
     """
 
-    key: str = until(3, "")
+    key: CoordinatorKey = until(3, "")
     key_type: Int8 = since(1, GROUP)
-    coordinator_keys: list[str] = since(4, [])
+    coordinator_keys: list[CoordinatorKey] = since(4, [])
 
     @property
     def all_keys(self) -> list[str]:
         """The requested coordinator keys, whatever the request version."""
         return self.coordinator_keys or [self.key]
 
+    @override
+    def reject_results(self, version: int, errors: Errors, response: Any) -> None:
+        """Change nothing: the response has only the keys that were asked for, and does not repeat their type."""
+
 
 @message
 class Coordinator:
-    key: str
+    key: CoordinatorKey
     node_id: Int32
     host: str
     port: Int32
@@ -47,9 +59,9 @@ class FindCoordinatorResponse:
     throttle_time_ms: Int32 = since(1, 0)
     error_code: Int16 = until(3, 0)
     error_message: str | None = since(1, None, until=3)
-    node_id: Int32 = until(3, 0)
+    node_id: Int32 = until(3, -1)
     host: str = until(3, "")
-    port: Int32 = until(3, 0)
+    port: Int32 = until(3, -1)
     coordinators: list[Coordinator] = since(4, [])
 
     @classmethod
@@ -76,13 +88,13 @@ class JoinGroupRequestProtocol:
 
 
 @message
-class JoinGroupRequest:
+class JoinGroupRequest(RequestBody):
     """JoinGroup (key 11): join a consumer group, or rejoin it for the next generation."""
 
-    group_id: str
+    group_id: GroupId
     session_timeout_ms: Int32
     rebalance_timeout_ms: Int32 = since(1, -1)
-    member_id: str
+    member_id: MemberId
     group_instance_id: str | None = since(5, None)
     protocol_type: str
     protocols: list[JoinGroupRequestProtocol]
@@ -105,7 +117,7 @@ class JoinGroupResponse:
     protocol_name: str | None = since(0, None, nullable=7)
     leader: str
     skip_assignment: bool = since(9, False)
-    member_id: str
+    member_id: MemberId
     members: list[JoinGroupResponseMember]
 
 
@@ -120,10 +132,10 @@ class MemberIdentity:
 
 
 @message
-class LeaveGroupRequest:
+class LeaveGroupRequest(RequestBody):
     """LeaveGroup (key 13): members leave a consumer group without waiting for their session timeout."""
 
-    group_id: str
+    group_id: GroupId
     member_id: str = until(2, "")
     members: list[MemberIdentity] = since(3, [])
 
@@ -157,10 +169,10 @@ class SyncGroupRequestAssignment:
 
 
 @message
-class SyncGroupRequest:
+class SyncGroupRequest(RequestBody):
     """SyncGroup (key 14): the group leader submits all assignments, and each member receives its own."""
 
-    group_id: str
+    group_id: GroupId
     generation_id: Int32
     member_id: str
     group_instance_id: str | None = since(3, None)
@@ -182,10 +194,10 @@ SYNC_GROUP = Api(14, SyncGroupRequest, SyncGroupResponse, versions=(0, 5), flexi
 
 
 @message
-class HeartbeatRequest:
+class HeartbeatRequest(RequestBody):
     """Heartbeat (key 12): keep a member's session alive, and learn whether the group is rebalancing."""
 
-    group_id: str
+    group_id: GroupId
     generation_id: Int32
     member_id: str
     group_instance_id: str | None = since(3, None)
@@ -214,19 +226,19 @@ class TopicPartitions:
 
 
 @message
-class ConsumerGroupHeartbeatRequest:
+class ConsumerGroupHeartbeatRequest(RequestBody):
     """ConsumerGroupHeartbeat (key 68): join, stay in or leave a KIP-848 group, and receive an assignment.
 
     A field that is null or -1 is unchanged since the last heartbeat.
     """
 
-    group_id: str
+    group_id: GroupId
     member_id: str
     member_epoch: Int32
     instance_id: str | None = None
     rack_id: str | None = None
     rebalance_timeout_ms: Int32 = -1
-    subscribed_topic_names: list[str] | None = None
+    subscribed_topic_names: list[TopicName] | None = None
     subscribed_topic_regex: str | None = since(1, None)
     server_assignor: str | None = None
     topic_partitions: list[TopicPartitions] | None = None

@@ -3,12 +3,13 @@
 from typing import Self
 
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.resources import GroupId, PartitionIndex, RequestBody, TopicName, TransactionalId
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, until
 
 
 @message
 class OffsetCommitRequestPartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
     committed_offset: Int64
     committed_leader_epoch: Int32 = since(6, -1)
     commit_timestamp: Int64 = since(1, -1, until=1)
@@ -17,19 +18,19 @@ class OffsetCommitRequestPartition:
 
 @message
 class OffsetCommitRequestTopic:
-    name: str
+    name: TopicName
     partitions: list[OffsetCommitRequestPartition]
 
 
 @message
-class OffsetCommitRequest:
+class OffsetCommitRequest(RequestBody):
     """OffsetCommit (key 8): commit the offsets of a consumer group.
 
     Version 9, for the members of KIP-848 groups, has the format of version 8. Apache Kafka also has version 10 (topic
     ids).
     """
 
-    group_id: str
+    group_id: GroupId
     generation_id_or_member_epoch: Int32 = since(1, -1)
     member_id: str = since(1, "")
     group_instance_id: str | None = since(7, None)
@@ -39,13 +40,13 @@ class OffsetCommitRequest:
 
 @message
 class OffsetCommitResponsePartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
     error_code: Int16 = 0
 
 
 @message
 class OffsetCommitResponseTopic:
-    name: str
+    name: TopicName
     partitions: list[OffsetCommitResponsePartition]
 
 
@@ -60,7 +61,7 @@ OFFSET_COMMIT = Api(8, OffsetCommitRequest, OffsetCommitResponse, versions=(0, 9
 
 @message
 class TxnOffsetCommitRequestPartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
     committed_offset: Int64
     committed_leader_epoch: Int32 = since(2, -1)
     committed_metadata: str | None
@@ -68,16 +69,16 @@ class TxnOffsetCommitRequestPartition:
 
 @message
 class TxnOffsetCommitRequestTopic:
-    name: str
+    name: TopicName
     partitions: list[TxnOffsetCommitRequestPartition]
 
 
 @message
-class TxnOffsetCommitRequest:
+class TxnOffsetCommitRequest(RequestBody):
     """TxnOffsetCommit (key 28): commit offsets of a consumer group as part of a transaction."""
 
-    transactional_id: str
-    group_id: str
+    transactional_id: TransactionalId
+    group_id: GroupId
     producer_id: Int64
     producer_epoch: Int16
     generation_id: Int32 = since(3, -1)
@@ -97,26 +98,26 @@ TXN_OFFSET_COMMIT = Api(28, TxnOffsetCommitRequest, TxnOffsetCommitResponse, ver
 
 @message
 class OffsetFetchRequestTopic:
-    name: str
-    partition_indexes: list[Int32]
+    name: TopicName
+    partition_indexes: list[PartitionIndex]
 
 
 @message
 class OffsetFetchRequestGroup:
-    group_id: str
+    group_id: GroupId
     member_id: str | None = since(9, None)
     member_epoch: Int32 = since(9, -1)
     topics: list[OffsetFetchRequestTopic] | None
 
 
 @message
-class OffsetFetchRequest:
+class OffsetFetchRequest(RequestBody):
     """OffsetFetch (key 9): read the committed offsets of consumer groups.
 
     Apache Kafka also has version 10 (topic ids).
     """
 
-    group_id: str = until(7, "")
+    group_id: GroupId = until(7, "")
     topics: list[OffsetFetchRequestTopic] | None = since(0, [], until=7, nullable=2)
     groups: list[OffsetFetchRequestGroup] = since(8, [])
     require_stable: bool = since(7, False)
@@ -129,7 +130,7 @@ class OffsetFetchRequest:
 
 @message
 class OffsetFetchResponsePartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
     committed_offset: Int64 = -1
     committed_leader_epoch: Int32 = since(5, -1)
     metadata: str | None = ""
@@ -138,13 +139,13 @@ class OffsetFetchResponsePartition:
 
 @message
 class OffsetFetchResponseTopic:
-    name: str
+    name: TopicName
     partitions: list[OffsetFetchResponsePartition]
 
 
 @message
 class OffsetFetchResponseGroup:
-    group_id: str
+    group_id: GroupId
     topics: list[OffsetFetchResponseTopic]
     error_code: Int16 = 0
 
@@ -171,32 +172,32 @@ OFFSET_FETCH = Api(9, OffsetFetchRequest, OffsetFetchResponse, versions=(0, 9), 
 
 @message
 class OffsetDeleteRequestPartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
 
 
 @message
 class OffsetDeleteRequestTopic:
-    name: str
+    name: TopicName
     partitions: list[OffsetDeleteRequestPartition]
 
 
 @message
-class OffsetDeleteRequest:
+class OffsetDeleteRequest(RequestBody):
     """OffsetDelete (key 47): delete committed offsets of a consumer group."""
 
-    group_id: str
+    group_id: GroupId
     topics: list[OffsetDeleteRequestTopic]
 
 
 @message
 class OffsetDeleteResponsePartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
     error_code: Int16 = 0
 
 
 @message
 class OffsetDeleteResponseTopic:
-    name: str
+    name: TopicName
     partitions: list[OffsetDeleteResponsePartition]
 
 

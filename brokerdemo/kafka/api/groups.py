@@ -2,11 +2,12 @@
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.metadata import NOT_ASKED
+from brokerdemo.kafka.resources import GroupId, RequestBody
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Uuid, message, since
 
 
 @message
-class ListGroupsRequest:
+class ListGroupsRequest(RequestBody):
     """ListGroups (key 16): the consumer groups that a broker coordinates."""
 
     states_filter: list[str] = since(4, [])
@@ -32,10 +33,10 @@ LIST_GROUPS = Api(16, ListGroupsRequest, ListGroupsResponse, versions=(0, 5), fl
 
 
 @message
-class DescribeGroupsRequest:
+class DescribeGroupsRequest(RequestBody):
     """DescribeGroups (key 15): the state and the members of consumer groups."""
 
-    groups: list[str]
+    groups: list[GroupId]
     include_authorized_operations: bool = since(3, False)
 
 
@@ -53,7 +54,7 @@ class DescribedGroupMember:
 class DescribedGroup:
     error_code: Int16 = 0
     error_message: str | None = since(6, None)
-    group_id: str
+    group_id: GroupId
     group_state: str = "Dead"  # Kafka's state for a group that does not exist
     protocol_type: str = ""
     protocol_data: str = ""
@@ -76,10 +77,10 @@ CONSUMER = 1
 
 
 @message
-class ConsumerGroupDescribeRequest:
+class ConsumerGroupDescribeRequest(RequestBody):
     """ConsumerGroupDescribe (key 69): the epochs of KIP-848 groups, and each member's current and target assignment."""
 
-    group_ids: list[str]
+    group_ids: list[GroupId]
     include_authorized_operations: bool = False
 
 
@@ -114,7 +115,7 @@ class DescribedConsumer:
 class DescribedConsumerGroup:
     error_code: Int16 = 0
     error_message: str | None = None
-    group_id: str
+    group_id: GroupId
     group_state: str = ""
     group_epoch: Int32 = 0
     assignment_epoch: Int32 = 0
@@ -135,15 +136,15 @@ CONSUMER_GROUP_DESCRIBE = Api(
 
 
 @message
-class DeleteGroupsRequest:
+class DeleteGroupsRequest(RequestBody):
     """DeleteGroups (key 42): delete consumer groups without members."""
 
-    groups_names: list[str]
+    groups_names: list[GroupId]
 
 
 @message
 class DeletableGroupResult:
-    group_id: str
+    group_id: GroupId
     error_code: Int16 = 0
 
 

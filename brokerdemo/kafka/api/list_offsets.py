@@ -1,6 +1,7 @@
 """The schemas of ListOffsets and OffsetForLeaderEpoch, which look up offsets by timestamp, position or epoch."""
 
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.resources import PartitionIndex, RequestBody, TopicName
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message, since
 
 # Special timestamps. MAX_TIMESTAMP selects the record with the largest timestamp (version 7). The last two select the
@@ -10,7 +11,7 @@ LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -3, -4,
 
 @message
 class ListOffsetsPartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
     current_leader_epoch: Int32 = since(4, -1)
     timestamp: Int64
     max_num_offsets: Int32 = since(0, 1, until=0)
@@ -18,12 +19,12 @@ class ListOffsetsPartition:
 
 @message
 class ListOffsetsTopic:
-    name: str
+    name: TopicName
     partitions: list[ListOffsetsPartition]
 
 
 @message
-class ListOffsetsRequest:
+class ListOffsetsRequest(RequestBody):
     """ListOffsets (key 2): the offset of the first record at or after a timestamp, or of an end of the log.
 
     Version 0 has a list of offsets instead of one. Apache Kafka also has versions 10 and 11, which wait for tiered
@@ -37,7 +38,7 @@ class ListOffsetsRequest:
 
 @message
 class ListOffsetsPartitionResponse:
-    partition_index: Int32
+    partition_index: PartitionIndex
     error_code: Int16 = 0
     old_style_offsets: list[Int64] = since(0, [], until=0)
     timestamp: Int64 = since(1, -1)
@@ -47,7 +48,7 @@ class ListOffsetsPartitionResponse:
 
 @message
 class ListOffsetsTopicResponse:
-    name: str
+    name: TopicName
     partitions: list[ListOffsetsPartitionResponse]
 
 
@@ -65,19 +66,19 @@ ANY_CONSUMER = -2
 
 @message
 class OffsetForLeaderPartition:
-    partition: Int32
+    partition: PartitionIndex
     current_leader_epoch: Int32 = since(2, -1)
     leader_epoch: Int32
 
 
 @message
 class OffsetForLeaderTopic:
-    topic: str
+    topic: TopicName
     partitions: list[OffsetForLeaderPartition]
 
 
 @message
-class OffsetForLeaderEpochRequest:
+class OffsetForLeaderEpochRequest(RequestBody):
     """OffsetForLeaderEpoch (key 23): find the end offset of a leader epoch in the leader's log (KIP-101).
 
     After a leader change, a follower or consumer compares it with its own position to detect truncation.
@@ -90,14 +91,14 @@ class OffsetForLeaderEpochRequest:
 @message
 class EpochEndOffset:
     error_code: Int16 = 0
-    partition: Int32
+    partition: PartitionIndex
     leader_epoch: Int32 = since(1, -1)
     end_offset: Int64 = -1
 
 
 @message
 class OffsetForLeaderTopicResult:
-    topic: str
+    topic: TopicName
     partitions: list[EpochEndOffset]
 
 

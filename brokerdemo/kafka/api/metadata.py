@@ -1,6 +1,10 @@
 """The schemas of the APIs that describe the cluster: its brokers, partition leaders and log directories."""
 
+from typing import Self, override
+
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.resources import Errors, PartitionIndex, RequestBody, Resource, ResourceType, TopicId, TopicName
 from brokerdemo.kafka.schema import NO_UUID, Int8, Int16, Int32, Int64, Uuid, message, since
 
 # The operations that a client is authorized for (KIP-430), one bit each. There are no ACLs, so each mask has every
@@ -17,12 +21,12 @@ ON_CLUSTER = _CREATE | ALTER | _DESCRIBE | _CLUSTER_ACTION | _DESCRIBE_CONFIGS |
 
 @message
 class MetadataRequestTopic:
-    topic_id: Uuid = since(10, NO_UUID)
-    name: str | None = since(0, None, nullable=10)
+    topic_id: TopicId = since(10, NO_UUID)
+    name: TopicName | None = since(0, None, nullable=10)
 
 
 @message
-class MetadataRequest:
+class MetadataRequest(RequestBody):
     """Metadata (key 3): the brokers, and the leader, replicas and ISR of each partition.
 
     To request all topics, send an empty list in version 0 and null from version 1 on.
@@ -32,6 +36,24 @@ class MetadataRequest:
     allow_auto_topic_creation: bool = since(4, True)
     include_cluster_authorized_operations: bool = since(8, False, until=10)
     include_topic_authorized_operations: bool = since(8, False)
+
+    rejected = RequestBody.rejected_entries  # the response's own error code makes a client bootstrap again
+
+    @override
+    def split(self, version: int, errors: Errors) -> tuple[Self, None]:
+        """Serve the whole request, because the response lists the brokers, and no topic may mean all of them."""
+        return self, None
+
+    @override
+    def reject_results(self, version: int, errors: Errors, response: MetadataResponse) -> None:
+        """Give a topic the error and no partitions. LEADER_NOT_AVAILABLE is an error of its partitions instead."""
+        for topic in response.topics:
+            error = errors(Resource(ResourceType.TOPIC, topic.name or ""))
+            if error is ErrorCode.LEADER_NOT_AVAILABLE:
+                for partition in topic.partitions:
+                    partition.error_code, partition.leader_id = error, -1
+            elif error:
+                topic.error_code, topic.partitions = error, []
 
 
 @message
@@ -56,8 +78,8 @@ class MetadataResponsePartition:
 @message
 class MetadataResponseTopic:
     error_code: Int16 = 0
-    name: str | None = since(0, None, nullable=12)
-    topic_id: Uuid = since(10, NO_UUID)
+    name: TopicName | None = since(0, None, nullable=12)
+    topic_id: TopicId = since(10, NO_UUID)
     is_internal: bool = since(1, False)
     partitions: list[MetadataResponsePartition]
     topic_authorized_operations: Int32 = since(8, NOT_ASKED)
@@ -82,7 +104,7 @@ PARTITIONS_PER_RESPONSE_MAX = 2000  # the default of Kafka's max.request.partiti
 
 @message
 class TopicRequest:
-    name: str
+    name: TopicName
 
 
 @message
@@ -94,7 +116,7 @@ class Cursor:
 
 
 @message
-class DescribeTopicPartitionsRequest:
+class DescribeTopicPartitionsRequest(RequestBody):
     """DescribeTopicPartitions (key 75): partitions in pages, with their eligible leader replicas (KIP-966).
 
     To request all topics, send an empty list.
@@ -121,7 +143,7 @@ class DescribeTopicPartitionsResponsePartition:
 @message
 class DescribeTopicPartitionsResponseTopic:
     error_code: Int16 = 0
-    name: str | None
+    name: TopicName | None
     topic_id: Uuid = NO_UUID
     is_internal: bool = False
     partitions: list[DescribeTopicPartitionsResponsePartition]
@@ -163,7 +185,7 @@ BROKERS, CONTROLLERS = 1, 2  # endpoint types; only KRaft has the second one
 
 
 @message
-class DescribeClusterRequest:
+class DescribeClusterRequest(RequestBody):
     """DescribeCluster (key 60): the brokers, the controller and the cluster id.
 
     Apache Kafka also has version 2, which lists the fenced brokers of KRaft.
@@ -198,12 +220,12 @@ DESCRIBE_CLUSTER = Api(60, DescribeClusterRequest, DescribeClusterResponse, vers
 
 @message
 class DescribableLogDirTopic:
-    topic: str
+    topic: TopicName
     partitions: list[Int32]
 
 
 @message
-class DescribeLogDirsRequest:
+class DescribeLogDirsRequest(RequestBody):
     """DescribeLogDirs (key 35): the log directories of a broker, and the size of each replica in them.
 
     Apache Kafka also has version 5, which names cordoned directories.
@@ -247,8 +269,8 @@ DESCRIBE_LOG_DIRS = Api(35, DescribeLogDirsRequest, DescribeLogDirsResponse, ver
 
 @message
 class AlterReplicaLogDirTopic:
-    name: str
-    partitions: list[Int32]
+    name: TopicName
+    partitions: list[PartitionIndex]
 
 
 @message
@@ -258,21 +280,30 @@ class AlterReplicaLogDir:
 
 
 @message
-class AlterReplicaLogDirsRequest:
+class AlterReplicaLogDirsRequest(RequestBody):
     """AlterReplicaLogDirs (key 34): move replicas between the directories of one broker."""
 
     dirs: list[AlterReplicaLogDir]
 
+    @override
+    def rejected(self, version: int, error: ErrorCode, reason: str | None = None) -> AlterReplicaLogDirsResponse:
+        """Reject the partitions of all directories, which the response does not distinguish."""
+        response = AlterReplicaLogDirsResponse(results=[])
+        for topic in (topic for directory in self.dirs for topic in directory.topics):
+            results = [AlterReplicaLogDirPartitionResult(partition_index=n, error_code=error) for n in topic.partitions]
+            response.results.append(AlterReplicaLogDirTopicResult(topic_name=topic.name, partitions=results))
+        return response
+
 
 @message
 class AlterReplicaLogDirPartitionResult:
-    partition_index: Int32
+    partition_index: PartitionIndex
     error_code: Int16 = 0
 
 
 @message
 class AlterReplicaLogDirTopicResult:
-    topic_name: str
+    topic_name: TopicName
     partitions: list[AlterReplicaLogDirPartitionResult]
 
 
@@ -294,12 +325,12 @@ class QuorumPartition:
 
 @message
 class QuorumTopic:
-    topic_name: str
+    topic_name: TopicName
     partitions: list[QuorumPartition]
 
 
 @message
-class DescribeQuorumRequest:
+class DescribeQuorumRequest(RequestBody):
     """DescribeQuorum (key 55): the controllers of a cluster in KRaft mode. This project's brokers do not offer it."""
 
     topics: list[QuorumTopic]

@@ -4,8 +4,11 @@ Up to version 2 the records are an old message set (see `message_set`). librdkaf
 uncompressed to a broker without these versions (KAFKA-18659). Apache Kafka also has version 13 (topic ids).
 """
 
+from typing import Any, override
+
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
+from brokerdemo.kafka.resources import Errors, PartitionIndex, RequestBody, TopicName, TransactionalId
 from brokerdemo.kafka.schema import Int16, Int32, Int64, Records, message, since, tagged
 
 ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
@@ -13,22 +16,28 @@ ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
 
 @message
 class PartitionProduceData:
-    index: Int32
+    index: PartitionIndex
     records: Records | None
 
 
 @message
 class TopicProduceData:
-    name: str
+    name: TopicName
     partition_data: list[PartitionProduceData]
 
 
 @message
-class ProduceRequest:
-    transactional_id: str | None = since(3, None)
+class ProduceRequest(RequestBody):
+    transactional_id: TransactionalId | None = since(3, None)
     acks: Int16
     timeout_ms: Int32
     topic_data: list[TopicProduceData]
+
+    @override
+    def split(self, version: int, errors: Errors) -> tuple[ProduceRequest, Any]:
+        """Serve even an empty rest, because the handler counts the errors and knows that acks=0 has no response."""
+        rest, rejection = RequestBody.split(self, version, errors)
+        return rest or ProduceRequest(acks=self.acks, timeout_ms=self.timeout_ms, topic_data=[]), rejection
 
 
 @message
@@ -39,7 +48,7 @@ class BatchIndexAndErrorMessage:
 
 @message
 class PartitionProduceResponse:
-    index: Int32
+    index: PartitionIndex
     error_code: Int16 = 0
     base_offset: Int64 = -1
     log_append_time_ms: Int64 = since(2, -1)
@@ -51,7 +60,7 @@ class PartitionProduceResponse:
 
 @message
 class TopicProduceResponse:
-    name: str
+    name: TopicName
     partition_responses: list[PartitionProduceResponse]
 
 

@@ -1,24 +1,27 @@
 """The schemas of the APIs for partition reassignment and leader election."""
 
+from typing import Any, override
+
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.resources import PartitionIndex, RequestBody, TopicName
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message, since, tagged
 
 
 @message
 class ReassignablePartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
     replicas: list[Int32] | None = None
 
 
 @message
 class ReassignableTopic:
-    name: str
+    name: TopicName
     partitions: list[ReassignablePartition]
 
 
 @message
-class AlterPartitionReassignmentsRequest:
+class AlterPartitionReassignmentsRequest(RequestBody):
     """AlterPartitionReassignments (key 45): move partitions to other replicas, or cancel that (KIP-455).
 
     Apache Kafka also has version 1, which can forbid a change of the replication factor.
@@ -31,14 +34,14 @@ class AlterPartitionReassignmentsRequest:
 
 @message
 class ReassignablePartitionResponse:
-    partition_index: Int32
+    partition_index: PartitionIndex
     error_code: Int16 = 0
     error_message: str | None = None
 
 
 @message
 class ReassignableTopicResponse:
-    name: str
+    name: TopicName
     partitions: list[ReassignablePartitionResponse]
 
 
@@ -70,12 +73,12 @@ ALTER_PARTITION_REASSIGNMENTS = Api(
 
 @message
 class ListPartitionReassignmentsTopics:
-    name: str
+    name: TopicName
     partition_indexes: list[Int32]
 
 
 @message
-class ListPartitionReassignmentsRequest:
+class ListPartitionReassignmentsRequest(RequestBody):
     """ListPartitionReassignments (key 46): the reassignments in progress (KIP-455)."""
 
     timeout_ms: Int32 = 60000
@@ -115,29 +118,36 @@ PREFERRED, UNCLEAN = 0, 1  # election types
 
 @message
 class TopicPartitions:
-    topic: str
-    partitions: list[Int32]
+    topic: TopicName
+    partitions: list[PartitionIndex]
 
 
 @message
-class ElectLeadersRequest:
+class ElectLeadersRequest(RequestBody):
     """ElectLeaders (key 43): make the preferred replica of a partition its leader, or an out-of-sync one (KIP-460)."""
 
     election_type: Int8 = since(1, PREFERRED)
     topic_partitions: list[TopicPartitions] | None  # null: every partition
     timeout_ms: Int32 = 60000
 
+    @override
+    def rejected(self, version: int, error: ErrorCode, reason: str | None = None) -> Any:
+        """Put the error into the response and into each partition, as Kafka does."""
+        response = self.rejected_entries(version, error, reason)
+        response.error_code = error
+        return response
+
 
 @message
 class PartitionResult:
-    partition_id: Int32
+    partition_id: PartitionIndex
     error_code: Int16 = 0
     error_message: str | None = None
 
 
 @message
 class ReplicaElectionResult:
-    topic: str
+    topic: TopicName
     partition_result: list[PartitionResult]
 
 

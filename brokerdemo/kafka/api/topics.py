@@ -1,6 +1,7 @@
 """The schemas of the topic admin APIs: CreateTopics, CreatePartitions, DeleteTopics and DeleteRecords."""
 
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.resources import PartitionIndex, RequestBody, TopicId, TopicName
 from brokerdemo.kafka.schema import NO_UUID, Int8, Int16, Int32, Int64, Uuid, message, since, tagged, until
 
 
@@ -18,7 +19,7 @@ class CreatableTopicConfig:
 
 @message
 class CreatableTopic:
-    name: str
+    name: TopicName
     num_partitions: Int32  # -1: the broker's default, or as many as `assignments` has
     replication_factor: Int16  # -1, likewise
     assignments: list[CreatableReplicaAssignment]
@@ -26,7 +27,7 @@ class CreatableTopic:
 
 
 @message
-class CreateTopicsRequest:
+class CreateTopicsRequest(RequestBody):
     """CreateTopics (key 19): create topics, with replicas placed by the controller or named by the client.
 
     Null for the `configs` of a response is valid, but Kafka's Java client throws a NullPointerException on it.
@@ -48,7 +49,7 @@ class CreatableTopicConfigs:
 
 @message
 class CreatableTopicResult:
-    name: str
+    name: TopicName
     topic_id: Uuid = since(7, NO_UUID)
     error_code: Int16 = 0
     error_message: str | None = since(1, None)
@@ -74,13 +75,13 @@ class CreatePartitionsAssignment:
 
 @message
 class CreatePartitionsTopic:
-    name: str
+    name: TopicName
     count: Int32
     assignments: list[CreatePartitionsAssignment] | None
 
 
 @message
-class CreatePartitionsRequest:
+class CreatePartitionsRequest(RequestBody):
     """CreatePartitions (key 37): raise the number of partitions of a topic."""
 
     topics: list[CreatePartitionsTopic]
@@ -90,7 +91,7 @@ class CreatePartitionsRequest:
 
 @message
 class CreatePartitionsTopicResult:
-    name: str
+    name: TopicName
     error_code: Int16 = 0
     error_message: str | None = None
 
@@ -106,16 +107,16 @@ CREATE_PARTITIONS = Api(37, CreatePartitionsRequest, CreatePartitionsResponse, v
 
 @message
 class DeleteTopicState:
-    name: str | None = None  # null: by topic id
-    topic_id: Uuid = NO_UUID
+    name: TopicName | None = None  # null: by topic id
+    topic_id: TopicId = NO_UUID
 
 
 @message
-class DeleteTopicsRequest:
+class DeleteTopicsRequest(RequestBody):
     """DeleteTopics (key 20): delete topics with all their records."""
 
     topics: list[DeleteTopicState] = since(6, [])
-    topic_names: list[str] = until(5, [])
+    topic_names: list[TopicName] = until(5, [])
     timeout_ms: Int32
 
     @property
@@ -126,8 +127,8 @@ class DeleteTopicsRequest:
 
 @message
 class DeletableTopicResult:
-    name: str | None = since(0, None, nullable=6)
-    topic_id: Uuid = since(6, NO_UUID)
+    name: TopicName | None = since(0, None, nullable=6)
+    topic_id: TopicId = since(6, NO_UUID)
     error_code: Int16 = 0
     error_message: str | None = since(5, None)
 
@@ -143,18 +144,18 @@ DELETE_TOPICS = Api(20, DeleteTopicsRequest, DeleteTopicsResponse, versions=(0, 
 
 @message
 class DeleteRecordsPartition:
-    partition_index: Int32
+    partition_index: PartitionIndex
     offset: Int64
 
 
 @message
 class DeleteRecordsTopic:
-    name: str
+    name: TopicName
     partitions: list[DeleteRecordsPartition]
 
 
 @message
-class DeleteRecordsRequest:
+class DeleteRecordsRequest(RequestBody):
     """DeleteRecords (key 21): delete the records of a partition before an offset."""
 
     topics: list[DeleteRecordsTopic]
@@ -163,14 +164,14 @@ class DeleteRecordsRequest:
 
 @message
 class DeleteRecordsPartitionResult:
-    partition_index: Int32
+    partition_index: PartitionIndex
     low_watermark: Int64
     error_code: Int16 = 0
 
 
 @message
 class DeleteRecordsTopicResult:
-    name: str
+    name: TopicName
     partitions: list[DeleteRecordsPartitionResult]
 
 

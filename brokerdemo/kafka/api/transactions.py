@@ -1,17 +1,29 @@
 """The schemas of the APIs for producer ids, transactions and transaction markers, and the related admin APIs."""
 
+from typing import Any, Self, override
+
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.resources import (
+    Errors,
+    GroupId,
+    PartitionIndex,
+    ProducerId,
+    RequestBody,
+    TopicName,
+    TransactionalId,
+)
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message, since
 
 
 @message
-class InitProducerIdRequest:
+class InitProducerIdRequest(RequestBody):
     """InitProducerId (key 22): a producer id and epoch for an idempotent or transactional producer.
 
     Apache Kafka also has version 6, for two-phase commit.
     """
 
-    transactional_id: str | None
+    transactional_id: TransactionalId | None
     transaction_timeout_ms: Int32
     producer_id: Int64 = since(3, -1)
     producer_epoch: Int16 = since(3, -1)
@@ -30,32 +42,42 @@ INIT_PRODUCER_ID = Api(22, InitProducerIdRequest, InitProducerIdResponse, versio
 
 @message
 class AddPartitionsToTxnTopic:
-    name: str
-    partitions: list[Int32]
+    name: TopicName
+    partitions: list[PartitionIndex]
 
 
 @message
-class AddPartitionsToTxnRequest:
+class AddPartitionsToTxnRequest(RequestBody):
     """AddPartitionsToTxn (key 24): add partitions to a transaction before writing to them.
 
     Apache Kafka also has versions 4 and 5, which only its brokers use.
     """
 
-    transactional_id: str
+    transactional_id: TransactionalId
     producer_id: Int64
     producer_epoch: Int16
     topics: list[AddPartitionsToTxnTopic]
 
+    @override
+    def split(self, version: int, errors: Errors) -> tuple[Self | None, Any]:
+        """Add all partitions or none, as Kafka does."""
+        rest, rejection = RequestBody.split(self, version, errors)
+        if rest is None or rejection is None:
+            return rest, rejection
+        response = self.rejected(version, ErrorCode.OPERATION_NOT_ATTEMPTED)
+        self.reject_results(version, errors, response)
+        return None, response
+
 
 @message
 class AddPartitionsToTxnPartitionResult:
-    partition_index: Int32
+    partition_index: PartitionIndex
     partition_error_code: Int16 = 0
 
 
 @message
 class AddPartitionsToTxnTopicResult:
-    name: str
+    name: TopicName
     results_by_partition: list[AddPartitionsToTxnPartitionResult]
 
 
@@ -71,13 +93,13 @@ ADD_PARTITIONS_TO_TXN = Api(
 
 
 @message
-class AddOffsetsToTxnRequest:
+class AddOffsetsToTxnRequest(RequestBody):
     """AddOffsetsToTxn (key 25): add a group to a transaction before committing its offsets."""
 
-    transactional_id: str
+    transactional_id: TransactionalId
     producer_id: Int64
     producer_epoch: Int16
-    group_id: str
+    group_id: GroupId
 
 
 @message
@@ -92,13 +114,13 @@ ADD_OFFSETS_TO_TXN = Api(
 
 
 @message
-class EndTxnRequest:
+class EndTxnRequest(RequestBody):
     """EndTxn (key 26): commit or abort a transaction.
 
     From version 5 on, the response has the producer id and epoch for the next transaction (KIP-890).
     """
 
-    transactional_id: str
+    transactional_id: TransactionalId
     producer_id: Int64
     producer_epoch: Int16
     committed: bool
@@ -116,7 +138,7 @@ END_TXN = Api(26, EndTxnRequest, EndTxnResponse, versions=(0, 5), flexible_since
 
 
 @message
-class ListTransactionsRequest:
+class ListTransactionsRequest(RequestBody):
     """ListTransactions (key 66): the transactional ids that a broker coordinates.
 
     Apache Kafka also has version 2, which filters by a pattern.
@@ -146,14 +168,14 @@ LIST_TRANSACTIONS = Api(66, ListTransactionsRequest, ListTransactionsResponse, v
 
 
 @message
-class DescribeTransactionsRequest:
+class DescribeTransactionsRequest(RequestBody):
     """DescribeTransactions (key 65): the state, producer and partitions of transactional ids.
 
     Brokers use it too: a leader verifies that a transaction is open before it accepts its first records (KIP-890).
     Apache Kafka uses AddPartitionsToTxn version 4 for that.
     """
 
-    transactional_ids: list[str]
+    transactional_ids: list[TransactionalId]
 
 
 @message
@@ -165,7 +187,7 @@ class TransactionTopic:
 @message
 class TransactionState:
     error_code: Int16 = 0
-    transactional_id: str
+    transactional_id: TransactionalId
     transaction_state: str = ""
     transaction_timeout_ms: Int32 = 0
     transaction_start_time_ms: Int64 = -1
@@ -187,12 +209,12 @@ DESCRIBE_TRANSACTIONS = Api(
 
 @message
 class DescribeProducersTopic:
-    name: str
-    partition_indexes: list[Int32]
+    name: TopicName
+    partition_indexes: list[PartitionIndex]
 
 
 @message
-class DescribeProducersRequest:
+class DescribeProducersRequest(RequestBody):
     """DescribeProducers (key 61): the idempotent and transactional producers that the leader of a partition knows."""
 
     topics: list[DescribeProducersTopic]
@@ -210,7 +232,7 @@ class ProducerState:
 
 @message
 class DescribeProducersPartitionResponse:
-    partition_index: Int32
+    partition_index: PartitionIndex
     error_code: Int16 = 0
     error_message: str | None = None
     active_producers: list[ProducerState] = since(0, [])
@@ -218,7 +240,7 @@ class DescribeProducersPartitionResponse:
 
 @message
 class DescribeProducersTopicResponse:
-    name: str
+    name: TopicName
     partitions: list[DescribeProducersPartitionResponse]
 
 
@@ -233,13 +255,13 @@ DESCRIBE_PRODUCERS = Api(61, DescribeProducersRequest, DescribeProducersResponse
 
 @message
 class WritableTxnMarkerTopic:
-    name: str
-    partition_indexes: list[Int32]
+    name: TopicName
+    partition_indexes: list[PartitionIndex]
 
 
 @message
 class WritableTxnMarker:
-    producer_id: Int64
+    producer_id: ProducerId
     producer_epoch: Int16
     transaction_result: bool
     topics: list[WritableTxnMarkerTopic]
@@ -248,7 +270,7 @@ class WritableTxnMarker:
 
 
 @message
-class WriteTxnMarkersRequest:
+class WriteTxnMarkersRequest(RequestBody):
     """WriteTxnMarkers (key 27): the transaction coordinator ends a transaction in the logs of its partitions.
 
     Version 2 names the version of the transaction protocol with which each transaction was ended (KIP-1228).
@@ -259,19 +281,19 @@ class WriteTxnMarkersRequest:
 
 @message
 class WritableTxnMarkerPartitionResult:
-    partition_index: Int32
+    partition_index: PartitionIndex
     error_code: Int16 = 0
 
 
 @message
 class WritableTxnMarkerTopicResult:
-    name: str
+    name: TopicName
     partitions: list[WritableTxnMarkerPartitionResult]
 
 
 @message
 class WritableTxnMarkerResult:
-    producer_id: Int64
+    producer_id: ProducerId
     topics: list[WritableTxnMarkerTopicResult]
 
 

@@ -3,8 +3,12 @@
 Every Kafka broker lists those for quotas, and tools derive a broker's release from its list of APIs.
 """
 
+from typing import override
+
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.group_membership import Assignment
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.resources import GroupId, RequestBody, TopicName
 from brokerdemo.kafka.schema import Float64, Int8, Int16, Int32, message
 
 # --- quotas
@@ -18,7 +22,7 @@ class QuotaFilter:
 
 
 @message
-class DescribeClientQuotasRequest:
+class DescribeClientQuotasRequest(RequestBody):
     """DescribeClientQuotas (key 48): the quotas of the users, client ids or addresses that match a filter."""
 
     components: list[QuotaFilter]
@@ -70,11 +74,16 @@ class QuotaChanges:
 
 
 @message
-class AlterClientQuotasRequest:
+class AlterClientQuotasRequest(RequestBody):
     """AlterClientQuotas (key 49): set or remove quotas."""
 
     entries: list[QuotaChanges]
     validate_only: bool
+
+    @override
+    def rejected(self, version: int, error: ErrorCode, reason: str | None = None) -> AlterClientQuotasResponse:
+        results = [QuotaChangeResult(error_code=error, error_message=reason, entity=it.entity) for it in self.entries]
+        return AlterClientQuotasResponse(entries=results)
 
 
 @message
@@ -96,14 +105,14 @@ ALTER_CLIENT_QUOTAS = Api(49, AlterClientQuotasRequest, AlterClientQuotasRespons
 
 
 @message
-class ShareGroupHeartbeatRequest:
+class ShareGroupHeartbeatRequest(RequestBody):
     """ShareGroupHeartbeat (key 76): join, stay in or leave a share group (KIP-932). Kafka has no version 0."""
 
-    group_id: str
+    group_id: GroupId
     member_id: str
     member_epoch: Int32
     rack_id: str | None = None
-    subscribed_topic_names: list[str] | None = None
+    subscribed_topic_names: list[TopicName] | None = None
 
 
 @message

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from types import NoneType
-from typing import Any, get_args, get_origin
+from typing import Annotated, Any, get_args, get_origin
 
 from brokerdemo.kafka.schema import Records, RecordsOrSlice, Uuid
 
@@ -14,9 +14,16 @@ def without_none(annotation: Any) -> tuple[Any, bool]:
     return (arguments[0], True) if NoneType in arguments else (annotation, False)
 
 
+def wire_type(annotation: Any) -> Any:
+    """Return the type of a field without the mark of a key: `str` for `TopicName`."""
+    if len(getattr(annotation, "__metadata__", ())) < 2:
+        return annotation
+    return str if annotation.__origin__ is str else Annotated[annotation.__origin__, annotation.__metadata__[0]]
+
+
 def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool) -> Any:
     """Return an example value of a type: with every field filled in if `full`, otherwise as empty as possible."""
-    annotation, _ = without_none(annotation)
+    annotation = wire_type(without_none(annotation)[0])
     if get_origin(annotation) is list:
         return [example(get_args(annotation)[0], version, numbers, full=full) for _ in range(2 if full else 0)]
     if hasattr(annotation, "__fields__"):
@@ -35,3 +42,14 @@ def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool
     return {bool: full, str: f"name-{number}" if full else "", bytes: b"b" * number, Uuid: bytes([number] * 16)}.get(
         annotation, number
     )
+
+
+def error_codes(message: Any) -> Iterator[int]:
+    """Yield the error codes of a response that are not NONE."""
+    for name in message.__fields__:
+        value = getattr(message, name)
+        if name.endswith("error_code") and value:
+            yield value
+        for inner in value if isinstance(value, list) else [value]:
+            if hasattr(inner, "__fields__"):
+                yield from error_codes(inner)

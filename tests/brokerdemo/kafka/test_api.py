@@ -47,9 +47,10 @@ from brokerdemo.kafka.api.group_offsets import (
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.api.topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
 from brokerdemo.kafka.errors import ProtocolError
-from brokerdemo.kafka.schema import Float64, Int8, Int16, Int32, Int64, Records, RecordsOrSlice, Uuid
+from brokerdemo.kafka.resources import GroupId, TopicName, TransactionalId
+from brokerdemo.kafka.schema import Float64, Int8, Int16, Int32, Int64, Records, RecordsOrSlice, Uuid, fields_in
 from tests.brokerdemo.histories import examples
-from tests.brokerdemo.kafka.example_messages import OWN_TAGS, example, without_none
+from tests.brokerdemo.kafka.example_messages import OWN_TAGS, example, wire_type, without_none
 
 
 def all_apis() -> list[Api[Any, Any]]:
@@ -122,7 +123,7 @@ def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
         is_list = get_origin(annotation) is list
         element = get_args(annotation)[0] if is_list else annotation
         is_message = hasattr(element, "__fields__")
-        kind = ("[]" if is_list else "") + ("struct" if is_message else KAFKA_TYPES[element])
+        kind = ("[]" if is_list else "") + ("struct" if is_message else KAFKA_TYPES[wire_type(element)])
         # None stands for a tagged struct that is absent; on the wire it cannot be null.
         is_tagged_struct = is_message and not is_list and field.tag is not None
         nullable = nullable and field.nullable_since <= version and not is_tagged_struct
@@ -131,17 +132,52 @@ def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
             yield from our_fields(element, version, prefix + name + ".")
 
 
+def kafka_schema(message: Any) -> Any:
+    text = (resources.files("kafka.protocol.schemas.resources") / f"{message.__name__}.json").read_text()
+    return json.loads(re.sub(r"(?m)^\s*//.*$", "", text))
+
+
 @pytest.mark.parametrize(("api", "kind"), MESSAGES)
 def test_fields_match_kafkas_schemas(api: Api[Any, Any], kind: str) -> None:
     message = getattr(api, kind)
-    text = (resources.files("kafka.protocol.schemas.resources") / f"{message.__name__}.json").read_text()
-    schema = json.loads(re.sub(r"(?m)^\s*//.*$", "", text))
+    schema = kafka_schema(message)
     common = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", [])}
     if kind == "request":
         assert api.key == schema["apiKey"]
     for version in range(api.first_version, api.last_version + 1):
         assert api.flexible(version) == in_versions(schema["flexibleVersions"], version)
         assert list(our_fields(message, version)) == list(kafka_fields(schema["fields"], common, version))
+
+
+ENTITY_TYPES = {"topicName": TopicName, "groupId": GroupId, "transactionalId": TransactionalId}
+NOT_ACCESSED = ("ForgottenTopicsData", "Cursor")
+
+
+def kafka_entities(fields: list[Any], common: dict[str, Any], version: int) -> Iterator[Any]:
+    for field in fields:
+        if in_versions(field["versions"], version) and field["name"] not in NOT_ACCESSED:
+            inner = field.get("fields") or common.get(field["type"].removeprefix("[]"), [])
+            yield from filter(None, [ENTITY_TYPES.get(field.get("entityType"))])
+            yield from kafka_entities(inner, common, version)
+
+
+def our_entities(annotation: Any, version: int) -> Iterator[Any]:
+    annotation, _ = without_none(annotation)
+    if get_origin(annotation) is list:
+        yield from our_entities(get_args(annotation)[0], version)
+    elif hasattr(annotation, "__fields__"):
+        for field in fields_in(annotation, version).values():
+            yield from our_entities(field.type, version)
+    elif annotation in ENTITY_TYPES.values():
+        yield annotation
+
+
+@pytest.mark.parametrize("api", [api for api in APIS if api.key not in ONLY_IN_KIO], ids=repr)
+def test_a_request_declares_the_resources_that_kafkas_schema_does(api: Api[Any, Any]) -> None:
+    schema = kafka_schema(api.request)
+    common = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", [])}
+    for version in range(api.first_version, api.last_version + 1):
+        assert list(our_entities(api.request, version)) == list(kafka_entities(schema["fields"], common, version))
 
 
 # The bytes, against two other codecs.
@@ -215,7 +251,7 @@ def values(annotation: Any, version: int, nullable_since: int = 0) -> st.SearchS
         return st.none() | values(annotation, version)
     if get_origin(annotation) is list:
         return st.lists(values(get_args(annotation)[0], version), max_size=3)
-    return VALUES[annotation] if annotation in VALUES else messages(annotation, version)
+    return messages(annotation, version) if hasattr(annotation, "__fields__") else VALUES[wire_type(annotation)]
 
 
 @cache

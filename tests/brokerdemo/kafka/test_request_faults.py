@@ -6,13 +6,12 @@ import pytest
 
 from brokerdemo.broker.serving.connection import HANDLERS
 from brokerdemo.broker.serving.listener import SERVED
-from brokerdemo.kafka.error_responses import error_response
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import LEGAL_ERRORS, Point, RequestFacts, Rule, unmet_condition
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.testing.harness.control.selected_request import SelectedRequest
 from brokerdemo.testing.harness.observation.unentered import UnenteredFaultWarning
-from tests.brokerdemo.kafka.example_messages import example
+from tests.brokerdemo.kafka.example_messages import error_codes, example
 
 POINTS = [
     "Produce#3:after:drop",
@@ -102,17 +101,7 @@ def test_a_group_is_rejected_for_a_request_that_names_none(text):
         Rule(Point.parse(text), group="billing")
 
 
-def error_codes(message):
-    for name in message.__fields__:
-        value = getattr(message, name)
-        if name.endswith("error_code") and value:
-            yield value
-        for inner in value if isinstance(value, list) else [value]:
-            if hasattr(inner, "__fields__"):
-                yield from error_codes(inner)
-
-
-@pytest.mark.parametrize("name", sorted(LEGAL_ERRORS.keys() - {"Metadata"}))  # its errors go into a real response
+@pytest.mark.parametrize("name", LEGAL_ERRORS)
 def test_every_legal_error_reaches_the_client_in_every_version(name):
     (api,) = (api for api in SERVED.by_key.values() if api.name == name)
     assert api in HANDLERS
@@ -120,7 +109,7 @@ def test_every_legal_error_reaches_the_client_in_every_version(name):
         for version in range(api.first_version, api.last_version + 1):
             request = Request(api, version, 1, "shop", example(api.request, version, count(1), full=True))
             chunks = []
-            api.write_response(version, error_response(request, error), chunks)
+            api.write_response(version, request.rejected(error), chunks)
             assert set(error_codes(api.read_response(version, memoryview(b"".join(chunks))))) == {error}
 
 

@@ -38,17 +38,20 @@ from brokerdemo.kafka.api.configs import (
     INCREMENTAL_ALTER_CONFIGS,
     UPDATE_FEATURES,
     UPGRADE,
+    AlterConfigsRequest,
     AlterConfigsResourceResponse,
     ConfigChange,
     ConfigOperation,
     ConfigResource,
     ConfigSource,
     ConfigType,
+    DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResourceResult,
     DescribeConfigsResponse,
     DescribeConfigsResult,
     DescribeConfigsSynonym,
+    IncrementalAlterConfigsRequest,
     UpdatableFeatureResult,
     UpdateFeaturesRequest,
     UpdateFeaturesResponse,
@@ -83,7 +86,7 @@ UNSUPPORTED_RESOURCES: dict[int, str] = {
 
 
 @handles(DESCRIBE_CONFIGS)
-async def describe_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def describe_configs(apis: KafkaApis, request: Request[DescribeConfigsRequest], pending: PendingResponse) -> None:
     """Describe the current settings. Catch up with the znodes first, since another broker may have changed them."""
     results = []
     is_synced = await _sync(apis)
@@ -251,7 +254,7 @@ Config = Mapping[str, str]
 
 
 @handles(ALTER_CONFIGS)
-async def alter_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def alter_configs(apis: KafkaApis, request: Request[AlterConfigsRequest], pending: PendingResponse) -> None:
     """Replace all settings of each resource. Settings that the request omits revert to their defaults."""
     await _alter(
         apis, request, pending, lambda asked, _: {config.name: _text(config.name, config.value) for config in asked}
@@ -259,7 +262,9 @@ async def alter_configs(apis: KafkaApis, request: Request, pending: PendingRespo
 
 
 @handles(INCREMENTAL_ALTER_CONFIGS)
-async def incremental_alter_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def incremental_alter_configs(
+    apis: KafkaApis, request: Request[IncrementalAlterConfigsRequest], pending: PendingResponse
+) -> None:
     """Change the given settings of each resource, and keep the others."""
     await _alter(apis, request, pending, _changed)
 
@@ -336,9 +341,9 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
 
 
 @handles(UPDATE_FEATURES)
-async def update_features(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def update_features(apis: KafkaApis, request: Request[UpdateFeaturesRequest], pending: PendingResponse) -> None:
     """Change `transaction.version`, which is a cluster setting here. No other feature can change."""
-    body: UpdateFeaturesRequest = request.body
+    body = request.body
     response = UpdateFeaturesResponse(results=[])
     with errors_in(response):
         await _refresh(apis, CLUSTER, znodes.CONFIG_CLUSTER)

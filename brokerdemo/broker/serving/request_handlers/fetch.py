@@ -72,7 +72,7 @@ HINTED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
 
 
 @handles(FETCH)
-def fetch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def fetch(apis: KafkaApis, request: Request[FetchRequest], pending: PendingResponse) -> None:
     """Respond with records, immediately or as soon as `min_bytes` are available."""
     _Fetch(apis, request, pending).run()
 

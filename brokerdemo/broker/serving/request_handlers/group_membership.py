@@ -50,9 +50,11 @@ TOPIC_BY_KEY_TYPE = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTIONS_TOPIC}
 
 
 @handles(FIND_COORDINATOR)
-def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+def find_coordinator(
+    apis: KafkaApis, request: Request[FindCoordinatorRequest], pending: PendingResponse
+) -> Awaitable[None] | None:
     """Respond with the coordinator of each key. Create its internal topic or wait for an election if necessary."""
-    body: FindCoordinatorRequest = request.body
+    body = request.body
     coordinators = _find(apis, body, pending.listener)
     if not apis.knows_cluster() or any(result.error_code for result in coordinators):
         return _find_later(apis, body, pending)
@@ -104,9 +106,9 @@ def _not_found(key: str, error: ErrorCode, message: str) -> Coordinator:
 
 
 @handles(JOIN_GROUP)
-def join_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def join_group(apis: KafkaApis, request: Request[JoinGroupRequest], pending: PendingResponse) -> None:
     """Add the member to the group, and respond when the next generation starts."""
-    body: JoinGroupRequest = request.body
+    body = request.body
 
     def join(shard: GroupMetadataManager) -> None:
         if not allows_session_timeout(apis.live.present, body.session_timeout_ms):
@@ -138,9 +140,9 @@ def join_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> N
 
 
 @handles(SYNC_GROUP)
-def sync_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def sync_group(apis: KafkaApis, request: Request[SyncGroupRequest], pending: PendingResponse) -> None:
     """Respond with the member's assignment once the group leader's assignment has been stored."""
-    body: SyncGroupRequest = request.body
+    body = request.body
 
     def sync(shard: GroupMetadataManager) -> None:
         group = shard.known_group(body.group_id)
@@ -156,9 +158,9 @@ def sync_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> N
 
 
 @handles(HEARTBEAT)
-def heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def heartbeat(apis: KafkaApis, request: Request[HeartbeatRequest], pending: PendingResponse) -> None:
     """Keep the member's session alive, and tell it whether it must rejoin."""
-    body: HeartbeatRequest = request.body
+    body = request.body
 
     def answer(error: ErrorCode) -> None:
         pending.answer(HeartbeatResponse(error_code=error))
@@ -178,9 +180,9 @@ def heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> No
 
 
 @handles(LEAVE_GROUP)
-def leave_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def leave_group(apis: KafkaApis, request: Request[LeaveGroupRequest], pending: PendingResponse) -> None:
     """Remove the members from their group immediately, which starts a rebalance."""
-    body: LeaveGroupRequest = request.body
+    body = request.body
 
     def leave(shard: GroupMetadataManager) -> None:
         group = shard.known_group(body.group_id)
@@ -200,9 +202,11 @@ def leave_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> 
 
 
 @handles(CONSUMER_GROUP_HEARTBEAT)
-def consumer_group_heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def consumer_group_heartbeat(
+    apis: KafkaApis, request: Request[ConsumerGroupHeartbeatRequest], pending: PendingResponse
+) -> None:
     """Handle a KIP-848 heartbeat. Respond once the epoch and assignment in the response have been stored."""
-    body: ConsumerGroupHeartbeatRequest = request.body
+    body = request.body
 
     def beat(shard: GroupMetadataManager) -> None:
         before = shard.groups.get(body.group_id)

@@ -27,6 +27,7 @@ from brokerdemo.kafka.api.group_offsets import (
     OffsetDeleteResponse,
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
+    OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchResponse,
     OffsetFetchResponseGroup,
@@ -45,7 +46,9 @@ AnyCommit = OffsetCommitRequest | TxnOffsetCommitRequest
 
 
 @handles(OFFSET_COMMIT)
-def offset_commit(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+def offset_commit(
+    apis: KafkaApis, request: Request[OffsetCommitRequest], pending: PendingResponse
+) -> Awaitable[None] | None:
     """Store the offsets, and respond when every in-sync replica has them."""
 
     async def commit_later() -> None:
@@ -59,9 +62,11 @@ def offset_commit(apis: KafkaApis, request: Request, pending: PendingResponse) -
 
 
 @handles(TXN_OFFSET_COMMIT)
-def txn_offset_commit(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+def txn_offset_commit(
+    apis: KafkaApis, request: Request[TxnOffsetCommitRequest], pending: PendingResponse
+) -> Awaitable[None] | None:
     """Store offsets that take effect when the producer's transaction commits. Respond once they are replicated."""
-    body: TxnOffsetCommitRequest = request.body
+    body = request.body
     producer = Producer(body.producer_id, body.producer_epoch)
 
     async def commit() -> None:
@@ -105,7 +110,11 @@ async def _learn_topics(apis: KafkaApis, body: AnyCommit) -> ErrorCode:
 
 
 def _commit(
-    apis: KafkaApis, request: Request, pending: PendingResponse, error: ErrorCode, producer: Producer = NO_PRODUCER
+    apis: KafkaApis,
+    request: Request,
+    pending: PendingResponse,
+    error: ErrorCode,
+    producer: Producer = NO_PRODUCER,
 ) -> None:
     """Validate the sender and the topics, and append the offsets.
 
@@ -206,7 +215,7 @@ def _may_have_read_deleted_topic(apis: KafkaApis, body: AnyCommit, name: str) ->
 
 
 @handles(OFFSET_FETCH)
-async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def offset_fetch(apis: KafkaApis, request: Request[OffsetFetchRequest], pending: PendingResponse) -> None:
     """Respond with the committed offsets, or -1 for a partition that has none.
 
     With `require_stable`, a partition whose offset is part of an open transaction gets UNSTABLE_OFFSET_COMMIT, and the
@@ -297,9 +306,9 @@ def _fetch(
 
 
 @handles(OFFSET_DELETE)
-async def offset_delete(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def offset_delete(apis: KafkaApis, request: Request[OffsetDeleteRequest], pending: PendingResponse) -> None:
     """Delete a group's offsets for topics that no member subscribes to. The group is kept even if it is empty."""
-    body: OffsetDeleteRequest = request.body
+    body = request.body
     shard = await apis.groups.ready(body.group_id)
     error, read = ErrorCode.NONE, set[str]()
     if isinstance(shard, ErrorCode):

@@ -14,13 +14,17 @@ from brokerdemo.kafka.api.groups import (
     DELETE_GROUPS,
     DESCRIBE_GROUPS,
     LIST_GROUPS,
+    ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
     DeletableGroupResult,
+    DeleteGroupsRequest,
     DeleteGroupsResponse,
     DescribedConsumerGroup,
     DescribedGroup,
+    DescribeGroupsRequest,
     DescribeGroupsResponse,
     ListedGroup,
+    ListGroupsRequest,
     ListGroupsResponse,
 )
 from brokerdemo.kafka.api.metadata import ON_GROUP
@@ -31,7 +35,7 @@ NOT_FOUND_SINCE = 6  # version of DescribeGroups
 
 
 @handles(LIST_GROUPS)
-def list_groups(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def list_groups(apis: KafkaApis, request: Request[ListGroupsRequest], pending: PendingResponse) -> None:
     """List the groups that this broker coordinates. A client asks every broker for the complete list."""
     shards = apis.groups.shards
     if not all(shard.loaded for shard in shards):
@@ -54,14 +58,16 @@ def list_groups(apis: KafkaApis, request: Request, pending: PendingResponse) -> 
 
 
 @handles(DESCRIBE_GROUPS)
-async def describe_groups(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def describe_groups(apis: KafkaApis, request: Request[DescribeGroupsRequest], pending: PendingResponse) -> None:
     """Describe the state and members of classic groups. As in Kafka, any other group is described as dead."""
     groups = [await _describe(apis, request, name, DescribedGroup(group_id=name)) for name in request.body.groups]
     pending.answer(DescribeGroupsResponse(groups=groups))
 
 
 @handles(CONSUMER_GROUP_DESCRIBE)
-async def consumer_group_describe(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def consumer_group_describe(
+    apis: KafkaApis, request: Request[ConsumerGroupDescribeRequest], pending: PendingResponse
+) -> None:
     """Describe the epochs and members of groups that use the consumer protocol (KIP-848)."""
     names = request.body.group_ids
     if group_policy(apis.live.present).has_consumer_protocol:
@@ -88,7 +94,7 @@ async def _describe(apis: KafkaApis, request: Request, name: str, described: Any
 
 
 @handles(DELETE_GROUPS)
-async def delete_groups(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def delete_groups(apis: KafkaApis, request: Request[DeleteGroupsRequest], pending: PendingResponse) -> None:
     """Delete empty groups and their offsets."""
     results = []
     for name in request.body.groups_names:

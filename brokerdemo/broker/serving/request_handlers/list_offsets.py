@@ -17,8 +17,10 @@ from brokerdemo.kafka.api.list_offsets import (
     EpochEndOffset,
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
+    OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
@@ -32,7 +34,7 @@ PLACES_SINCE = {LATEST: 0, EARLIEST: 0, MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LAT
 
 
 @handles(LIST_OFFSETS)
-def list_offsets(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def list_offsets(apis: KafkaApis, request: Request[ListOffsetsRequest], pending: PendingResponse) -> None:
     """Respond with the earliest offset, the latest offset, or the offset for a timestamp in each partition."""
     topics = []
     for topic in request.body.topics:
@@ -83,7 +85,9 @@ def _offset(apis: KafkaApis, request: Request, topic: str, asked: ListOffsetsPar
 
 
 @handles(OFFSET_FOR_LEADER_EPOCH)
-def offset_for_leader_epoch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def offset_for_leader_epoch(
+    apis: KafkaApis, request: Request[OffsetForLeaderEpochRequest], pending: PendingResponse
+) -> None:
     """Respond with the end offset of a leader epoch, from which a client detects log truncation."""
     topics = []
     for topic in request.body.topics:

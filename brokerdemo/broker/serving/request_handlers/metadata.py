@@ -60,7 +60,7 @@ LISTENER_NOT_FOUND_SINCE = 6  # version of Metadata
 
 
 @handles(METADATA)
-def metadata(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+def metadata(apis: KafkaApis, request: Request[MetadataRequest], pending: PendingResponse) -> Awaitable[None] | None:
     """Respond from the metadata cache. Wait first if it is stale, or for a pending election or topic creation."""
     if apis.knows_cluster() and not missing_topics(apis, request.body):
         # Clients often ask because their leader just died, before this broker's fetcher has noticed the death.
@@ -83,7 +83,7 @@ def _named_partitions(apis: KafkaApis, body: MetadataRequest) -> list[PartitionK
     return [(name, number) for name in names for number in apis.metadata.partitions_of(name)]
 
 
-async def _answer_later(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def _answer_later(apis: KafkaApis, request: Request[MetadataRequest], pending: PendingResponse) -> None:
     if await apis.disconnect_if_fenced(pending):
         return
     errors = await create_missing_topics(apis, request.body)
@@ -97,10 +97,10 @@ async def _answer_later(apis: KafkaApis, request: Request, pending: PendingRespo
 
 
 def _response(
-    apis: KafkaApis, request: Request, pending: PendingResponse, errors: dict[str, ErrorCode]
+    apis: KafkaApis, request: Request[MetadataRequest], pending: PendingResponse, errors: dict[str, ErrorCode]
 ) -> MetadataResponse:
     cache = apis.metadata
-    body: MetadataRequest = request.body
+    body = request.body
     everything = body.topics is None or (request.version == 0 and not body.topics)
     # A broker that has just left is still listed for clients that look for leaders, because librdkafka then fails over
     # faster. Admin clients, which request no topics, would send requests to every listed broker and wait for the dead
@@ -186,18 +186,19 @@ def _partition(live: Container[int], number: int, partition: PartitionMetadata) 
 
 
 @handles(DESCRIBE_TOPIC_PARTITIONS)
-async def describe_topic_partitions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def describe_topic_partitions(
+    apis: KafkaApis, request: Request[DescribeTopicPartitionsRequest], pending: PendingResponse
+) -> None:
     """Respond with one page of partitions, in the order of their topics' names, and the cursor of the next page."""
     if not apis.knows_cluster() and await apis.disconnect_if_fenced(pending):
         return
-    body: DescribeTopicPartitionsRequest = request.body
+    body = request.body
     asked = {topic.name for topic in body.topics}
     cursor = body.cursor or Cursor(topic_name="", partition_index=0)
-    response = DescribeTopicPartitionsResponse(topics=[])
     if body.cursor is not None and (cursor.partition_index < 0 or (asked and cursor.topic_name not in asked)):
-        response.topics = [_undescribed(topic.name, ErrorCode.INVALID_REQUEST) for topic in body.topics]
-        pending.answer(response)
+        pending.answer(request.rejected(ErrorCode.INVALID_REQUEST))
         return
+    response = DescribeTopicPartitionsResponse(topics=[])
     room = max(1, min(body.response_partition_limit, PARTITIONS_PER_RESPONSE_MAX))
     live = apis.metadata.visible_brokers()
     for name in sorted(name for name in asked or apis.metadata.topics if name >= cursor.topic_name):
@@ -246,14 +247,14 @@ def _described_partition(
 
 
 @handles(DESCRIBE_CLUSTER)
-def describe_cluster(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def describe_cluster(apis: KafkaApis, request: Request[DescribeClusterRequest], pending: PendingResponse) -> None:
     """Respond with the cluster id, the controller and the live brokers."""
-    body: DescribeClusterRequest = request.body
+    body = request.body
     if body.endpoint_type != BROKERS:
         error, message = ErrorCode.UNSUPPORTED_ENDPOINT_TYPE, f"there is no endpoint type {body.endpoint_type}"
         if body.endpoint_type == CONTROLLERS:
             error, message = ErrorCode.MISMATCHED_ENDPOINT_TYPE, "this is a broker endpoint, not a controller endpoint"
-        pending.answer(DescribeClusterResponse(error_code=error, error_message=message, cluster_id="", brokers=[]))
+        pending.answer(request.rejected(error, message))
         return
     metadata = apis.metadata
     brokers = [
@@ -271,9 +272,9 @@ def describe_cluster(apis: KafkaApis, request: Request, pending: PendingResponse
 
 
 @handles(DESCRIBE_LOG_DIRS)
-def describe_log_dirs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def describe_log_dirs(apis: KafkaApis, request: Request[DescribeLogDirsRequest], pending: PendingResponse) -> None:
     """Describe the broker's only log directory and the size of each replica in it."""
-    body: DescribeLogDirsRequest = request.body
+    body = request.body
     replicas = apis.replica_manager.replicas
     wanted = replicas if body.topics is None else {(t.topic, number) for t in body.topics for number in t.partitions}
     topics: dict[str, list[DescribeLogDirsPartition]] = {}
@@ -295,12 +296,14 @@ def describe_log_dirs(apis: KafkaApis, request: Request, pending: PendingRespons
 
 
 @handles(ALTER_REPLICA_LOG_DIRS)
-def alter_replica_log_dirs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def alter_replica_log_dirs(
+    apis: KafkaApis, request: Request[AlterReplicaLogDirsRequest], pending: PendingResponse
+) -> None:
     """Accept a move to the broker's only log directory as a no-op. Rollback plans of Kafka's tool request this.
 
     As in Kafka, a replica that is not on this broker yet gets REPLICA_NOT_AVAILABLE, and the tool retries later.
     """
-    body: AlterReplicaLogDirsRequest = request.body
+    body = request.body
     manager = apis.replica_manager
     topics: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
     for directory in body.dirs:

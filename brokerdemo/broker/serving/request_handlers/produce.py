@@ -45,7 +45,7 @@ ERRORS_OF_A_STALE_LOG = (ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.INVAL
 
 
 @handles(PRODUCE)
-def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+def produce(apis: KafkaApis, request: Request[ProduceRequest], pending: PendingResponse) -> Awaitable[None] | None:
     """Append the request's batches, and respond when all partitions are acknowledged.
 
     The request is held while one of its partitions awaits an election, because a client's backoff after

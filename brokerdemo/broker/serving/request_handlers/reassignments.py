@@ -50,9 +50,11 @@ SEEN_WITHIN_S = 1.0
 
 
 @handles(ALTER_PARTITION_REASSIGNMENTS)
-async def alter_partition_reassignments(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def alter_partition_reassignments(
+    apis: KafkaApis, request: Request[AlterPartitionReassignmentsRequest], pending: PendingResponse
+) -> None:
     """Start or cancel reassignments, and respond without waiting for them. Each partition fails independently."""
-    body: AlterPartitionReassignmentsRequest = request.body
+    body = request.body
     if sum(len(topic.partitions) or 1 for topic in body.topics) > REASSIGNED_PARTITIONS_MAX:
         pending.answer(oversized_reassignment())
         return
@@ -117,9 +119,11 @@ def _moved(
 
 
 @handles(LIST_PARTITION_REASSIGNMENTS)
-def list_partition_reassignments(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def list_partition_reassignments(
+    apis: KafkaApis, request: Request[ListPartitionReassignmentsRequest], pending: PendingResponse
+) -> None:
     """List the reassignments in progress."""
-    body: ListPartitionReassignmentsRequest = request.body
+    body = request.body
     wanted = None if body.topics is None else {topic.name: topic.partition_indexes for topic in body.topics}
     topics = []
     known = apis.metadata.topics
@@ -140,9 +144,9 @@ def list_partition_reassignments(apis: KafkaApis, request: Request, pending: Pen
 
 
 @handles(ELECT_LEADERS)
-async def elect_leaders(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def elect_leaders(apis: KafkaApis, request: Request[ElectLeadersRequest], pending: PendingResponse) -> None:
     """Ask the controller for preferred or unclean leader elections, and respond when they are done."""
-    body: ElectLeadersRequest = request.body
+    body = request.body
     if body.topic_partitions is None:
         asked = [(topic.name, number) for topic in apis.metadata.topics.values() for number in topic.partitions]
     else:

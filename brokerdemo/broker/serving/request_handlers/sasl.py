@@ -6,16 +6,10 @@ Kafka counterpart: KafkaApis.handleSaslHandshakeRequest.
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticateResponse, SaslHandshakeResponse
+from brokerdemo.kafka.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from brokerdemo.kafka.server_connection import Request
 
 
-@handles(SASL_HANDSHAKE)
-def sasl_handshake(_apis: KafkaApis, _request: Request, pending: PendingResponse) -> None:
-    pending.answer(SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, mechanisms=[]))
-
-
-@handles(SASL_AUTHENTICATE)
-def sasl_authenticate(_apis: KafkaApis, _request: Request, pending: PendingResponse) -> None:
-    error, reason = ErrorCode.ILLEGAL_SASL_STATE, "this listener does not use SASL"
-    pending.answer(SaslAuthenticateResponse(error_code=error, error_message=reason, auth_bytes=b""))
+@handles(SASL_HANDSHAKE, SASL_AUTHENTICATE)
+def sasl(_apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    pending.answer(request.rejected(ErrorCode.ILLEGAL_SASL_STATE, "this listener does not use SASL"))

@@ -318,9 +318,9 @@ async def create_internal_topic(apis: KafkaApis, name: str) -> None:
 
 
 @handles(CREATE_TOPICS)
-async def create_topics(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def create_topics(apis: KafkaApis, request: Request[CreateTopicsRequest], pending: PendingResponse) -> None:
     """Create topics, and respond when each has leaders for all partitions or has failed."""
-    body: CreateTopicsRequest = request.body
+    body = request.body
     # A broker that has just started does not know how many others there are.
     await apis.metadata.until(lambda: apis.metadata.complete, body.timeout_ms / 1000)
     results = [CreatableTopicResult(name=topic.name) for topic in body.topics]
@@ -382,9 +382,9 @@ def _describe(apis: KafkaApis, creation: _Creation, result: CreatableTopicResult
 
 
 @handles(DELETE_TOPICS)
-async def delete_topics(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def delete_topics(apis: KafkaApis, request: Request[DeleteTopicsRequest], pending: PendingResponse) -> None:
     """Delete topics, and respond when the controller has removed them."""
-    body: DeleteTopicsRequest = request.body
+    body = request.body
     results = []
     async with trio.open_nursery() as nursery:
         for topic in body.all_topics:
@@ -418,7 +418,9 @@ async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: Deletabl
 
 
 @handles(CREATE_PARTITIONS)
-async def create_partitions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def create_partitions(
+    apis: KafkaApis, request: Request[CreatePartitionsRequest], pending: PendingResponse
+) -> None:
     """Add partitions to topics, and respond when each has a leader. The client may specify their replicas."""
     asked = {topic.name: topic for topic in request.body.topics}
     results = {name: CreatePartitionsTopicResult(name=name) for name in asked}
@@ -474,9 +476,9 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
 
 
 @handles(DELETE_RECORDS)
-async def delete_records(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def delete_records(apis: KafkaApis, request: Request[DeleteRecordsRequest], pending: PendingResponse) -> None:
     """Advance log start offsets. Respond once all in-sync replicas have done so, so no new leader can undo it."""
-    body: DeleteRecordsRequest = request.body
+    body = request.body
     topics = []
     async with trio.open_nursery() as nursery:
         for topic in body.topics:

@@ -32,14 +32,17 @@ from brokerdemo.kafka.api.transactions import (
     INIT_PRODUCER_ID,
     LIST_TRANSACTIONS,
     WRITE_TXN_MARKERS,
+    AddOffsetsToTxnRequest,
     AddOffsetsToTxnResponse,
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopicResult,
     DescribeProducersPartitionResponse,
+    DescribeProducersRequest,
     DescribeProducersResponse,
     DescribeProducersTopicResponse,
+    DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     EndTxnRequest,
     EndTxnResponse,
@@ -68,9 +71,9 @@ INIT_FENCED_SINCE, PRODUCER_FENCED_SINCE = 4, 2
 
 
 @handles(INIT_PRODUCER_ID)
-async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def init_producer_id(apis: KafkaApis, request: Request[InitProducerIdRequest], pending: PendingResponse) -> None:
     """Respond with a producer id and epoch: a new id, or that of the transactional id with a higher epoch."""
-    body: InitProducerIdRequest = request.body
+    body = request.body
 
     def answer(error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
         pending.answer(InitProducerIdResponse(error_code=error, producer_id=producer.id, producer_epoch=producer.epoch))
@@ -90,9 +93,11 @@ async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingRe
 
 
 @handles(ADD_PARTITIONS_TO_TXN)
-def add_partitions_to_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def add_partitions_to_txn(
+    apis: KafkaApis, request: Request[AddPartitionsToTxnRequest], pending: PendingResponse
+) -> None:
     """Add partitions to a transaction, all or none, and respond once the coordinator has stored them."""
-    body: AddPartitionsToTxnRequest = request.body
+    body = request.body
     partitions = frozenset((topic.name, number) for topic in body.topics for number in topic.partitions)
     unknown = {where for where in partitions if apis.metadata.partition(*where) is None}
 
@@ -116,7 +121,9 @@ def add_partitions_to_txn(apis: KafkaApis, request: Request, pending: PendingRes
 
 
 @handles(ADD_OFFSETS_TO_TXN)
-async def add_offsets_to_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def add_offsets_to_txn(
+    apis: KafkaApis, request: Request[AddOffsetsToTxnRequest], pending: PendingResponse
+) -> None:
     """Add the group's partition of __consumer_offsets to the transaction, before it commits offsets there."""
 
     def answer(error: ErrorCode, _producer: Producer = NO_PRODUCER) -> None:
@@ -131,9 +138,9 @@ async def add_offsets_to_txn(apis: KafkaApis, request: Request, pending: Pending
 
 
 @handles(END_TXN)
-def end_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+def end_txn(apis: KafkaApis, request: Request[EndTxnRequest], pending: PendingResponse) -> Awaitable[None] | None:
     """Commit or abort a transaction, and respond once the decision is stored. The markers are written afterwards."""
-    body: EndTxnRequest = request.body
+    body = request.body
 
     def answer(error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
         pending.answer(EndTxnResponse(error_code=error, producer_id=producer.id, producer_epoch=producer.epoch))
@@ -180,9 +187,11 @@ def _ask(apis: KafkaApis, request: Request, answer: Reply, method: Callable[...,
 
 
 @handles(WRITE_TXN_MARKERS)
-def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+def write_txn_markers(
+    apis: KafkaApis, request: Request[WriteTxnMarkersRequest], pending: PendingResponse
+) -> Awaitable[None] | None:
     """Append a coordinator's commit or abort markers, and respond when every in-sync replica has them."""
-    body: WriteTxnMarkersRequest = request.body
+    body = request.body
     response = WriteTxnMarkersResponse(markers=[])
     asked: list[tuple[WritableTxnMarker, str, WritableTxnMarkerPartitionResult]] = []
     for marker in body.markers:
@@ -291,7 +300,9 @@ def _append_marker(
 
 
 @handles(DESCRIBE_TRANSACTIONS)
-async def describe_transactions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+async def describe_transactions(
+    apis: KafkaApis, request: Request[DescribeTransactionsRequest], pending: PendingResponse
+) -> None:
     """Describe the state, producer and partitions of each transactional id."""
     states = []
     for name in request.body.transactional_ids:
@@ -313,9 +324,9 @@ async def describe_transactions(apis: KafkaApis, request: Request, pending: Pend
 
 
 @handles(LIST_TRANSACTIONS)
-def list_transactions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def list_transactions(apis: KafkaApis, request: Request[ListTransactionsRequest], pending: PendingResponse) -> None:
     """List the transactional ids that this broker coordinates. A client asks every broker for the complete list."""
-    body: ListTransactionsRequest = request.body
+    body = request.body
     shards = apis.transactions.shards
     if not apis.may_serve() or not all(shard.loaded for shard in shards):
         pending.answer(
@@ -342,7 +353,7 @@ def list_transactions(apis: KafkaApis, request: Request, pending: PendingRespons
 
 
 @handles(DESCRIBE_PRODUCERS)
-def describe_producers(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def describe_producers(apis: KafkaApis, request: Request[DescribeProducersRequest], pending: PendingResponse) -> None:
     """List the producers of partitions. Followers respond too, because `kafka-transactions find-hanging` asks them."""
     topics = [
         DescribeProducersTopicResponse(

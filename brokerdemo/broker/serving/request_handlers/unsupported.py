@@ -6,9 +6,9 @@ from brokerdemo.kafka.api.unsupported import (
     ALTER_CLIENT_QUOTAS,
     DESCRIBE_CLIENT_QUOTAS,
     SHARE_GROUP_HEARTBEAT,
-    AlterClientQuotasResponse,
+    AlterClientQuotasRequest,
     DescribeClientQuotasResponse,
-    QuotaChangeResult,
+    ShareGroupHeartbeatRequest,
 )
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.server_connection import Request
@@ -23,20 +23,18 @@ def describe_client_quotas(_apis: KafkaApis, _request: Request, pending: Pending
 
 
 @handles(ALTER_CLIENT_QUOTAS)
-def alter_client_quotas(_apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    results = [
-        QuotaChangeResult(error_code=UNSUPPORTED, error_message="quotas are not supported", entity=entry.entity)
-        for entry in request.body.entries
-    ]
-    pending.answer(AlterClientQuotasResponse(entries=results))
+def alter_client_quotas(_apis: KafkaApis, request: Request[AlterClientQuotasRequest], pending: PendingResponse) -> None:
+    pending.answer(request.rejected(UNSUPPORTED, "quotas are not supported"))
 
 
 @handles(SHARE_GROUP_HEARTBEAT)
-def share_group_heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def share_group_heartbeat(
+    apis: KafkaApis, request: Request[ShareGroupHeartbeatRequest], pending: PendingResponse
+) -> None:
     """Reject a share consumer, as Kafka does while share groups are turned off.
 
     This API is listed only so that it can be rejected. Otherwise librdkafka finds its coordinator, sends nothing more
     and reports no error, so that neither the application nor the broker learns what is wrong.
     """
     apis.client_notices.share_group_rejected(request.client_id or "", request.body.group_id)
-    pending.answer(request.api.response(error_code=UNSUPPORTED, error_message="share groups are not supported"))
+    pending.answer(request.rejected(UNSUPPORTED, "share groups are not supported"))

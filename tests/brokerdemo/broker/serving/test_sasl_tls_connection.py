@@ -6,11 +6,24 @@ import socket
 import ssl
 import threading
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
+import trio
 import trustme
 
-from brokerdemo.broker.serving.sasl_tls_connection import SecureSocket
+from brokerdemo.broker.serving.sasl_tls_connection import SecureConnection, SecureSocket, Security
+from brokerdemo.broker.settings.startup import USERS
+from brokerdemo.kafka.sasl import (
+    PLAIN,
+    SASL_AUTHENTICATE,
+    SASL_HANDSHAKE,
+    SaslAuthenticateRequest,
+    SaslHandshakeRequest,
+)
+from brokerdemo.kafka.server_connection import Request
 
 HOST = "localhost"
 PATIENCE_S = 20
@@ -74,3 +87,17 @@ def test_data_sent_with_the_handshake_and_a_slow_reader(authority: trustme.CA, t
                     wait_writable(broker)
         thread.join()
     assert received == sent
+
+
+@pytest.mark.parametrize(("password", "principal"), [(b"secret", "User:alice"), (b"wrong", "User:ANONYMOUS")])
+async def test_a_connection_keeps_its_principal(
+    tmp_path: Path, nursery: trio.Nursery, password: bytes, principal: str
+) -> None:
+    (tmp_path / USERS).write_text("alice:secret\n")
+    client: Any = SimpleNamespace(send=lambda data, flags: len(data))
+    connection = SecureConnection(client, "127.0.0.1:1", Security(Mock(), str(tmp_path)), nursery, "SASL_PLAINTEXT")
+    connection._handle(Request(SASL_HANDSHAKE, 1, 1, "shop", SaslHandshakeRequest(mechanism=PLAIN)))
+    assert connection.principal == "User:ANONYMOUS"
+    token = SaslAuthenticateRequest(auth_bytes=b"\0alice\0" + password)
+    connection._handle(Request(SASL_AUTHENTICATE, 1, 2, "shop", token))
+    assert connection.principal == principal
