@@ -93,7 +93,7 @@ def restart(
         clean=clean,
         within_ms=opt.duration_ms(within, "--within"),
         down_for_ms=opt.duration_ms(down_for, "--down-for"),
-        new_port=new_port or None,
+        new_port=new_port,
     )
     try:
         with reading_back():
@@ -259,7 +259,7 @@ def remove_brokers(
             screen.say_step(answer)
 
     within_ms = opt.duration_ms(within, "--within")
-    call = verbs.remove(targets=targets, drain=drain, lose_data=lose_data or None, within_ms=within_ms)
+    call = verbs.remove(targets=targets, drain=drain, lose_data=lose_data, within_ms=within_ms)
     with reading_back():
         reply = opt.client().call(call, on_step)
     warn_of_lost_records(reply.get("given_up", ()))

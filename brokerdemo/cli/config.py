@@ -3,7 +3,7 @@
 import re
 import textwrap
 from collections.abc import Mapping, Sequence
-from typing import Annotated, cast
+from typing import Annotated
 
 import typer
 
@@ -22,11 +22,12 @@ lazy from brokerdemo.broker.settings.definitions import SETTINGS
 lazy from brokerdemo.broker.settings.pasted import read_pasted
 lazy from brokerdemo.cli import events, kafka_admin
 lazy from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
+lazy from brokerdemo.cluster.scope import Scope
 lazy from brokerdemo.common.events import describe_rejection
 lazy from brokerdemo.observe.fault_kinds import processes_name
 lazy from brokerdemo.observe.statements.conditions import grouped
 
-Scope = Annotated[
+ScopeArgument = Annotated[
     str,
     typer.Argument(
         metavar="[SCOPE]",
@@ -55,7 +56,7 @@ def ask[Reply](call: verbs.Call[Reply], bootstrap: str, client_config: str) -> R
     """Send a request to the supervisor or, with `--bootstrap` or `--client-config`, directly to the brokers."""
     if not bootstrap and not client_config:
         return opt.client().call(call)
-    return cast("Reply", kafka_admin.answer(call.verb, bootstrap, client_config, call.arguments))
+    return kafka_admin.answer(call, bootstrap, client_config)
 
 
 def add(app: typer.Typer) -> None:
@@ -82,7 +83,7 @@ def add(app: typer.Typer) -> None:
 
 
 def get(
-    scope: Scope = "cluster",
+    scope: ScopeArgument = "cluster",
     key: Annotated[
         str, typer.Argument(metavar="[KEY]", description="Print only the value of this setting.", show_default=False)
     ] = "",
@@ -160,7 +161,7 @@ def table_of(settings: Sequence[SettingValue], width: int) -> list[str]:
 
 
 def set_(
-    scope: Scope = "cluster",
+    scope: ScopeArgument = "cluster",
     settings: Annotated[
         list[str] | None, typer.Argument(metavar="KEY=VALUE...", description="Settings to change.", show_default=False)
     ] = None,
@@ -197,7 +198,7 @@ def _pasted(scope: str, argument: str) -> dict[str, str]:
     starts_as_pair = re.match(rf"\s*{NAME}\s*=", argument)
     if is_one_line and (starts_as_pair or ": " not in argument):
         return {}
-    pasted, kind = read_pasted(argument), scope.partition(":")[0]
+    pasted, kind = read_pasted(argument), Scope(scope).kind
     if starts_as_pair and len(pasted.settings) < 2:
         return {}  # a value of several lines, such as a key in PEM format
     if pasted.unreadable:
@@ -207,7 +208,7 @@ def _pasted(scope: str, argument: str) -> dict[str, str]:
 
 
 def unset(
-    scope: Scope = "cluster",
+    scope: ScopeArgument = "cluster",
     keys: Annotated[
         list[str] | None, typer.Argument(metavar="KEY...", description="Settings to remove.", show_default=False)
     ] = None,
@@ -251,7 +252,7 @@ def _write(
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, key)}")
 
 
-def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
+def watch(scope: ScopeArgument = "cluster", as_json: opt.Json = False) -> None:
     """Watch a scope for changes.
 
     Prints the current settings of the scope, then each change as brokers apply or reject it. Press Ctrl-C to stop.

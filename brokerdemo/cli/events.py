@@ -20,7 +20,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe import event_line
-lazy from brokerdemo.cluster.event_log import own_changes
+lazy from brokerdemo.cluster.event_requests import own_changes
 lazy from brokerdemo.dashboard.recording import Recording, page_with
 lazy from brokerdemo.observe.incident import incident_of
 lazy from brokerdemo.observe.model.cluster_model import ClusterModel

@@ -133,7 +133,7 @@ def slow(
     alive, and then nobody would replace it. The broker therefore stops its heartbeats after three session timeouts in
     that state. Its session expires, and other brokers take over.
     """
-    if not 2 <= len(words) <= 3:
+    if not 2 <= len(words) <= 3 or not words[-1]:
         raise opt.usage("slow takes one or two ends of a link, and a delay", "brokerdemo slow 1 2 50ms")
     target, *peers, delay = words
     delay_ms, jitter_ms = opt.duration_ms(delay, "DELAY"), opt.duration_ms(jitter, "--jitter")
@@ -142,7 +142,7 @@ def slow(
             targets=target,
             peers=peers or None,
             one_way=one_way,
-            delay_ms=delay_ms,
+            delay_ms=delay_ms or 0,
             jitter_ms=jitter_ms,
             for_ms=opt.duration_ms(for_, "--for"),
         ),

@@ -1,36 +1,25 @@
 """Implements commands with Kafka's admin API instead of the supervisor's control socket.
 
 `groups`, `reassign` and `elect` always use this module. `topics` and `config` use it with `--bootstrap` or
-`--client-config`. Their results have the same shape as the supervisor's responses, so the same code prints both.
+`--client-config`.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
 from difflib import get_close_matches
-from typing import Any
 
 import trio
 
-from brokerdemo.broker.settings.assignments import as_changes, as_texts, shown_changes
 from brokerdemo.cli import kafka_client, waits
-from brokerdemo.cli import shared_options as opt
-from brokerdemo.cluster.waiting import Timeout, wait_until
+from brokerdemo.cluster.control_socket.verbs import Call
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.plurals import some
-from brokerdemo.kafka.api.configs import ConfigSource, DescribeConfigsResourceResult, DescribeConfigsSynonym
-from brokerdemo.kafka.client.admin import SOON_S, AdminClient
+from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+lazy from brokerdemo.cluster.kafka_admin import KafkaAdmin
+lazy from brokerdemo.cluster.scope import Scope
 
-LED_WITHIN_MS = 30_000
-SOURCES: Mapping[int, str] = {
-    ConfigSource.TOPIC: "the topic",
-    ConfigSource.BROKER: "the broker",
-    ConfigSource.ALL_BROKERS: "the cluster",
-    ConfigSource.BROKER_FILE: "the broker's file",
-    ConfigSource.GROUP: "the group",
-}
 EXIT_CODES = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: Code.NOT_FOUND,
     ErrorCode.GROUP_ID_NOT_FOUND: Code.NOT_FOUND,
@@ -97,155 +86,13 @@ async def why_missing(admin: AdminClient, topic: str) -> str:
     return f"there is no topic {topic}" + (f"; topics: {some(names, 20)}" if names else "")
 
 
-# --- topics and settings
-
-
-def answer(verb: str, bootstrap: str, client_config: str, args: Mapping[str, Any]) -> dict[str, Any]:
-    """Execute the supervisor request `verb` with the admin API, and return a response in the supervisor's format."""
-    work = _VERBS[verb]
-    subject = f"topic {args['name']}" if "name" in args else args.get("scope", "the topics")
-    what = f"{subject}: {verb.replace('_', ' ')} failed"
-    within_ms = args["within_ms"] if verb in ("topics_delete", "config_set") else None
-    kind, _, name = args.get("scope", "").partition(":")
-    topic = name if kind == "topic" else args.get("name")
-    return ask(
-        bootstrap, client_config, what, "brokerdemo topics list", lambda admin: work(admin, args), within_ms, topic
-    )
-
-
-async def _partitions(admin: AdminClient) -> dict[str, list[dict[str, Any]]]:
-    """Return the partitions of each topic, sorted by topic name and partition number."""
-    _, partitions = await admin.cluster()
-    moves = {}
-    with trio.move_on_after(SOON_S), suppress(KafkaError):  # it needs a controller, and an ACL for the cluster
-        moves = await admin.moving()
-    topics: dict[str, list[dict[str, Any]]] = {}
-    for (topic, number), partition in sorted(partitions.items()):
-        move = moves.get((topic, number))
-        topics.setdefault(topic, []).append(
-            {
-                "partition": number,
-                "leader": partition.leader_id,
-                "leader_epoch": partition.leader_epoch,
-                "replicas": list(partition.replica_nodes),
-                "isr": list(partition.isr_nodes),
-                "adding": move.adding_replicas if move else [],
-                "removing": move.removing_replicas if move else [],
-                "waiting_for": [],
-            }
-        )
-    return topics
-
-
-async def _list(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    topics = await _partitions(admin)
-    return {"topics": [{"name": name, "partitions": topics[name]} for name in topics if name not in OWN_TOPICS]}
-
-
-async def _describe(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    name = args["name"]
-    topics = await _partitions(admin)
-    if name not in topics:
-        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-    metadata, _ = await admin.cluster()
-    racks = {str(broker.node_id): broker.rack for broker in metadata.brokers if broker.rack}
-    config = await _own_settings(admin, f"topic:{name}")
-    return {"name": name, "partitions": topics[name], "config": config, "racks": racks}
-
-
-async def wait_led(admin: AdminClient, name: str, count: int, within_ms: float | None) -> None:
-    """Wait until a topic has `count` partitions with leaders. Raise ClusterError if that takes too long."""
-
-    async def check() -> str:
-        _, partitions = await admin.cluster()
-        led = sum(topic == name and partition.leader_id >= 0 for (topic, _), partition in partitions.items())
-        return "" if led >= count else "a leader for each partition"
-
-    if unmet := await wait_until(None, check, Timeout(within_ms, LED_WITHIN_MS)):
-        raise unmet.error(f"topic {name} is created, but some partitions got no leader", "brokerdemo topics list")
-
-
-async def _create(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    began, name = trio.current_time(), args["name"]
-    await admin.create_topic(name, args["partitions"], args["rf"], as_texts(args["configs"]))
-    await wait_led(admin, name, args["partitions"], args["within_ms"])
-    ms = round((trio.current_time() - began) * 1000, 3)
-    return {"name": name, "partitions": (await _partitions(admin)).get(name, []), "ms": ms}
-
-
-async def _delete(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    began = trio.current_time()
-    await admin.delete_topic(args["name"])
-    return {"name": args["name"], "ms": round((trio.current_time() - began) * 1000, 3)}
-
-
-def _scope_of(args: Mapping[str, Any]) -> str:
-    """Return the scope of a request, such as `topic:demo`. Raise a usage error if it is invalid."""
-    kind, _, name = args["scope"].partition(":")
-    is_cluster = (kind, name) == ("cluster", "")
-    is_named_resource = kind in ("broker", "topic", "group") and bool(name)
-    if not is_cluster and not is_named_resource:
-        what = f"{args['scope']!r} is not a scope: use cluster, broker:3, topic:demo or group:shop"
-        raise opt.usage(what, "brokerdemo config get")
-    if kind == "broker" and name.isdecimal():
-        opt.whole(name, "broker", 0, opt.INT32_MAX)
-    return str(args["scope"])
-
-
-async def _own_settings(admin: AdminClient, scope: str) -> dict[str, str]:
-    return {name: value or "" for name, value in sorted((await admin.own_settings(scope)).items())}
-
-
-async def _config_get(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    scope, key = _scope_of(args), args.get("key")
-    is_cluster = scope.startswith("cluster")
-    # For the cluster, Kafka lists only the settings that are set. A broker's list has all of them.
-    described = f"broker:{(await admin.cluster())[0].brokers[0].node_id}" if is_cluster else scope
-    settings = await admin.settings(described)
-    settings = [setting for setting in settings if (setting.name == key if key else setting.documentation)]
-    if key and not settings:
-        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{key} is not a setting of {scope}")
-    rows = [
-        _described(setting, is_cluster=is_cluster) for setting in sorted(settings, key=lambda setting: setting.name)
-    ]
-    config = await _own_settings(admin, scope)
-    return {"scope": scope, "znode": scope, "version": None, "config": config, "settings": rows}
-
-
-def _described(setting: DescribeConfigsResourceResult, *, is_cluster: bool) -> dict[str, str]:
-    """Return the row of a setting. The cluster's row skips a value that is set only for the described broker."""
-    value, source = setting.value, setting.config_source
-    if is_cluster and source == ConfigSource.BROKER:
-        inherited = (synonym for synonym in setting.synonyms if synonym.source != ConfigSource.BROKER)
-        synonym = next(inherited, DescribeConfigsSynonym(name=setting.name, value=None, source=ConfigSource.DEFAULT))
-        value, source = synonym.value, synonym.source
-    default = next((synonym.value for synonym in setting.synonyms if synonym.source == ConfigSource.DEFAULT), None)
-    return {
-        "name": setting.name,
-        "value": value or "",
-        "default": default or "",
-        "source": SOURCES.get(source, "default"),
-        "does": setting.documentation or "",
-    }
-
-
-async def _config_set(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    scope, settings = _scope_of(args), as_changes(args["settings"])
-    delays_ms = await admin.change_settings(scope, settings)
-    applied = [{"broker": broker, "delay_ms": ms} for broker, ms in sorted(delays_ms.items())]
-    reply = {"scope": scope, "znode": scope, "settings": shown_changes(settings), "applied": applied, "rejected": []}
-    # Kafka stores a broker setting that it does not know without a complaint, and never applies it.
-    own = await admin.own_settings(scope)
-    if hidden := [key for key, value in own.items() if value is None and key in settings]:
-        reply["warning"] = f"the brokers hide the value of {some(hidden)}: it is a secret, or no setting of theirs"
-    return reply
-
-
-_VERBS: Mapping[str, Callable[[AdminClient, Mapping[str, Any]], Awaitable[dict[str, Any]]]] = {
-    "topics_list": _list,
-    "topics_describe": _describe,
-    "topics_create": _create,
-    "topics_delete": _delete,
-    "config_get": _config_get,
-    "config_set": _config_set,
-}
+def answer[Reply](call: Call[Reply], bootstrap: str, client_config: str) -> Reply:
+    """Execute a request of `verbs.Admin` with the admin API instead of a supervisor."""
+    topic = call.arguments.get("name")
+    subject = "the topics" if topic is None else f"topic {topic}"
+    if "scope" in call.arguments:
+        subject = scope = Scope(call.arguments["scope"])
+        topic = scope.name if scope.kind == "topic" else None
+    what, do = f"{subject}: {call.verb.replace('_', ' ')} failed", "brokerdemo topics list"
+    within_ms = None if call.verb == "topics_create" else call.arguments.get("within_ms")
+    return ask(bootstrap, client_config, what, do, lambda admin: call.run_on(KafkaAdmin(admin)), within_ms, topic)

@@ -1,7 +1,7 @@
 """`brokerdemo topics create|list|describe|alter|delete|rebalance`, modelled on Kafka's `kafka-topics`."""
 
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -13,14 +13,10 @@ from brokerdemo.cluster.health import degraded, partitions_of
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.observe.fault_kinds import processes_are, processes_name
 lazy from brokerdemo.cli import kafka_admin
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import DescribedTopic
-    from brokerdemo.common.event_types import PartitionStatus
-    from brokerdemo.kafka.client.admin import AdminClient
-
-
-INT16_MAX = (1 << 15) - 1
+lazy from brokerdemo.cluster.kafka_admin import wait_led
+lazy from brokerdemo.cluster.replies import DescribedTopic
+lazy from brokerdemo.common.event_types import PartitionStatus
+lazy from brokerdemo.kafka.client.admin import AdminClient
 
 
 def add(app: typer.Typer) -> None:
@@ -71,7 +67,7 @@ def create(
         verbs.topics_create(
             name=name,
             partitions=opt.whole(partitions, "--partitions", 1, opt.INT32_MAX),
-            rf=opt.whole(rf, "--replication-factor", 1, INT16_MAX),
+            rf=opt.whole(rf, "--replication-factor", 1, verbs.RF_MAX),
             configs=opt.pairs(config or [], opt.command("topics", "create", name, "-c", "retention=1h")),
             within_ms=opt.duration_ms(within, "--within"),
         ),
@@ -217,7 +213,7 @@ def alter(
 
         async def add_partitions(admin: AdminClient) -> None:
             await admin.create_partitions(name, count)
-            await kafka_admin.wait_led(admin, name, count, within_ms)
+            await wait_led(admin, name, count, within_ms)
 
         kafka_admin.ask(bootstrap, client_config, what, do, add_partitions, within_ms, name)
     if as_json:

@@ -13,7 +13,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any
 
 import brokerdemo
@@ -21,6 +20,7 @@ from brokerdemo.cluster import deletions, lost_records, state_dir, targets
 from brokerdemo.cluster.armed_rules import RequestFaults
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.cluster_state import ClusterState
+from brokerdemo.cluster.control_socket.verbs import Targets
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
 from brokerdemo.cluster.copy_watch import CopyWatch
 from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
@@ -195,9 +195,7 @@ class ClusterContext:
             return False
         return True
 
-    async def find_targets(
-        self, texts: list[str | int], *, successors: bool = False
-    ) -> tuple[list[Target], ClusterState]:
+    async def find_targets(self, texts: Targets, *, successors: bool = False) -> tuple[list[Target], ClusterState]:
         """Resolve target expressions. Return the selected processes and the cluster state that was used.
 
         With `successors`, a role that a dead broker still holds raises `VacantRoleError`.
@@ -212,7 +210,7 @@ class ClusterContext:
             candidates = replace(candidates, dead=candidates.stopped)
         return targets.find(texts, candidates, self.rng), state
 
-    def candidates(self, state: ClusterState, coordinators: Mapping[str, int] = MappingProxyType({})) -> Candidates:
+    def candidates(self, state: ClusterState, coordinators: Mapping[str, int] = frozendict()) -> Candidates:
         """Return the processes that target expressions can currently select."""
         brokers, coordination_leader = self.brokers.by_id, self.model.state.coordination_leader()
         return Candidates(

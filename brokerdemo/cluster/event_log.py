@@ -20,19 +20,13 @@ from contextlib import suppress
 from itertools import takewhile
 from math import inf
 from pathlib import Path
-from typing import Protocol, Self, TypeForm, cast
+from typing import Self, TypeForm, cast
 
 import trio
 
-from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, Event, is_a, names_of
-from brokerdemo.common.events import matches
-from brokerdemo.observe.fault_report import FaultReport, IncidentReport, Row
-from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
-from brokerdemo.observe.model.stop import Stop
 
 CAPACITY = 10_000
 BATCH_MAX = 500
@@ -236,86 +230,3 @@ class EventLog:
             if not was_rejected:
                 with suppress(OSError):  # supervisor.log is on the same disk
                     print(f"events.ndjson pauses at event {self.last_seq}: {error}", file=sys.stderr, flush=True)
-
-
-# --- the requests `events`, `timeline`, `incident`, `await` and `emit`, which read and extend the log
-
-
-class Recorded(Protocol):
-    """A cluster that has an event log: `ClusterContext` or `ExternalCluster`."""
-
-    log: EventLog
-
-
-def _since(cluster: Recorded, request: Request, default: int) -> int:
-    since = request.get("since")
-    if since is None:
-        return default
-    if since == "last-fault":
-        latest = cluster.log.model.latest
-        return latest[-1].injected["seq"] - 1 if latest else 0
-    if isinstance(since, int) and not isinstance(since, bool) and since >= 0:
-        return since
-    raise ClusterError(
-        Code.USAGE, f"since={since!r} is neither a seq nor last-fault", "", "brokerdemo events --since last-fault"
-    )
-
-
-async def events(cluster: Recorded, request: Request) -> EventsReply:
-    follow, names = request.flag("follow"), request.items("names")
-    log = cluster.log
-    # Without `since`, `follow` starts at the next event, and a plain request returns only the current `seq`.
-    since = _since(cluster, request, log.last_seq)
-    last_seq = log.last_seq
-    follower, until_seq = log.follow(since), inf if follow else last_seq
-    while since < until_seq:
-        records = await follower.next_batch(until_seq)
-        if wanted := [record for record in records if not names or record.event["event"] in names]:
-            await request.send(b"".join(b'{"event":%b}\n' % record.line for record in wanted))
-        since = records[-1].event["seq"]
-    return {"last_seq": last_seq, "first_seq": log.first_seq}
-
-
-async def timeline(cluster: Recorded, request: Request) -> FaultReport:
-    log = cluster.log
-    fault = log.model.fault(request.text("fault", "last"))
-    events = fault.events_of(log.kept(fault.injected["seq"] - 1))
-    return {**log.model.report(fault, time.monotonic_ns()), "events": events}
-
-
-def own_changes(stop: Stop, of_incident: IncidentReport) -> list[Row]:
-    """Return the changes of an incident from the beginning of one of its stops up to the next fault or stop."""
-    return [row for row in of_incident["changes"] if stop.t0_ns <= (row["t_ns"] or 0) < stop.next_ns]
-
-
-async def incident(cluster: Recorded, request: Request) -> IncidentReport:
-    model = cluster.log.model
-    member = model.member(request.text("fault", "last"))
-    return incident_of(model, member, time.monotonic_ns(), verbose=request.flag("verbose"))
-
-
-async def await_event(cluster: Recorded, request: Request) -> AwaitReply:
-    pattern = request.mapping("event", required=True)
-    within_ms = request.ms("within_ms")
-    with trio.move_on_after(within_ms / 1000):
-        async for record in cluster.log.follow(_since(cluster, request, cluster.log.last_seq)):
-            if matches(record.event, pattern):
-                return {"event": record.event}
-    last = ", ".join(f"{e.get('source')} {e['event']}" for e in cluster.log.kept(cluster.log.last_seq - 10))
-    raise ClusterError(
-        Code.TIMED_OUT,
-        f"no event {pattern} within {within_ms:.0f} ms",
-        f"the last ones were: {last}",
-        "brokerdemo events -f",
-    )
-
-
-async def emit(cluster: Recorded, request: Request) -> EmitReply:
-    event = request.mapping("event", required=True)
-    if not isinstance(event.get("event"), str) or not event["event"]:
-        raise ClusterError(Code.USAGE, "an event needs a name", 'its field "event"', "")
-    t_ns = event.get("t_ns")
-    own = {"source": "runner", "t_ns": t_ns if isinstance(t_ns, int) else time.monotonic_ns()}
-    fields = {name: value for name, value in event.items() if name not in ("seq", "t_ns")}
-    kept = cluster.log.append(cast("Event", own | fields))
-    return {"seq": kept["seq"]}

@@ -36,8 +36,6 @@ from brokerdemo.observe.model.injections import ends_process, is_signal
 from brokerdemo.observe.model.state import State
 
 SIGNALS = {"KILL": signal.SIGKILL, "TERM": signal.SIGTERM, "INT": signal.SIGINT, "STOP": signal.SIGSTOP}
-FOR_MS_MAX = 3_600_000
-DELAY_MS_MAX = 60_000
 _NO_DETAILS: FaultCause = {}
 InjectorEvent = ev.RecordsChecked | ev.ProcessExited | ev.FaultHealed | ev.DiskFailed | ev.BrokerStopping
 """The events that `FaultInjector.on_event` handles."""

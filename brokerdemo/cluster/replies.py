@@ -1,8 +1,9 @@
 """The types of the supervisor's replies on the control socket. Most commands print them with `--json`.
 
-Commands should import this module under `TYPE_CHECKING`, to keep their start-up short.
+Commands should import this module with `lazy`, to keep their start-up short.
 """
 
+from collections.abc import Mapping
 from typing import Any, Literal, NotRequired, TypedDict
 
 from brokerdemo.common.copy_progress import Progress
@@ -40,7 +41,7 @@ class BrokerSummary(BrokerProcess):
     session has not expired yet."""
 
 
-class BrokerExit(TypedDict):
+class BrokerExit(TypedDict, closed=True):
     """Why a broker has ended although no command has stopped it."""
 
     cause: Literal["full_disk", "open_files", "disk", "signal", "error"]
@@ -48,7 +49,7 @@ class BrokerExit(TypedDict):
     """The cause in words, and what to do about it."""
 
 
-class BrokerStatus(BrokerSummary):
+class BrokerStatus(BrokerSummary, closed=True):
     """A broker in `status`."""
 
     epoch: int | None
@@ -83,7 +84,7 @@ class BrokerStatus(BrokerSummary):
     rss_mib: NotRequired[float | None]
 
 
-class MemberStatus(TypedDict):
+class MemberStatus(TypedDict, closed=True):
     """A member of the ensemble of coordination servers."""
 
     state: Literal["live", "paused", "dead"]
@@ -93,7 +94,7 @@ class MemberStatus(TypedDict):
     epoch: NotRequired[int]
 
 
-class CoordinationStatus(TypedDict):
+class CoordinationStatus(TypedDict, closed=True):
     """The coordination service, as the supervisor sees it."""
 
     connect: str
@@ -107,14 +108,14 @@ class CoordinationStatus(TypedDict):
     """Present and true if the service is one embedded server, which is paused."""
 
 
-class ControllerStatus(TypedDict):
+class ControllerStatus(TypedDict, closed=True):
     """The broker id and epoch of the controller. Both are null if there is no controller."""
 
     id: int | None
     epoch: int | None
 
 
-class ProberStatus(TypedDict):
+class ProberStatus(TypedDict, closed=True):
     """The prober, which writes to the cluster continuously."""
 
     topic: str
@@ -127,7 +128,7 @@ class ProberStatus(TypedDict):
     rss_mib: float | None
 
 
-class SupervisorStatus(TypedDict):
+class SupervisorStatus(TypedDict, closed=True):
     """The supervisor, and the zygote from which the other processes are forked."""
 
     pid: int
@@ -135,7 +136,7 @@ class SupervisorStatus(TypedDict):
     rss_mib: float | None
 
 
-class ScheduledMove(TypedDict):
+class ScheduledMove(TypedDict, closed=True):
     """Replica moves that begin in `in_ms`, away from a lost broker or onto a new one."""
 
     broker: int
@@ -156,7 +157,7 @@ class ActiveFault(FaultDetails):
     """From `on` only: the file in which brokers record each time that the request fault is triggered."""
 
 
-class RejectedSetting(TypedDict):
+class RejectedSetting(TypedDict, closed=True):
     """An invalid value that a broker has rejected."""
 
     broker: int
@@ -169,7 +170,7 @@ class RejectedSetting(TypedDict):
     """From `config set` only: the time from the write to the rejection."""
 
 
-class Status(TypedDict):
+class Status(TypedDict):  # open, because clients look for the field `external` of an `ExternalStatus` in its place
     """The state of a cluster: `brokerdemo.status/1`."""
 
     schema: str
@@ -209,7 +210,7 @@ class Status(TypedDict):
     """The age of this state if the coordination service is unreachable; otherwise 0."""
 
 
-class ExternalStatus(TypedDict):
+class ExternalStatus(TypedDict, closed=True):
     """The state of an external cluster, as far as Kafka's protocol reveals it."""
 
     controller: Controller | None
@@ -229,19 +230,19 @@ class ExternalStatus(TypedDict):
     """The warnings that a fault takes other topics offline or makes them reject writes, the worst first."""
 
 
-class PingReply(TypedDict):
+class PingReply(TypedDict, closed=True):
     """The identity of a running supervisor."""
 
-    cluster: str
     pid: int
-    uptime_ms: float
-    zygote_pid: int
+    external: bool
+    aborted: dict[str, Any] | None
+    """The error with which the supervisor of an external cluster has ended a drill early, if it has."""
 
 
 # --- starting and stopping
 
 
-class InitialTopic(TypedDict):
+class InitialTopic(TypedDict, closed=True):
     """A topic that `up` created or found."""
 
     name: str
@@ -251,7 +252,7 @@ class InitialTopic(TypedDict):
     existed: NotRequired[bool]
 
 
-class UpReply(TypedDict):
+class UpReply(TypedDict, closed=True):
     """A cluster that has started."""
 
     cluster: str
@@ -277,7 +278,7 @@ class UpReply(TypedDict):
     ms: float
 
 
-class DownReply(TypedDict):
+class DownReply(TypedDict, closed=True):
     """A cluster that was stopped."""
 
     cluster: str
@@ -285,10 +286,12 @@ class DownReply(TypedDict):
     killed: list[int]
     """The brokers that did not stop in time and were killed."""
     problems: NotRequired[list[str]]
-    """From an external cluster, instead of the other fields: what could not be restored."""
+    """From an external cluster: what could not be restored."""
+    journal: NotRequired[Mapping[str, Any]]
+    """From an external cluster: the record of the drill."""
 
 
-class RestartedBroker(TypedDict):
+class RestartedBroker(TypedDict, closed=True):
     """A restarted broker. Its times count from the request, and are null if that step timed out."""
 
     broker: int
@@ -302,7 +305,7 @@ class RestartedBroker(TypedDict):
     in_sync_ms: float | None
 
 
-class RestartedServer(TypedDict):
+class RestartedServer(TypedDict, closed=True):
     """A restarted coordination server."""
 
     process: str
@@ -312,7 +315,7 @@ class RestartedServer(TypedDict):
     pid: int
 
 
-class RestartReply(TypedDict):
+class RestartReply(TypedDict, closed=True):
     """The processes that `brokerdemo restart` has restarted."""
 
     restarted: list[RestartedBroker | RestartedServer]
@@ -326,7 +329,7 @@ class RestartReply(TypedDict):
     """The partitions that were bound to take no writes while a broker was away."""
 
 
-class AddedBroker(TypedDict):
+class AddedBroker(TypedDict, closed=True):
     """A broker that `add` has started."""
 
     broker: int
@@ -336,13 +339,13 @@ class AddedBroker(TypedDict):
     rack: str
 
 
-class AddReply(TypedDict):
+class AddReply(TypedDict, closed=True):
     """The brokers that `brokerdemo add` has started."""
 
     added: list[AddedBroker]
 
 
-class RemoveReply(TypedDict):
+class RemoveReply(TypedDict, closed=True):
     """The ids of the brokers that `brokerdemo remove` has removed."""
 
     removed: list[int]
@@ -355,7 +358,7 @@ class RemoveReply(TypedDict):
 # --- faults
 
 
-class FaultsReply(TypedDict):
+class FaultsReply(TypedDict, closed=True):
     """A report for each fault that a command such as `brokerdemo kill` has injected."""
 
     faults: list[FaultReport]
@@ -363,13 +366,13 @@ class FaultsReply(TypedDict):
     """Present if a client that the fault names has no connection."""
 
 
-class Reregistered(TypedDict):
+class Reregistered(TypedDict, closed=True):
     """A resumed broker that had to register again."""
 
     registered_ms: float
 
 
-class ResumeReply(TypedDict):
+class ResumeReply(TypedDict, closed=True):
     """The processes that `brokerdemo resume` has resumed."""
 
     resumed: list[int | str]
@@ -379,7 +382,7 @@ class ResumeReply(TypedDict):
     """By broker id. Absent in an external cluster."""
 
 
-class HealReply(TypedDict):
+class HealReply(TypedDict, closed=True):
     """The ids of the faults that `brokerdemo heal` has ended."""
 
     healed: list[str]
@@ -387,7 +390,7 @@ class HealReply(TypedDict):
     """Present if a client that a fault has named was connected neither at its beginning nor at its end."""
 
 
-class TargetsReply(TypedDict):
+class TargetsReply(TypedDict, closed=True):
     """The valid target expressions, such as `1` and `controller`."""
 
     targets: list[str]
@@ -396,33 +399,33 @@ class TargetsReply(TypedDict):
 # --- events and the prober
 
 
-class EventsReply(TypedDict):
+class EventsReply(TypedDict, closed=True):
     """The `seq` of the latest event, and of the oldest one in memory."""
 
     last_seq: int
     first_seq: int
 
 
-class AwaitReply(TypedDict):
+class AwaitReply(TypedDict, closed=True):
     """The event that was awaited."""
 
     event: Event
 
 
-class EmitReply(TypedDict):
+class EmitReply(TypedDict, closed=True):
     """The `seq` that an emitted event has received."""
 
     seq: int
 
 
-class LoadReply(TypedDict):
+class LoadReply(TypedDict, closed=True):
     """The prober's topic and write rate."""
 
     topic: str
     rate_per_s: int
 
 
-class AcksReply(TypedDict):
+class AcksReply(TypedDict, closed=True):
     """For each of the prober's partitions, the batches acknowledged since `since_ns`."""
 
     since_ns: int
@@ -432,7 +435,7 @@ class AcksReply(TypedDict):
 # --- settings
 
 
-class SettingValue(TypedDict):
+class SettingValue(TypedDict, closed=True):
     """A setting and its effective value."""
 
     name: str
@@ -446,7 +449,7 @@ class SettingValue(TypedDict):
     """The value of each running broker, if they differ because some have restarted since the znode became invalid."""
 
 
-class ConfigGetReply(TypedDict):
+class ConfigGetReply(TypedDict, closed=True):
     """The settings of a scope, as printed by `brokerdemo config get`."""
 
     scope: str
@@ -460,19 +463,20 @@ class ConfigGetReply(TypedDict):
     valid values, which stay in force."""
 
 
-class AppliedSetting(TypedDict):
+class AppliedSetting(TypedDict, closed=True):
     """A broker that applied a change `delay_ms` after it was written."""
 
     broker: int
     delay_ms: float
 
 
-class ConfigSetReply(TypedDict):
+class ConfigSetReply(TypedDict, closed=True):
     """A change of settings by `brokerdemo config set`, and the brokers' responses to it."""
 
     scope: str
     znode: str
-    version: int
+    version: int | None
+    """The znode's version. Null with `--bootstrap`, and in an external cluster."""
     settings: dict[str, str | None]
     """The values that were written. Null removes a setting."""
     applied: list[AppliedSetting]
@@ -486,14 +490,14 @@ class ConfigSetReply(TypedDict):
 # --- topics
 
 
-class CreatedTopic(TopicStatus):
+class CreatedTopic(TopicStatus, closed=True):
     """A topic that `brokerdemo topics create` has created."""
 
     ms: float
     """The time until every partition had a leader."""
 
 
-class DescribedTopic(TopicStatus):
+class DescribedTopic(TopicStatus, closed=True):
     """A topic with its own settings, as printed by `brokerdemo topics describe`."""
 
     config: dict[str, str]
@@ -501,20 +505,20 @@ class DescribedTopic(TopicStatus):
     """The rack of each broker that has one, by broker id."""
 
 
-class TopicsReply(TypedDict):
+class TopicsReply(TypedDict, closed=True):
     """The user topics, as printed by `brokerdemo topics list`."""
 
     topics: list[TopicStatus]
 
 
-class DeletedTopic(TypedDict):
+class DeletedTopic(TypedDict, closed=True):
     """A topic that `brokerdemo topics delete` has deleted, and how long that took."""
 
     name: str
     ms: float
 
 
-class RebalanceReply(TypedDict):
+class RebalanceReply(TypedDict, closed=True):
     """The replica moves that `brokerdemo topics rebalance` has completed, and how long they took."""
 
     moves: int
@@ -526,13 +530,13 @@ class RebalanceReply(TypedDict):
 # --- waits
 
 
-class AgendaReply(TypedDict):
+class AgendaReply(TypedDict, closed=True):
     """What the controller has left to do."""
 
     work: list[str]
 
 
-class ObstacleReply(TypedDict):
+class ObstacleReply(TypedDict, closed=True):
     """Why something cannot happen without the user, and the commands that would help."""
 
     obstacle: tuple[str, str] | None

@@ -15,23 +15,25 @@ import signal
 import socket
 import sys
 import traceback
+from functools import partial
 from typing import Any
 
 import trio
 
-from brokerdemo.cluster import event_log, state_dir
+from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket import client, verbs
-from brokerdemo.cluster.control_socket.server import ControlServer, handle, listen
+from brokerdemo.cluster.control_socket.server import ControlServer, Request, listen
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, outlook, settings, status, topics, traffic
-from brokerdemo.cluster.operations.conditions import (
-    after_sample,
-    after_timed_outage,
-    unless_coordination_hangs,
-    with_copy_progress,
-)
+from brokerdemo.cluster.operations.brokers import BrokerRequests
+from brokerdemo.cluster.operations.fault_rules import RuleRequests
+from brokerdemo.cluster.operations.faults import FaultRequests
+from brokerdemo.cluster.operations.load import LoadRequests
+from brokerdemo.cluster.operations.outlook import OutlookRequests
+from brokerdemo.cluster.operations.status import StatusRequests
+from brokerdemo.cluster.operations.topics import ZnodeAdmin
+from brokerdemo.cluster.operations.traffic import ReportRequests
 from brokerdemo.cluster.processes.child import ZygoteClient
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.replies import UpReply
@@ -68,49 +70,22 @@ def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int])
     return code
 
 
-HANDLERS = dict(
-    [
-        handle(verbs.ping, status.ping),
-        handle(verbs.drill_lock, status.ping),  # only an external cluster has that lock
-        handle(verbs.status, status.status),
-        handle(verbs.targets, faults.targets),
-        handle(verbs.kill, after_sample(faults.kill)),
-        handle(verbs.pause, after_sample(faults.pause)),
-        handle(verbs.resume, faults.resume),
-        handle(verbs.cut, after_sample(faults.cut)),
-        handle(verbs.slow, after_sample(faults.slow)),
-        handle(verbs.disk, after_sample(faults.disk)),
-        handle(verbs.on, fault_rules.on),
-        handle(verbs.strikes, fault_rules.strikes),
-        handle(verbs.heal, faults.heal),
-        handle(verbs.restart, brokers.restart),
-        handle(verbs.add, after_timed_outage(brokers.add)),
-        handle(verbs.remove, with_copy_progress(after_timed_outage(brokers.remove))),
-        handle(verbs.down, brokers.down),
-        handle(verbs.events, event_log.events),
-        handle(verbs.timeline, faults.timeline),
-        handle(verbs.incident, traffic.incident),
-        handle(verbs.stop_report, traffic.stop_report),
-        handle(verbs.await_, event_log.await_event),
-        handle(verbs.emit, event_log.emit),
-        handle(verbs.agenda, outlook.agenda),
-        handle(verbs.obstacle, outlook.obstacle),
-        handle(verbs.config_get, unless_coordination_hangs(settings.config_get)),
-        handle(verbs.config_set, unless_coordination_hangs(settings.config_set)),
-        handle(verbs.config_watch, settings.config_watch),
-        handle(verbs.topics_create, after_timed_outage(topics.topics_create)),
-        handle(verbs.topics_list, topics.topics_list),
-        handle(verbs.topics_describe, topics.topics_describe),
-        handle(verbs.topics_delete, after_timed_outage(topics.topics_delete)),
-        handle(verbs.topics_rebalance, with_copy_progress(after_timed_outage(topics.topics_rebalance))),
-        handle(verbs.load, load.load),
-        handle(verbs.check, load.check),
-        handle(verbs.acks, load.acks),
-        handle(verbs.sample, traffic.sample),
-        handle(verbs.traffic, traffic.traffic),
-    ]
-)
-"""The handler for each request of the control socket."""
+class LocalRequests(
+    StatusRequests,
+    FaultRequests,
+    RuleRequests,
+    BrokerRequests,
+    LoadRequests,
+    OutlookRequests,
+    ReportRequests,
+    ZnodeAdmin,
+):
+    """Serves every request of the control socket."""
+
+
+async def execute(context: ClusterContext, request: Request) -> object:
+    requests: verbs.LocalSupervisor = LocalRequests(context, request)
+    return await request.call.run_on(requests)
 
 
 class Supervisor:
@@ -143,7 +118,7 @@ class Supervisor:
                     log=log,
                     nursery=background,
                 )
-                server = ControlServer(context, HANDLERS, self._stopped)
+                server = ControlServer(partial(execute, context), self._stopped)
                 nursery.start_soon(self._watch_zygote, forks)
                 nursery.start_soon(log.write)
                 background.start_soon(context.partition_checks.run)

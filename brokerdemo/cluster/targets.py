@@ -157,9 +157,14 @@ class NoDeadBrokerError(UnknownTargetError):
     """The target `dead` selects nothing, because every broker is running."""
 
 
+def as_list(text: str | int | Iterable[str | int]) -> list[str | int]:
+    """Return one or several target expressions as a list."""
+    return [text] if isinstance(text, str | int) else list(text)
+
+
 def parse(text: str | int | Iterable[str | int]) -> list[Part]:
     """Parse one or several target expressions. Raise ClusterError (NOT_FOUND) naming the invalid part."""
-    text = [text] if isinstance(text, str | int) else list(text)
+    text = as_list(text)
     parts = [_part(piece.strip()) for item in text for piece in str(item).split(",")]
     if all(part.excluded for part in parts):
         raise _unreadable(",".join(map(str, text)))

@@ -17,6 +17,7 @@ from brokerdemo.cluster.external.journal import WriteJournal, id_text, settings_
 from brokerdemo.cluster.external.metadata import SOURCE
 from brokerdemo.cluster.external.observer import Observer
 from brokerdemo.cluster.external.topic_defaults import TOPIC_SETTING, TopicDefaults, check_reach
+from brokerdemo.cluster.scope import Scope
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import ConfigApplied
 from brokerdemo.common.plurals import some
@@ -156,7 +157,7 @@ class RunResources:
         Kafka would store an unknown broker setting without a complaint, and never apply it. A setting must not change
         if that could not be undone, or would reach other people on a shared cluster.
         """
-        is_for_brokers = scope.partition(":")[0] in ("cluster", "broker")
+        is_for_brokers = Scope(scope).kind in ("cluster", "broker")
         known = self.broker_settings if is_for_brokers else await self.in_force(scope)
         if is_for_brokers and not known:
             what = f"the settings of {scope} cannot be read, and so are not changed"

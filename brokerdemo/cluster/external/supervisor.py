@@ -18,6 +18,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -32,11 +33,10 @@ from brokerdemo.cluster.external import journal, machine_lock, notices
 from brokerdemo.cluster.external.commands import ExternalOptions
 from brokerdemo.cluster.external.drill_report import DrillReport
 from brokerdemo.cluster.external.external_cluster import ExternalCluster, Owner
-from brokerdemo.cluster.external.handlers import HANDLERS
+from brokerdemo.cluster.external.handlers import execute
 from brokerdemo.cluster.external.journal import Evidence, JournalFile, NotRestored, Record
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.common.errors import ClusterError, is_interruption
-from brokerdemo.common.events import JSON
 from brokerdemo.kafka.errors import KafkaError
 
 ASK_IF_ABORTED_S = 0.25
@@ -105,7 +105,7 @@ def supervised(
 
 async def why_aborted(control: AsyncControlClient) -> ClusterError | None:
     """Return why the supervisor has brought its brokers back early, if it has. Raise ClusterError if it has ended."""
-    aborted = cast("JSON", await control.call(verbs.ping()))["aborted"]
+    aborted = (await control.call(verbs.ping()))["aborted"]
     return None if aborted is None else ClusterError.from_json(aborted)
 
 
@@ -172,7 +172,7 @@ def _finish(
         if is_interrupted:
             notices.say(notices.INTERRUPTED)
         try:
-            record = cast("Record", ControlClient(place.socket_path).call(verbs.down()))
+            record = cast("Record", ControlClient(place.socket_path).call(verbs.down())["journal"])
         except ClusterError as error:
             process.kill()
             record = _read_back(options, file, f"the supervisor has ended: {error.what}", READ_WITHIN_S)
@@ -256,7 +256,7 @@ async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
             nursery.cancel_scope.cancel()
             return
         listener = listen(place)
-        server = ControlServer(cluster, HANDLERS, stopped)
+        server = ControlServer(partial(execute, place.name, cluster), stopped)
         nursery.start_soon(log.write)
         nursery.start_soon(trio.serve_listeners, server.serve, [listener])
         nursery.start_soon(_end_with_owner, place, cluster, file, owner_exited, stopped)

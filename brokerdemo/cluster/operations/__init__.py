@@ -1,4 +1,4 @@
-"""The handlers for requests on the control socket. `HANDLERS` in supervisor.py maps each request to its handler.
+"""The methods that serve the requests of the control socket. `LocalRequests` in supervisor.py combines their classes.
 
 A command that waits does not keep a broker's lock. The supervisor has a lock for each broker, so that two commands do
 not start or stop it at once. But a drain or a restart may be waiting for a dead broker, and must not block the

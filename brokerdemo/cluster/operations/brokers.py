@@ -1,6 +1,6 @@
 """The requests `restart`, `add`, `remove` and `down`, which start and stop the processes of this host.
 
-Each handler replies once its effect has been observed: the broker is registered or in sync, or its process has exited.
+Each method replies once its effect has been observed: the broker is registered or in sync, or its process has exited.
 """
 
 import signal
@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import takewhile
 from math import inf
 from typing import NamedTuple
@@ -20,13 +21,16 @@ from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import GRACE_S, ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.fault_injection import FOR_MS_MAX
+from brokerdemo.cluster.control_socket.verbs import Duration, Ms, Targets
 from brokerdemo.cluster.lost_records import reporting_losses
 from brokerdemo.cluster.operations import last_copies
+from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.operations.conditions import (
     not_recovered,
     raise_if_exited,
+    streaming_copies,
     wait_for_state,
+    wait_out_timed_outage,
     wait_recovered,
     wait_registered,
 )
@@ -44,7 +48,7 @@ from brokerdemo.cluster.replies import (
     RestartedServer,
     RestartReply,
 )
-from brokerdemo.cluster.targets import NoDeadBrokerError, brokers_among, parse
+from brokerdemo.cluster.targets import NoDeadBrokerError, as_list, brokers_among, parse
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.common import errors
@@ -67,62 +71,142 @@ OFFSETS_WITHIN_S = 5.0  # for the comparison of the logs after an election
 EXPIRY_MARGIN_MS = 2_000  # a coordination server looks for expired sessions once per tick
 
 
+class BrokerRequests(Operations):
+    """Starts and stops the processes of this host."""
+
+    async def restart(
+        self,
+        *,
+        targets: Targets,
+        rolling: bool = False,
+        clean: bool = False,
+        within_ms: Ms = None,
+        down_for_ms: Duration = None,
+        new_port: bool = False,
+        undo_new_ports: int = 0,
+        is_cleanup: bool = False,
+    ) -> RestartReply:
+        """Restart the target processes, and wait until the brokers are in sync. `clean` deletes the brokers' data.
+
+        The brokers restart concurrently, or one at a time with `rolling`. Each stays down for `down_for_ms`, and
+        returns on other ports with `new_port`, or on those that it had `undo_new_ports` changes ago.
+        """
+        context = self.context
+        since = context.log.last_seq
+        try:
+            found, before = await context.find_targets(targets)
+        except NoDeadBrokerError:
+            return {"restarted": []}
+        ids = brokers_among(found)
+        if clean and len(ids) < len(found):
+            raise ClusterError(
+                Code.USAGE,
+                "the coordination service of a running cluster cannot be restarted without its data",
+                "the brokers' logs would belong to topics that no longer exist; nothing was restarted",
+                'zookeeper.restart("all", clean=True) in a test of the `zookeeper` fixture',
+            )
+        as_dead = _selected_as_dead(context, targets, ids)
+        if (new_port or down_for_ms) and len(ids) < len(found):
+            raise ClusterError(
+                Code.USAGE,
+                "--down-for and --new-port apply to brokers only",
+                "a coordination server restarts at once, on its own port; nothing was restarted",
+                "brokerdemo pause coordination --for 5s",
+            )
+        if any(broker.alive for broker in context.brokers.by_id.values() if broker.broker_id in ids):
+            await context.sampler.before_fault()
+        restart = _Restart(
+            context, self.request, within_ms, down_for_ms or 0, as_dead, clean, is_cleanup, new_port, undo_new_ports
+        )
+        for server in context.coordination_servers:
+            if server.name in found:
+                await restart.coordination(server)
+        try:
+            if rolling or len(ids) == 1:
+                await restart.one_by_one(ids)
+            elif ids:
+                await restart.brokers(ids)
+        finally:
+            if restart.stop is not None:
+                context.stops.follow(restart.stop)
+            await _warn_of_elections(context, self.request, before, since)
+        if restart.stop is not None:
+            await _wait_for_leaders(context)
+            await context.sampler.before_report()
+        if set(ids) - as_dead and not restart.done:
+            raise ClusterError(
+                Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", "brokerdemo status"
+            )
+        return restart.reply
+
+    async def add(self, *, brokers: int = 1, rack: str | None = None, within_ms: Ms = None) -> AddReply:
+        """Start additional brokers, one at a time. If one fails to register, remove it and skip the rest."""
+        context = self.context
+        await wait_out_timed_outage(context, self.request.timeout(within_ms))
+        local, rack = context.brokers.by_id, _checked_rack(context, rack or "")
+        if len(local) + brokers > BROKERS_MAX:
+            why = f"the limit is {BROKERS_MAX} on one machine, and {len(local)} exist already"
+            raise ClusterError(Code.USAGE, f"{len(local) + brokers} brokers are too many", why, "brokerdemo add")
+        host.check_open_files(len(local) + brokers)
+        places = range(context.brokers.next_place, context.brokers.next_place + brokers)
+        host.check_ports_free(context.options.host, context.options.port_users(dict.fromkeys(places, "a new broker")))
+        state = await context.coordination.read()
+        first = max(local.keys() | state.workers.keys() | context.remote_brokers.seen.keys(), default=0) + 1
+        ids = range(first, first + brokers)
+        new = [context.new_broker(broker_id, rack or _thinnest_rack(context)) for broker_id in ids]
+        had_data = {broker.broker_id for broker in new if broker.data_dir.exists()}
+        added: list[AddedBroker] = []
+        # A client that disconnects now must not leave brokers that are neither started nor removed.
+        with trio.CancelScope(shield=True):
+            async with context.brokers.changing(ids, "add", self.request.timeout(within_ms).ms / 1000):
+                for broker in new:
+                    try:
+                        added.append(await _start_new(context, broker, self.request.timeout(within_ms)))
+                    except ClusterError:
+                        await broker.stop(grace_s=0)
+                        for failed in new[len(added) :]:
+                            local.pop(failed.broker_id, None)
+                        context.write_cluster_json()
+                        _store_brokers(context)
+                        if broker.broker_id not in had_data:
+                            await clean_up(context, [broker.broker_id])
+                        raise
+                    _store_brokers(context)
+                    self.request.step("registered", f"broker {broker.broker_id}")
+        return {"added": added}
+
+    async def remove(
+        self, *, targets: Targets, drain: bool = False, lose_data: bool = False, within_ms: Ms = None
+    ) -> RemoveReply:
+        """Stop brokers permanently and delete their data.
+
+        First move the last in-sync copies to other brokers, unless `lose_data` is set. With `drain`, move all replicas.
+        """
+        async with streaming_copies(self.context, self.request):
+            await wait_out_timed_outage(self.context, self.request.timeout(within_ms))
+            return await _remove(
+                self.context, self.request, targets, within_ms, drain=drain, keeps_records=not lose_data
+            )
+
+    async def down(self, *, force: bool = False, keep_data: bool = False, within_ms: Ms = None) -> DownReply:
+        # A client that disconnects must not leave the cluster half stopped.
+        with trio.CancelScope(shield=True):
+            return await self.context.stop(
+                force=force,
+                keep_data=keep_data,
+                grace_s=GRACE_S if within_ms is None else within_ms / 1000,
+                reason="down",
+                on_stopped=lambda name: self.request.step("stopped", name),
+            )
+        raise AssertionError("nothing cancels this scope")
+
+
 # --- restart
 
 
-async def restart(context: ClusterContext, request: Request) -> RestartReply:
-    """Restart the target processes, and wait until the brokers are in sync. `clean` deletes the brokers' data.
-
-    The brokers restart concurrently, or one at a time with `rolling`. Each stays down for `down_for_ms`, and returns
-    on other ports with `new_port`. With `undo_new_ports`, it returns on the ports that it had so many changes ago.
-    """
-    since = context.log.last_seq
-    try:
-        targets, before = await context.find_targets(request.targets())
-    except NoDeadBrokerError:
-        return {"restarted": []}
-    if request.flag("clean") and any(isinstance(target, str) for target in targets):
-        raise ClusterError(
-            Code.USAGE,
-            "the coordination service of a running cluster cannot be restarted without its data",
-            "the brokers' logs would belong to topics that no longer exist; nothing was restarted",
-            'zookeeper.restart("all", clean=True) in a test of the `zookeeper` fixture',
-        )
-    ids, down_for_ms = brokers_among(targets), request.whole("down_for_ms", 0, most=FOR_MS_MAX)
-    as_dead = _selected_as_dead(context, request, ids)
-    if (request.flag("new_port") or down_for_ms) and len(ids) < len(targets):
-        raise ClusterError(
-            Code.USAGE,
-            "--down-for and --new-port apply to brokers only",
-            "a coordination server restarts at once, on its own port; nothing was restarted",
-            "brokerdemo pause coordination --for 5s",
-        )
-    if any(broker.alive for broker in context.brokers.by_id.values() if broker.broker_id in ids):
-        await context.sampler.before_fault()
-    restart = _Restart(context, request, request.ms("within_ms"), down_for_ms, as_dead)
-    for server in context.coordination_servers:
-        if server.name in targets:
-            await restart.coordination(server)
-    try:
-        if request.flag("rolling") or len(ids) == 1:
-            await restart.one_by_one(ids)
-        elif ids:
-            await restart.brokers(ids)
-    finally:
-        if restart.stop is not None:
-            context.stops.follow(restart.stop)
-        await _warn_of_elections(context, request, before, since)
-    if restart.stop is not None:
-        await _wait_for_leaders(context)
-        await context.sampler.before_report()
-    if set(ids) - as_dead and not restart.done:
-        raise ClusterError(Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", "brokerdemo status")
-    return restart.reply
-
-
-def _selected_as_dead(context: ClusterContext, request: Request, ids: list[int]) -> frozenset[int]:
+def _selected_as_dead(context: ClusterContext, targets: Targets, ids: list[int]) -> frozenset[int]:
     """Return the brokers that the target `dead` has just selected. Another command may start them at any time."""
-    if not any(part.kind == "dead" and not part.excluded for part in parse(request.targets())):
+    if not any(part.kind == "dead" and not part.excluded for part in parse(targets)):
         return frozenset()
     return frozenset(broker for broker in ids if _is_dead(context.brokers.by_id[broker]))
 
@@ -161,9 +245,13 @@ class _Restart:
 
     context: ClusterContext
     request: Request
-    within_ms: float
+    within_ms: Ms
     down_for_ms: int
     as_dead: frozenset[int]
+    clean: bool
+    is_cleanup: bool
+    new_port: bool
+    undo_new_ports: int
     asked_ns: int = field(default_factory=time.monotonic_ns)
     done: list[RestartedBroker | RestartedServer] = field(default_factory=list)
     given_up: list[GivenUp] = field(default_factory=list)
@@ -201,7 +289,7 @@ class _Restart:
         fault = None
         if server.alive:
             (fault,) = self.context.faults.inject([server.name], "restart", signal.SIGKILL)
-            unmet = await wait_recovered(self.context, [fault], self.request.timeout())
+            unmet = await wait_recovered(self.context, [fault], self.request.timeout(self.within_ms))
             report = self.context.model.report(fault)
             if unmet:
                 raise not_recovered(unmet, [report])
@@ -241,7 +329,8 @@ class _Restart:
                 await self._wait_in_sync(started)
             waiting.remove(started)
 
-        async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as locked:
+        within_s = self.request.timeout(self.within_ms).ms / 1000
+        async with self.context.brokers.changing(ids, "restart", within_s) as locked:
             if not (brokers := _still_selected(locked, self.as_dead)):
                 return
             whys = ((broker.exit and broker.exit["why"], broker.broker_id) for broker in brokers)
@@ -253,7 +342,7 @@ class _Restart:
             # A client that disconnects now must not leave the brokers stopped. It only ends their downtime early.
             with trio.CancelScope(shield=True):
                 await _stop(self.context, brokers, self.request)
-                if self.request.flag("clean"):
+                if self.clean:
                     self.given_up += await _remove_data(self.context, brokers, "restart --clean")
             try:
                 await trio.sleep(self.down_for_ms / 1000)  # the duration that the user asked for
@@ -269,19 +358,19 @@ class _Restart:
 
     async def _start(self, broker: LocalBroker) -> _Started:
         """Start a broker, and wait until it has registered."""
-        if self.context.options.restart_awaits_expiry and not self.request.flag("at_once"):
+        if self.context.options.restart_awaits_expiry and not self.is_cleanup:
             await _wait_until_session_expired(self.context, broker.broker_id)
-        if self.request.flag("new_port"):
+        if self.new_port:
             await self.context.give_new_ports(broker)
-        elif count := self.request.whole("undo_new_ports"):
-            await self.context.undo_new_ports(broker, count)
+        elif self.undo_new_ports:
+            await self.context.undo_new_ports(broker, self.undo_new_ports)
         child = await broker.start(self.context.nursery)
         self.context.write_cluster_json()
         entry = RestartedBroker(broker=broker.broker_id, pid=child.pid, registered_ms=None, in_sync_ms=None)
-        if self.request.flag("new_port"):
+        if self.new_port:
             entry["port"] = broker.port
         self.done.append(entry)
-        timeout = self.request.timeout()
+        timeout = self.request.timeout(self.within_ms)
         if unmet := await wait_registered(self.context, [broker], timeout):
             raise unmet.error(f"{broker.name} did not register", "brokerdemo status --wide")
         entry["registered_ms"] = _ms_to_register(broker, self.asked_ns)
@@ -420,45 +509,9 @@ async def _remove_data(context: ClusterContext, brokers: list[LocalBroker], comm
 # --- add
 
 
-async def add(context: ClusterContext, request: Request) -> AddReply:
-    """Start additional brokers, one at a time. If one fails to register, remove it and skip the rest."""
-    count, within_ms = request.whole("brokers", 1, least=1, most=BROKERS_MAX), request.ms("within_ms")
-    local, rack = context.brokers.by_id, _requested_rack(context, request)
-    if len(local) + count > BROKERS_MAX:
-        why = f"the limit is {BROKERS_MAX} on one machine, and {len(local)} exist already"
-        raise ClusterError(Code.USAGE, f"{len(local) + count} brokers are too many", why, "brokerdemo add")
-    host.check_open_files(len(local) + count)
-    places = range(context.brokers.next_place, context.brokers.next_place + count)
-    host.check_ports_free(context.options.host, context.options.port_users(dict.fromkeys(places, "a new broker")))
-    state = await context.coordination.read()
-    first = max(local.keys() | state.workers.keys() | context.remote_brokers.seen.keys(), default=0) + 1
-    ids = range(first, first + count)
-    brokers = [context.new_broker(broker_id, rack or _thinnest_rack(context)) for broker_id in ids]
-    had_data = {broker.broker_id for broker in brokers if broker.data_dir.exists()}
-    added: list[AddedBroker] = []
-    # A client that disconnects now must not leave brokers that are neither started nor removed.
-    with trio.CancelScope(shield=True):
-        async with context.brokers.changing((broker.broker_id for broker in brokers), "add", within_ms / 1000):
-            for broker in brokers:
-                try:
-                    added.append(await _start_new(context, broker, request.timeout()))
-                except ClusterError:
-                    await broker.stop(grace_s=0)
-                    for failed in brokers[len(added) :]:
-                        local.pop(failed.broker_id, None)
-                    context.write_cluster_json()
-                    _store_brokers(context)
-                    if broker.broker_id not in had_data:
-                        await clean_up(context, [broker.broker_id])
-                    raise
-                _store_brokers(context)
-                request.step("registered", f"broker {broker.broker_id}")
-    return {"added": added}
-
-
-def _requested_rack(context: ClusterContext, request: Request) -> str:
+def _checked_rack(context: ClusterContext, rack: str) -> str:
     """Return the rack that `add` was given, or an empty string. Raise ClusterError (USAGE) if it cannot be used."""
-    rack = request.text("rack", "").strip()
+    rack = rack.strip()
     if rack and not any(broker.options["rack"] for broker in context.brokers.by_id.values()):
         raise ClusterError(Code.USAGE, "this cluster has no racks", "", "brokerdemo up --racks a,b,c")
     if len(rack) > RACK_LENGTH_MAX or "," in rack or not rack.isprintable():
@@ -495,27 +548,25 @@ async def _start_new(context: ClusterContext, broker: LocalBroker, timeout: Time
 # --- remove
 
 
-async def remove(context: ClusterContext, request: Request) -> RemoveReply:
-    """Stop brokers permanently and delete their data.
-
-    First move the last in-sync copies to other brokers, unless `lose_data` is set. With `drain`, move all replicas.
-    """
-    within_ms, drain = request.ms("within_ms", DRAIN_WITHIN_MS), request.flag("drain")
-    if forgotten := _forget_remote(context, request.targets()):
+async def _remove(
+    context: ClusterContext, request: Request, texts: Targets, within_ms: Ms, *, drain: bool, keeps_records: bool
+) -> RemoveReply:
+    timeout = partial(request.timeout, within_ms, DRAIN_WITHIN_MS)
+    if forgotten := _forget_remote(context, as_list(texts)):
         await clean_up(context, forgotten)
         return {"removed": forgotten}
-    targets, _state = await context.find_targets(request.targets())
+    targets, _state = await context.find_targets(texts)
     ids = brokers_among(targets)
     if len(ids) < len(targets):
         raise ClusterError(Code.USAGE, "only brokers can be removed", "", "brokerdemo remove 3 --drain")
     _check_not_last(context, ids)
-    as_dead, keeps_records = _selected_as_dead(context, request, ids), not request.flag("lose_data")
+    as_dead = _selected_as_dead(context, texts, ids)
     if keeps_records and not drain:
-        await last_copies.move_away(context, frozenset(ids), request)
+        await last_copies.move_away(context, frozenset(ids), request, timeout())
     await context.sampler.before_fault()
     async with (
-        drained(context, frozenset(ids), request) if drain else nullcontext(),
-        context.brokers.changing(ids, "remove", within_ms / 1000) as brokers,
+        drained(context, frozenset(ids), request, timeout()) if drain else nullcontext(),
+        context.brokers.changing(ids, "remove", timeout().ms / 1000) as brokers,
     ):
         _check_not_last(context, ids)  # another command may have removed the others
         if len(_still_selected(brokers, as_dead)) < len(brokers):
@@ -566,19 +617,3 @@ def _forget_remote(context: ClusterContext, targets: list[str | int]) -> list[in
     for broker_id in ids:
         remote.forget(broker_id)
     return ids
-
-
-# --- down
-
-
-async def down(context: ClusterContext, request: Request) -> DownReply:
-    # A client that disconnects must not leave the cluster half stopped.
-    with trio.CancelScope(shield=True):
-        return await context.stop(
-            force=request.flag("force"),
-            keep_data=request.flag("keep_data"),
-            grace_s=request.ms("within_ms", GRACE_S * 1000) / 1000,
-            reason="down",
-            on_stopped=lambda name: request.step("stopped", name),
-        )
-    raise AssertionError("nothing cancels this scope")

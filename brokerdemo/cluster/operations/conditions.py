@@ -1,6 +1,7 @@
 """The conditions for which several operations wait: a state of the znodes, registrations, and a recovery."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 
 import trio
@@ -8,7 +9,7 @@ import trio
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.control_socket.server import Handler, Request
+from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.waiting import OBSTACLE_S, Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.common.copy_progress import Pace, describe
@@ -41,81 +42,64 @@ async def wait_for_state(
     return await wait_until(context.log, read_and_check, timeout, find_obstacle, pause_s=pause_s, grace_s=grace_s)
 
 
-def after_sample[Reply](handler: Handler[Reply]) -> Handler[Reply]:
-    """Wrap the handler of a fault so that the logs and clients are sampled first, for the fault's replay."""
+def streaming_copies(context: ClusterContext, request: Request) -> AbstractAsyncContextManager[None]:
+    """Stream the progress of the copies of replicas to the client, during a block that moves some."""
 
-    async def sampled(context: ClusterContext, request: Request) -> Reply:
-        await context.sampler.before_fault()
-        return await handler(context, request)
-
-    return sampled
-
-
-def with_copy_progress[Reply](handler: Handler[Reply]) -> Handler[Reply]:
-    """Wrap the handler of a request that moves replicas, so that it streams the progress of their copies."""
-
-    async def stream(context: ClusterContext, request: Request) -> None:
+    async def stream() -> None:
         pace = Pace()
         while True:
             progress = await context.copies.next_progress()
             if pace.is_due(trio.current_time()):
                 request.step(*describe(progress).split(" ", 1))
 
-    return _with_side_task(handler, stream)
+    return _beside(stream)
 
 
-def unless_coordination_hangs[Reply](handler: Handler[Reply]) -> Handler[Reply]:
-    """Wrap a handler so that it fails with UNHEALTHY instead of hanging if the coordination service does not respond.
+def unless_coordination_hangs(
+    context: ClusterContext, request: Request, within_ms: float | None = None
+) -> AbstractAsyncContextManager[None]:
+    """Make a block fail with UNHEALTHY instead of hanging if the coordination service does not respond.
 
-    If the request has `within_ms`, the handler gets that long. Otherwise it fails at once if the service cannot return
-    without a command, as after `pause` without `--for`. If the fault ends by itself, as with `pause --for 5s`, the
-    handler waits for that.
+    With `within_ms`, the block gets that long. Otherwise it fails at once if the service cannot return without a
+    command, as after `pause` without `--for`. If the fault ends by itself, as with `pause --for 5s`, the block waits
+    for that.
     """
 
-    async def watch(context: ClusterContext, request: Request) -> None:
-        async def check() -> str:
-            return NO_COORDINATION
+    async def check() -> str:
+        return NO_COORDINATION
 
-        while True:
-            unmet = await wait_until(None, check, request.timeout(), partial(obstacles.of_coordination, context))
-            assert unmet is not None
-            has_timer = request.get("within_ms") is None and not unmet.obstacle and obstacles.has_timer(context)
+    async def watch() -> None:
+        find_obstacle = partial(obstacles.of_coordination, context)
+        while unmet := await wait_until(None, check, request.timeout(within_ms), find_obstacle):
+            has_timer = within_ms is None and not unmet.obstacle and obstacles.has_timer(context)
             if not has_timer and not (await context.coordination.read_or_last_known())[1]:
                 why, do = unmet.obstacle or ("", "brokerdemo status")
-                what = f"{request.verb.replace('_', ' ')}: the coordination service does not answer"
+                what = f"{request.call.verb.replace('_', ' ')}: the coordination service does not answer"
                 raise ClusterError(Code.UNHEALTHY, what, why, do)
 
-    return _with_side_task(handler, watch)
+    return _beside(watch)
 
 
-def _with_side_task[Reply](handler: Handler[Reply], task: Handler[None]) -> Handler[Reply]:
-    """Wrap a handler so that `task` runs beside it, and is cancelled when the handler returns."""
-
-    async def both(context: ClusterContext, request: Request) -> Reply:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(task, context, request)
-            result = await handler(context, request)
-            nursery.cancel_scope.cancel()
-        return result
-
-    return both
+@asynccontextmanager
+async def _beside(task: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+    """Run `task` beside a block, and cancel it when the block ends."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(task)
+        yield
+        nursery.cancel_scope.cancel()
 
 
-def after_timed_outage[Reply](handler: Handler[Reply]) -> Handler[Reply]:
-    """Wrap a handler so that it first waits for the end of a timed fault of the coordination service.
+async def wait_out_timed_outage(context: ClusterContext, timeout: Timeout) -> None:
+    """Wait for the end of a timed fault of the coordination service, if there is one.
 
     For example, `topics create` during `pause coordination --for 5s` starts its work when the service has resumed.
     """
 
-    async def delayed(context: ClusterContext, request: Request) -> Reply:
-        async def check() -> str:
-            return "" if (await context.coordination.read_or_last_known())[1] else NO_COORDINATION
+    async def check() -> str:
+        return "" if (await context.coordination.read_or_last_known())[1] else NO_COORDINATION
 
-        if obstacles.has_timer(context):
-            await wait_until(context.log, check, request.timeout(), partial(obstacles.of_coordination, context))
-        return await handler(context, request)
-
-    return delayed
+    if obstacles.has_timer(context):
+        await wait_until(context.log, check, timeout, partial(obstacles.of_coordination, context))
 
 
 async def wait_registered(context: ClusterContext, brokers: Sequence[LocalBroker], timeout: Timeout) -> Unmet | None:
@@ -139,16 +123,10 @@ async def raise_if_exited(broker: LocalBroker) -> None:
         raise start_failed(broker, child.exit_event(broker.name))
 
 
-async def wait_recovered(
-    context: ClusterContext,
-    faults: Sequence[Fault],
-    timeout: Timeout,
-    on_progress: Callable[[], None] = lambda: None,
-) -> Unmet | None:
+async def wait_recovered(context: ClusterContext, faults: Sequence[Fault], timeout: Timeout) -> Unmet | None:
     """Wait until these faults are settled and the prober has checked its records. A late check is no failure."""
 
     async def check() -> str:
-        on_progress()
         if not all(fault.settled for fault in faults):
             return "the failover"  # its details take long to list in a large one, and only the last are needed
         return "the prober's check" if context.faults.unchecked & {fault.id for fault in faults} else ""

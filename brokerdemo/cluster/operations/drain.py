@@ -19,6 +19,7 @@ from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import wait_for_state
+from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.internal_topics import PROBER_TOPIC
@@ -33,22 +34,23 @@ CLEAN_UP_WAIT_S = 5.0
 
 
 @asynccontextmanager
-async def drained(context: ClusterContext, ids: frozenset[int], request: Request) -> AsyncIterator[None]:
+async def drained(
+    context: ClusterContext, ids: frozenset[int], request: Request, timeout: Timeout
+) -> AsyncIterator[None]:
     """Move all replicas off these brokers, and keep them empty until the block exits.
 
     Raise ClusterError if too few brokers would be left, or if the replicas have not moved in time.
     """
     context.brokers.drains.update(ids)
     try:
-        await _wait_until_empty(context, ids, request)
+        await _wait_until_empty(context, ids, request, timeout)
         yield
     finally:
         context.brokers.drains.subtract(ids)
         await clean_up(context, ids)
 
 
-async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], request: Request) -> None:
-    timeout = request.timeout(DRAIN_WITHIN_MS)
+async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], request: Request, timeout: Timeout) -> None:
     state = await context.coordination.read()
     is_marked, reported = False, ""
     held: list[TopicPartition] = []

@@ -1,11 +1,10 @@
-"""The requests about faults: `kill`, `pause`, `resume`, `cut`, `slow`, `disk`, `heal` and `timeline`.
+"""The requests about faults: `kill`, `pause`, `resume`, `cut`, `slow`, `disk` and `heal`.
 
-Each handler replies once its effect has been observed, not when the signal is sent. Each end of a link is a target
+Each method replies once its effect has been observed, not when the signal is sent. Each end of a link is a target
 expression or `clients`. If the second end is omitted, the target is cut off from everybody.
 """
 
 import shlex
-import signal
 import time
 from collections.abc import Collection
 from contextlib import suppress
@@ -14,18 +13,20 @@ from functools import partial
 import trio
 
 import coordination
-from brokerdemo.cluster import event_log, obstacles
+from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.fault_injection import DELAY_MS_MAX, FOR_MS_MAX, SIGNALS
+from brokerdemo.cluster.control_socket.arguments import Bounds
+from brokerdemo.cluster.control_socket.verbs import Duration, Ms, Targets
+from brokerdemo.cluster.fault_injection import SIGNALS
 from brokerdemo.cluster.lost_records import reporting_losses
+from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.operations.conditions import not_recovered, wait_recovered
 from brokerdemo.cluster.operations.status import degraded
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT, is_client_end
 from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply, TargetsReply
-from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, brokers_among, parse
+from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, as_list, brokers_among, parse
 from brokerdemo.cluster.waiting import Timeout, retry, wait_until
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import FaultCause
@@ -36,23 +37,166 @@ from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
 
 
-async def targets(context: ClusterContext, request: Request) -> TargetsReply:
-    state, _fresh = await context.coordination.read_or_last_known()
-    return {"targets": context.candidates(state).valid()}
+class FaultRequests(Operations):
+    """Injects and ends faults. The logs and clients are sampled before each, for the fault's replay."""
+
+    async def targets(self) -> TargetsReply:
+        state, _fresh = await self.context.coordination.read_or_last_known()
+        return {"targets": self.context.candidates(state).valid()}
+
+    async def kill(
+        self,
+        *,
+        targets: Targets,
+        signal: str = "KILL",
+        wait: bool = True,
+        within_ms: Ms = None,
+        damage: str | None = None,
+        outage_ms: Duration = None,
+    ) -> FaultsReply:
+        context = self.context
+        name = signal.upper().removeprefix("SIG")
+        if name not in SIGNALS:
+            raise ClusterError(
+                Code.USAGE, f"{name} is not a signal for kill", f"use {', '.join(SIGNALS)}", "brokerdemo kill 3"
+            )
+        if damage and damage not in (LOSE_DISK, POWER_CUT):
+            raise ClusterError(
+                Code.USAGE,
+                f"{damage!r} is not a kind of damage",
+                f"use {LOSE_DISK} or {POWER_CUT}",
+                "brokerdemo kill 3",
+            )
+        if damage and name != "KILL":
+            raise ClusterError(
+                Code.USAGE,
+                f"--{damage} cannot be combined with the signal {name}",
+                "it requires SIGKILL",
+                f"brokerdemo kill 3 --{damage}",
+            )
+        await context.sampler.before_fault()
+        found, state = await _find_live(context, targets)
+        if damage:
+            faults = await _kill_with_damage(context, found, state, damage)
+        else:
+            faults = context.faults.inject(found, "pause" if name == "STOP" else "kill", SIGNALS[name])
+            if outage_ms:
+                for broker in brokers_among(found):
+                    context.brokers.by_id[broker].delay_failover(outage_ms)
+        return await _report(context, faults, self.request.timeout(within_ms), wait=wait)
+
+    async def pause(
+        self, *, targets: Targets, for_ms: Duration = None, wait: bool = False, within_ms: Ms = None
+    ) -> FaultsReply:
+        context = self.context
+        await context.sampler.before_fault()
+        found, _state = await _find_live(context, targets)
+        faults = context.faults.inject(found, "pause", SIGNALS["STOP"], for_ms=for_ms)
+        if for_ms is not None:
+            for target, fault in zip(found, faults, strict=True):
+                # Use the supervisor's nursery, so that the pause ends even if the client disconnects.
+                context.nursery.start_soon(_resume_after, context, target, fault, for_ms / 1000)
+        return await _report(context, faults, self.request.timeout(within_ms), wait=wait)
+
+    async def resume(self, *, targets: Targets, wait: bool = True, within_ms: Ms = None) -> ResumeReply:
+        context = self.context
+        found, _state = await context.find_targets(targets)
+        if "all" in as_list(targets) and context.embedded:
+            found += [server.name for server in context.coordination_servers]  # so that nothing stays paused
+        sent_ns = time.monotonic_ns()
+        resumed: list[Target] = []
+        faults: list[str] = []
+        lost: list[LocalBroker] = []  # each will register again, or find that its session is still valid
+        for target in found:
+            process = context.faults.process(target)
+            if process is None or not process.paused:
+                continue
+            fault = context.faults.resume(target)
+            resumed.append(target)
+            if isinstance(process, LocalBroker) and not process.registered:
+                lost.append(process)
+                if fault is not None:
+                    faults.append(fault["fault"])
+        fenced: dict[str, Reregistered] = {}
+        result: ResumeReply = {"resumed": resumed, "faults": faults, "fenced": fenced}
+        if not wait:
+            return result
+
+        def absent() -> list[int]:
+            return [broker.broker_id for broker in lost if broker.alive and not broker.registered]
+
+        async def check() -> str:
+            return f"the registration of {some(f'broker {broker}' for broker in absent())}" if absent() else ""
+
+        timeout = self.request.timeout(within_ms)
+        unmet = await wait_until(context.log, check, timeout, lambda: obstacles.of_brokers(context, absent()))
+        for broker in lost:
+            if broker.registered_ns is not None and broker.registered_ns > sent_ns:
+                fenced[str(broker.broker_id)] = {"registered_ms": round((broker.registered_ns - sent_ns) / 1e6, 3)}
+        if unmet:
+            what = "not every resumed broker has registered again"
+            raise unmet.error(what, "brokerdemo events --since last-fault", result=result)
+        return result
+
+    async def cut(
+        self, *, targets: Targets, peers: Targets | None = None, one_way: bool = False, for_ms: Duration = None
+    ) -> FaultsReply:
+        return await _begin_on_links(self.context, "cut", targets, peers, {}, for_ms, one_way=one_way)
+
+    async def slow(
+        self,
+        *,
+        targets: Targets,
+        peers: Targets | None = None,
+        one_way: bool = False,
+        for_ms: Duration = None,
+        delay_ms: int,
+        jitter_ms: int | None = None,
+    ) -> FaultsReply:
+        fields: FaultCause = {"delay_ms": delay_ms, "jitter_ms": jitter_ms or 0}
+        Bounds(0, delay_ms, "the jitter").check("jitter_ms", fields["jitter_ms"])
+        return await _begin_on_links(self.context, "slow", targets, peers, fields, for_ms, one_way=one_way)
+
+    async def disk(
+        self, *, targets: Targets, kind: str, delay_ms: int | None = None, for_ms: Duration = None
+    ) -> FaultsReply:
+        context = self.context
+        if f"disk {kind}" not in KINDS or (kind == "slow") != (delay_ms is not None):
+            raise ClusterError(
+                Code.USAGE,
+                "a disk fault must be slow (with a delay), full or failing",
+                f"kind {kind!r}, delay_ms {delay_ms}",
+                "brokerdemo disk 2 slow 200ms",
+            )
+        await context.sampler.before_fault()
+        found, _state = await _find_targets(context, targets)
+        fields: FaultCause = {"disk": {"kind": kind, "delay_ms": delay_ms or 0}}
+        faults = await context.faults.begin("disk", dict.fromkeys(found, fields), for_ms)
+        return {"faults": _reports(context, faults)}
+
+    async def heal(self, *, faults: Targets | None = None, broker: int | None = None) -> HealReply:
+        context = self.context
+        names = None if faults is None else [str(name) for name in as_list(faults)]
+        if broker is not None:
+            names = _parts_at(context, names, broker)
+        elif names is not None:
+            names += _other_parts(context, names)
+        others = None if names is None else [name for name in names if name not in context.request_faults]
+        ending = (fault for fault in context.faults.present if names is None or fault["fault"] in names)
+        ends = [peer for fault in ending for peer in fault.get("peers", ())]
+        warning = await context.sampler.explain_absence(_client_ids(ends))
+        active = [*context.faults.present, *context.request_faults.present_json()]
+        reply: HealReply = {"healed": await context.faults.heal(others) + await context.request_faults.heal(names)}
+        for fault in active:
+            if fault["fault"] in reply["healed"]:
+                part = {key: value for key, value in fault.items() if key != "part_of"}  # name its own link, not all
+                self.request.step("healed", f"{fault['fault']}  {lasting_fault(part)}")
+        if warning:
+            reply["warning"] = f"the fault may have had no effect: {warning}"
+        return reply
 
 
-async def timeline(context: ClusterContext, request: Request) -> FaultReport:
-    """Return a fault's report and events, and the commands that would repair its processes as they are now."""
-    if context.model.fault(request.text("fault", "last")).has_moments:
-        await context.partition_checks.check_now()
-    report = await event_log.timeline(context, request)
-    known = context.model.faults
-    faults = [known[name] for name in report.get("injected_with", [report["fault"]]) if name in known]
-    report["repair"] = _repairs(context, faults, report)
-    return report
-
-
-def _repairs(context: ClusterContext, faults: list[Fault], report: FaultReport) -> list[str]:
+def repairs_of(context: ClusterContext, faults: list[Fault], report: FaultReport) -> list[str]:
     """Return the commands that bring back the targets of these faults, and the processes that clients wait for."""
     targets = {fault.target for fault in faults}
     for outage in report["moments"]["outages"] if "moments" in report else ():
@@ -60,7 +204,7 @@ def _repairs(context: ClusterContext, faults: list[Fault], report: FaultReport) 
     return obstacles.repairs(context, sorted(targets, key=lambda target: (isinstance(target, str), target)))
 
 
-async def _find_targets(context: ClusterContext, texts: list[str | int]) -> tuple[list[Target], ClusterState]:
+async def _find_targets(context: ClusterContext, texts: Targets) -> tuple[list[Target], ClusterState]:
     """Resolve the targets of a fault. If the holder of a role has just died, wait for its successor."""
     find = partial(context.find_targets, texts, successors=True)
     timeout = Timeout(None, context.faults.session_timeout_ms + ELECTION_S * 1000)
@@ -68,35 +212,6 @@ async def _find_targets(context: ClusterContext, texts: list[str | int]) -> tupl
 
 
 # --- signals
-
-
-async def kill(context: ClusterContext, request: Request) -> FaultsReply:
-    name = request.text("signal", "KILL").upper().removeprefix("SIG")
-    if name not in SIGNALS:
-        raise ClusterError(
-            Code.USAGE, f"{name} is not a signal for kill", f"use {', '.join(SIGNALS)}", "brokerdemo kill 3"
-        )
-    damage = request.text("damage", "")
-    if damage not in ("", LOSE_DISK, POWER_CUT):
-        raise ClusterError(
-            Code.USAGE, f"{damage!r} is not a kind of damage", f"use {LOSE_DISK} or {POWER_CUT}", "brokerdemo kill 3"
-        )
-    if damage and name != "KILL":
-        raise ClusterError(
-            Code.USAGE,
-            f"--{damage} cannot be combined with the signal {name}",
-            "it requires SIGKILL",
-            f"brokerdemo kill 3 --{damage}",
-        )
-    outage_ms = request.whole("outage_ms", 0, most=FOR_MS_MAX)
-    targets, state = await _find_live(context, request)
-    if damage:
-        faults = await _kill_with_damage(context, targets, state, damage)
-    else:
-        faults = context.faults.inject(targets, "pause" if name == "STOP" else "kill", SIGNALS[name])
-        for broker in brokers_among(targets) if outage_ms else ():
-            context.brokers.by_id[broker].delay_failover(outage_ms)
-    return await _report(context, request, faults, wait=request.flag("wait", True))
 
 
 async def _kill_with_damage(
@@ -113,7 +228,7 @@ async def _kill_with_damage(
         )
     async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000) as brokers:
         fields = {target: FaultCause(damage=damage) for target in targets}
-        faults = context.faults.inject(targets, "kill", signal.SIGKILL, fields=fields)
+        faults = context.faults.inject(targets, "kill", SIGNALS["KILL"], fields=fields)
         with trio.CancelScope(shield=True):  # a client that disconnects must not leave the damage half done
             for broker in brokers:
                 assert broker.child is not None
@@ -124,22 +239,11 @@ async def _kill_with_damage(
     return faults
 
 
-async def pause(context: ClusterContext, request: Request) -> FaultsReply:
-    for_ms = request.whole("for_ms", most=FOR_MS_MAX)
-    targets, _state = await _find_live(context, request)
-    faults = context.faults.inject(targets, "pause", signal.SIGSTOP, for_ms=for_ms)
-    if for_ms is not None:
-        for target, fault in zip(targets, faults, strict=True):
-            # Use the supervisor's nursery, so that the pause ends even if the client disconnects.
-            context.nursery.start_soon(_resume_after, context, target, fault, for_ms / 1000)
-    return await _report(context, request, faults, wait=request.flag("wait", False))
-
-
-async def _find_live(context: ClusterContext, request: Request) -> tuple[list[Target], ClusterState]:
-    targets, state = await _find_targets(context, request.targets())
+async def _find_live(context: ClusterContext, texts: Targets) -> tuple[list[Target], ClusterState]:
+    targets, state = await _find_targets(context, texts)
     if targets == sorted(context.brokers.by_id):  # `all` means all live brokers
         return _without_dead(context, targets), state
-    return _without_dead_of_racks(context, request.targets(), targets), state
+    return _without_dead_of_racks(context, texts, targets), state
 
 
 def _without_dead(context: ClusterContext, targets: list[Target], named: Collection[int] = ()) -> list[Target]:
@@ -148,7 +252,7 @@ def _without_dead(context: ClusterContext, targets: list[Target], named: Collect
     return [target for target in targets if target not in dead or target in named] or targets
 
 
-def _without_dead_of_racks(context: ClusterContext, texts: list[str | int], targets: list[Target]) -> list[Target]:
+def _without_dead_of_racks(context: ClusterContext, texts: Targets, targets: list[Target]) -> list[Target]:
     """Let a rack stand for its live brokers. A dead broker that is named by its id remains an error."""
     parts = parse(texts)
     if not any(part.kind == "rack" for part in parts):
@@ -161,26 +265,14 @@ async def _resume_after(context: ClusterContext, target: Target, fault: Fault, s
     context.faults.resume(target, only=fault.id)
 
 
-async def _report(context: ClusterContext, request: Request, faults: list[Fault], *, wait: bool) -> FaultsReply:
+async def _report(context: ClusterContext, faults: list[Fault], timeout: Timeout, *, wait: bool) -> FaultsReply:
     """Return the reports of these faults. With `wait`, first wait until the cluster has recovered from them."""
     ensemble = context.ensemble
     for fault in faults:
         if ensemble is not None and fault.target in ensemble.names and fault.injected["kind"] == "pause":
             others = ensemble.connect_without(fault.target)
             context.nursery.start_soon(_report_take_over, context, fault, others)
-    streamed: set[tuple[str, str]] = set()
-
-    def stream_stages() -> None:
-        """Stream each newly reached stage to the client. `brokerdemo kill` ignores these and uses the final report."""
-        for fault in faults:
-            for stage, t_ns in fault.failover.stages._asdict().items():
-                if t_ns is not None and (fault.id, stage) not in streamed:
-                    streamed.add((fault.id, stage))
-                    fields = {"fault": fault.id, "target": fault.target, "stage": stage, "ms": fault.ms(t_ns)}
-                    request.stream({"step": fields})
-
-    timeout = request.timeout()
-    unmet = await wait_recovered(context, faults, timeout, stream_stages) if wait else None
+    unmet = await wait_recovered(context, faults, timeout) if wait else None
     at_timeout = _reports(context, faults) if unmet else []
     if wait:
         fresh = await context.partition_checks.check_now()
@@ -188,7 +280,7 @@ async def _report(context: ClusterContext, request: Request, faults: list[Fault]
             _state, fresh = await context.coordination.read_or_last_known()
     reports = at_timeout or _reports(context, faults)
     for report in reports:
-        report["repair"] = _repairs(context, faults, report)
+        report["repair"] = repairs_of(context, faults, report)
         if wait:
             report["degraded"] = degraded(context.model.state) if fresh else None
     if unmet:
@@ -217,96 +309,7 @@ async def _report_take_over(context: ClusterContext, fault: Fault, others: str) 
         await context.log.wait_change()
 
 
-async def resume(context: ClusterContext, request: Request) -> ResumeReply:
-    targets, _state = await context.find_targets(request.targets())
-    if "all" in request.targets() and context.embedded:
-        targets += [server.name for server in context.coordination_servers]  # so that nothing stays paused
-    sent_ns = time.monotonic_ns()
-    resumed: list[Target] = []
-    faults: list[str] = []
-    lost: list[LocalBroker] = []  # each will register again, or find that its session is still valid
-    for target in targets:
-        process = context.faults.process(target)
-        if process is None or not process.paused:
-            continue
-        fault = context.faults.resume(target)
-        resumed.append(target)
-        if isinstance(process, LocalBroker) and not process.registered:
-            lost.append(process)
-            if fault is not None:
-                faults.append(fault["fault"])
-    fenced: dict[str, Reregistered] = {}
-    result: ResumeReply = {"resumed": resumed, "faults": faults, "fenced": fenced}
-    if not request.flag("wait", True):
-        return result
-
-    def absent() -> list[int]:
-        return [broker.broker_id for broker in lost if broker.alive and not broker.registered]
-
-    async def check() -> str:
-        return f"the registration of {some(f'broker {broker}' for broker in absent())}" if absent() else ""
-
-    unmet = await wait_until(context.log, check, request.timeout(), lambda: obstacles.of_brokers(context, absent()))
-    for broker in lost:
-        if broker.registered_ns is not None and broker.registered_ns > sent_ns:
-            fenced[str(broker.broker_id)] = {"registered_ms": round((broker.registered_ns - sent_ns) / 1e6, 3)}
-    if unmet:
-        what = "not every resumed broker has registered again"
-        raise unmet.error(what, "brokerdemo events --since last-fault", result=result)
-    return result
-
-
 # --- network and disk faults, which last until they are healed
-
-
-async def cut(context: ClusterContext, request: Request) -> FaultsReply:
-    return await _begin_on_links(context, request, {})
-
-
-async def slow(context: ClusterContext, request: Request) -> FaultsReply:
-    delay_ms = request.whole("delay_ms", least=1, most=DELAY_MS_MAX)
-    if delay_ms is None:
-        raise ClusterError(Code.USAGE, "slow needs delay_ms", "", "brokerdemo slow 1 2 50ms")
-    jitter_ms = request.whole("jitter_ms", 0, most=delay_ms)
-    return await _begin_on_links(context, request, {"delay_ms": delay_ms, "jitter_ms": jitter_ms})
-
-
-async def disk(context: ClusterContext, request: Request) -> FaultsReply:
-    kind = request.text("kind")
-    delay_ms = request.whole("delay_ms", least=1, most=DELAY_MS_MAX)
-    if f"disk {kind}" not in KINDS or (kind == "slow") != (delay_ms is not None):
-        raise ClusterError(
-            Code.USAGE,
-            "a disk fault must be slow (with a delay), full or failing",
-            f"kind {kind!r}, delay_ms {delay_ms}",
-            "brokerdemo disk 2 slow 200ms",
-        )
-    for_ms = request.whole("for_ms", most=FOR_MS_MAX)
-    targets, _state = await _find_targets(context, request.targets())
-    fields: FaultCause = {"disk": {"kind": kind, "delay_ms": delay_ms or 0}}
-    faults = await context.faults.begin("disk", dict.fromkeys(targets, fields), for_ms)
-    return {"faults": _reports(context, faults)}
-
-
-async def heal(context: ClusterContext, request: Request) -> HealReply:
-    names = [str(name) for name in request.targets("faults")] if request.get("faults") is not None else None
-    if (broker := request.whole("broker")) is not None:
-        names = _parts_at(context, names, broker)
-    elif names is not None:
-        names += _other_parts(context, names)
-    others = None if names is None else [name for name in names if name not in context.request_faults]
-    ending = (fault for fault in context.faults.present if names is None or fault["fault"] in names)
-    ends = [peer for fault in ending for peer in fault.get("peers", ())]
-    warning = await context.sampler.explain_absence(_client_ids(ends))
-    active = [*context.faults.present, *context.request_faults.present_json()]
-    reply: HealReply = {"healed": await context.faults.heal(others) + await context.request_faults.heal(names)}
-    for fault in active:
-        if fault["fault"] in reply["healed"]:
-            part = {key: value for key, value in fault.items() if key != "part_of"}  # name its own link, not all
-            request.step("healed", f"{fault['fault']}  {lasting_fault(part)}")
-    if warning:
-        reply["warning"] = f"the fault may have had no effect: {warning}"
-    return reply
 
 
 def _other_parts(context: ClusterContext, names: list[str]) -> list[str]:
@@ -339,11 +342,20 @@ def _client_ids(ends: list[Target]) -> list[str]:
     return [str(end).partition(":")[2] for end in ends if is_client_end(end) and end != CLIENTS]
 
 
-async def _begin_on_links(context: ClusterContext, request: Request, fields: FaultCause) -> FaultsReply:
-    for_ms, kind = request.whole("for_ms", most=FOR_MS_MAX), request.verb
-    targets = await _find_ends(context, request.targets())
-    peers = await _find_ends(context, request.targets("peers")) if request.get("peers") is not None else []
-    direction = OUT if request.flag("one_way") else BOTH
+async def _begin_on_links(
+    context: ClusterContext,
+    kind: str,
+    near: Targets,
+    far: Targets | None,
+    fields: FaultCause,
+    for_ms: Duration,
+    *,
+    one_way: bool,
+) -> FaultsReply:
+    await context.sampler.before_fault()
+    targets = await _find_ends(context, near)
+    peers = [] if far is None else await _find_ends(context, far)
+    direction = OUT if one_way else BOTH
     brokers = sorted(context.brokers.by_id)
     is_of_client = not peers and len(_client_ids(targets)) == len(targets)
     if is_of_client:
@@ -380,9 +392,9 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
     return reply
 
 
-async def _find_ends(context: ClusterContext, texts: list[str | int]) -> list[Target]:
+async def _find_ends(context: ClusterContext, texts: Targets) -> list[Target]:
     """Resolve one end of a network fault. In addition to target expressions, it may name `clients` or `client:ID`."""
-    pieces = [piece.strip() for text in texts for piece in str(text).split(",")]
+    pieces = [piece.strip() for text in as_list(texts) for piece in str(text).split(",")]
     clients = list(dict.fromkeys(filter(is_client_end, pieces)))
     for client in clients:
         client_id = client.partition(":")[2]

@@ -15,8 +15,8 @@ from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import SLOW_READ_S, wait_for_state
-from brokerdemo.cluster.operations.drain import DRAIN_WITHIN_MS, GRACE_S
-from brokerdemo.cluster.waiting import Obstacle
+from brokerdemo.cluster.operations.drain import GRACE_S
+from brokerdemo.cluster.waiting import Obstacle, Timeout
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.internal_topics import PROBER_TOPIC
@@ -24,7 +24,7 @@ from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 
 
-async def move_away(context: ClusterContext, ids: frozenset[int], request: Request) -> None:
+async def move_away(context: ClusterContext, ids: frozenset[int], request: Request, timeout: Timeout) -> None:
     """Give each partition an in-sync replica on another broker. Raise ClusterError if that is impossible or late."""
     is_reported = False
 
@@ -46,11 +46,11 @@ async def move_away(context: ClusterContext, ids: frozenset[int], request: Reque
         endangered = _endangered(context, context.coordination.last_known, ids)
         return obstacles.of_controller(context) or obstacles.of_moves(context, endangered)
 
-    if await check(await context.coordination.read()):
-        timeout = request.timeout(DRAIN_WITHIN_MS)
-        if unmet := await wait_for_state(context, check, timeout, find_obstacle, grace_s=GRACE_S):
-            do = "brokerdemo status --wide, then run the same command again"
-            raise unmet.error("the last copies have not moved", do, "no broker was stopped")
+    if not await check(await context.coordination.read()):
+        return
+    if unmet := await wait_for_state(context, check, timeout, find_obstacle, grace_s=GRACE_S):
+        do = "brokerdemo status --wide, then run the same command again"
+        raise unmet.error("the last copies have not moved", do, "no broker was stopped")
 
 
 async def check_none_left(context: ClusterContext, ids: frozenset[int]) -> None:

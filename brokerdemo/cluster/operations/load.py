@@ -13,12 +13,12 @@ import trio
 import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.control_socket.verbs import Ms
 from brokerdemo.cluster.operations import topics
+from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS
 from brokerdemo.cluster.processes.prober import TOPIC, TOPIC_CONFIG
 from brokerdemo.cluster.replies import AcksReply, LoadReply
-from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BrokerRegistered, FirstAck, IsrChanged, RecordsChecked, is_a
@@ -102,25 +102,25 @@ async def _partitions_of(context: ClusterContext, topic: str) -> int:
     return state.partition_counts()[topic]
 
 
-async def load(context: ClusterContext, request: Request) -> LoadReply:
-    rate_per_s, topic = request.whole("rate_per_s", 0, most=LOAD_PER_S_MAX), request.text("topic", TOPIC)
-    since = context.log.last_seq
-    await change(context, rate_per_s, topic)
-    if rate_per_s:
-        async for record in context.log.follow(since):
-            if is_a(record.event, FirstAck):
-                break
-        # A first write connects and creates files. A fault that follows at once should not be charged with that.
-        await context.prober.probe()
-    return {"topic": topic, "rate_per_s": rate_per_s}
+class LoadRequests(Operations):
+    """Controls and queries the prober."""
 
+    async def load(self, *, rate_per_s: int = 0, topic: str | None = None) -> LoadReply:
+        context = self.context
+        topic = TOPIC if topic is None else topic
+        since = context.log.last_seq
+        await change(context, rate_per_s, topic)
+        if rate_per_s:
+            async for record in context.log.follow(since):
+                if is_a(record.event, FirstAck):
+                    break
+            # A first write connects and creates files. A fault that follows at once should not be charged with that.
+            await context.prober.probe()
+        return {"topic": topic, "rate_per_s": rate_per_s}
 
-async def check(context: ClusterContext, request: Request) -> RecordsChecked:
-    since_ns = request.whole("since_ns")
-    within_ms = request.ms("within_ms", CHECK_WITHIN_MS)
-    return await context.prober.check(since_ns, within_ms)
+    async def check(self, *, since_ns: int | None = None, within_ms: Ms = None) -> RecordsChecked:
+        return await self.context.prober.check(since_ns, CHECK_WITHIN_MS if within_ms is None else within_ms)
 
-
-async def acks(context: ClusterContext, request: Request) -> AcksReply:
-    since_ns = request.whole("since_ns", time.monotonic_ns())
-    return {"since_ns": since_ns, "partitions": await context.prober.acks(since_ns)}
+    async def acks(self, *, since_ns: int | None = None) -> AcksReply:
+        since_ns = time.monotonic_ns() if since_ns is None else since_ns
+        return {"since_ns": since_ns, "partitions": await self.context.prober.acks(since_ns)}

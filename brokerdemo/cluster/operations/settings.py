@@ -1,4 +1,4 @@
-"""The requests `config_get`, `config_set` and `config_watch`, which read and change settings at run time.
+"""The requests `config_get` and `config_set`, which read and change settings at run time.
 
 A change is merged into the /config znode by compare-and-set, as any ZooKeeper client could do. The request returns once
 every live broker of this host has reported that it applied the new version.
@@ -38,35 +38,50 @@ from brokerdemo.broker.settings.model import (
     as_text,
 )
 from brokerdemo.broker.settings.rejected import Rejected, explain, shortened
-from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.control_socket.verbs import Ms
+from brokerdemo.cluster.operations.base import Operations
+from brokerdemo.cluster.operations.conditions import unless_coordination_hangs
 from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSetReply, RejectedSetting, SettingValue
+from brokerdemo.cluster.scope import Scope
 from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.common.events import JSON
 from brokerdemo.common.plurals import some
 from brokerdemo.common.redaction import shown_value
 
 ANSWER_WITHIN_MS = 10_000
 OVERRIDES_MAX = 6
+_CLUSTER = Scope(CLUSTER)
 
 
-async def config_get(context: ClusterContext, request: Request) -> ConfigGetReply:
+class SettingRequests(Operations):
+    """Reads and changes the settings in the znodes."""
+
+    async def config_get(self, *, scope: str = CLUSTER, key: str | None = None) -> ConfigGetReply:
+        async with unless_coordination_hangs(self.context, self.request):
+            return await _get(self.context, Scope(scope), stored_name(key or ""))
+
+    async def config_set(
+        self, *, scope: str, settings: Mapping[str, Any], check: bool = True, within_ms: Ms = None
+    ) -> ConfigSetReply:
+        timeout = self.request.timeout(within_ms, ANSWER_WITHIN_MS)
+        async with unless_coordination_hangs(self.context, self.request, within_ms):
+            return await _set(self.context, Scope(scope), settings, timeout, check=check)
+
+
+async def _get(context: ClusterContext, scope: Scope, key: str) -> ConfigGetReply:
     """Return the value, default and source of every setting in a scope, or only of the setting `key`."""
-    scope, key = request.text("scope", CLUSTER), stored_name(request.text("key", ""))
-    znode, kind = znode_of(scope), scope.partition(":")[0]
     await _check_exists(context, scope)
     async with context.coordination.client("config get") as zk:
-        config, version = await read_config(zk, znode)
+        config, version = await read_config(zk, scope.znode)
         written = await _valid_values(zk, scope)
-    of_scope = (setting for setting in SETTINGS.all() if kind in setting.scopes)
+    of_scope = (setting for setting in SETTINGS.all() if scope.kind in setting.scopes)
     listed = [setting for setting in of_scope if key or setting.does or setting.name in config.config]
     if key:
         listed = [setting for setting in listed if setting.name == key]
         if not listed and key not in config.config:
-            raise _usage(scope, SETTINGS.check(kind, {key: ""})[1][0])
+            raise _usage(scope, SETTINGS.check(scope.kind, {key: ""})[1][0])
     running = _running_brokers(context, scope)
     rejected = [
         rejection
@@ -79,7 +94,7 @@ async def config_get(context: ClusterContext, request: Request) -> ConfigGetRepl
     }
     reply: ConfigGetReply = {
         "scope": scope,
-        "znode": znode,
+        "znode": scope.znode,
         "version": version,
         "config": {name: SETTINGS.shown(name, text) for name, text in config.config.items() if key in ("", name)},
         "settings": [_value_in_force(setting, scope, of_znodes, by_broker) for setting in listed],
@@ -89,13 +104,12 @@ async def config_get(context: ClusterContext, request: Request) -> ConfigGetRepl
     return reply
 
 
-def _running_brokers(context: ClusterContext, scope: str) -> list[int]:
+def _running_brokers(context: ClusterContext, scope: Scope) -> list[int]:
     """Return the brokers of this host that follow a scope's znode now. The controller comes first."""
-    kind, _, name = scope.partition(":")
     members = context.brokers.by_id.values()
     running = [member.broker_id for member in members if member.alive and not member.paused and member.registered]
-    if kind == BROKER:
-        return [broker for broker in running if broker == int(name)]
+    if scope.kind == BROKER:
+        return [broker for broker in running if broker == scope.broker]
     controller = context.model.state.controller
     return sorted(running, key=lambda broker: (controller is None or broker != controller.broker, broker))
 
@@ -107,7 +121,7 @@ def _used_by(context: ClusterContext, broker: int, written: Mapping[str, Values]
 
 
 def _value_in_force(
-    setting: Setting[Any], scope: str, of_znodes: Settings, by_broker: Mapping[int, Settings]
+    setting: Setting[Any], scope: Scope, of_znodes: Settings, by_broker: Mapping[int, Settings]
 ) -> SettingValue:
     """Describe a setting as the first of these brokers uses it, or as it is written if there are none."""
     described = {broker: _described(setting, settings, scope) for broker, settings in by_broker.items()}
@@ -117,33 +131,32 @@ def _value_in_force(
     return first
 
 
-async def _valid_values(zk: coordination.Client, scope: str) -> dict[str, Values]:
+async def _valid_values(zk: coordination.Client, scope: Scope) -> dict[str, Values]:
     """Read the valid values in the znode of a scope and in the cluster's, by znode."""
-    kinds = {znodes.CONFIG_CLUSTER: CLUSTER, znode_of(scope): scope.partition(":")[0]}
+    kinds = {znodes.CONFIG_CLUSTER: CLUSTER, scope.znode: scope.kind}
     return {path: SETTINGS.check(kind, (await read_config(zk, path))[0].config)[0] for path, kind in kinds.items()}
 
 
 async def _of_cluster(context: ClusterContext, zk: coordination.Client) -> Settings:
-    return _effective(context, CLUSTER, await _valid_values(zk, CLUSTER))
+    return _effective(context, _CLUSTER, await _valid_values(zk, _CLUSTER))
 
 
 async def of_cluster_and_topics(context: ClusterContext, zk: coordination.Client) -> Settings:
     """Read the settings that the controller follows."""
-    written = await _valid_values(zk, CLUSTER)
+    written = await _valid_values(zk, _CLUSTER)
 
     async def read(topic: str) -> None:
         config, _version = await read_config(zk, path := znodes.topic_config_path(topic))
         written[path], _rejected = SETTINGS.check(TOPIC, config.config)
 
     await side_by_side([partial(read, topic) for topic in await zk.children(znodes.CONFIG_TOPICS)])
-    running = _running_brokers(context, CLUSTER)
-    return _effective(context, CLUSTER, _used_by(context, running[0], written) if running else written)
+    running = _running_brokers(context, _CLUSTER)
+    return _effective(context, _CLUSTER, _used_by(context, running[0], written) if running else written)
 
 
-def _effective(context: ClusterContext, scope: str, by_znode: Mapping[str, Values]) -> Settings:
+def _effective(context: ClusterContext, scope: Scope, by_znode: Mapping[str, Values]) -> Settings:
     """Compute the effective settings of a scope from the znodes' values and the options of `up`, as a broker would."""
-    kind, _, name = scope.partition(":")
-    broker = int(name) if kind == BROKER else -1
+    broker = -1 if scope.broker is None else scope.broker
     member = context.brokers.by_id.get(broker)
     start = context.options.default_settings | {SESSION_TIMEOUT_MS.name: context.options.session_timeout_ms}
     if member is not None:
@@ -151,13 +164,12 @@ def _effective(context: ClusterContext, scope: str, by_znode: Mapping[str, Value
     return Settings.of(start, by_znode, broker)
 
 
-def _described(setting: Setting[Any], settings: Settings, scope: str) -> SettingValue:
-    kind, _, name = scope.partition(":")
-    value, source = settings.find(setting, name if kind in (TOPIC, GROUP) else "")
+def _described(setting: Setting[Any], settings: Settings, scope: Scope) -> SettingValue:
+    value, source = settings.find(setting, scope.name if scope.kind in (TOPIC, GROUP) else "")
     if source == "start":
         source = "brokerdemo up" if value != setting.default else "default"
     elif source != "default":
-        source = znodes.CONFIG_CLUSTER if source == CLUSTER else znode_of(scope)
+        source = znodes.CONFIG_CLUSTER if source == CLUSTER else scope.znode
     return {
         "name": setting.name,
         "value": as_text(value),
@@ -167,22 +179,22 @@ def _described(setting: Setting[Any], settings: Settings, scope: str) -> Setting
     }
 
 
-async def config_set(context: ClusterContext, request: Request) -> ConfigSetReply:
+async def _set(
+    context: ClusterContext, scope: Scope, asked: Mapping[str, Any], timeout: Timeout, *, check: bool
+) -> ConfigSetReply:
     """Validate and write settings. With `check` false, write them unvalidated, as any ZooKeeper client could.
 
     The settings of Kafka that are ignored here are never written. The result's `warning` has a line that names
     them, and one for each other reason why a setting may not have the expected effect.
     """
-    scope, asked = request.text("scope"), request.mapping("settings", required=True)
-    timeout = request.timeout(ANSWER_WITHIN_MS)
     if not asked or not all(asked):
         raise ClusterError(
             Code.USAGE, "config set needs KEY=VALUE", "", f"brokerdemo config set {shlex.quote(scope)} log.level=debug"
         )
     given = {name: value for name, value in asked.items() if value is not None}
-    if request.flag("check", True):
+    if check:
         await checked(context, scope, given)
-    config, note = context.options.select_settings(scope.partition(":")[0], given)
+    config, note = context.options.select_settings(scope.kind, given)
     # No valid setting has a secret. The brokers reject the others by name, so no znode or event needs their values.
     texts = {name: text if name in SETTINGS else shown_value(text) for name, text in config.items()}
     wanted = {name: None for name, value in asked.items() if value is None} | texts
@@ -190,7 +202,7 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     warnings = [result.get("warning", "")]
     if overrides := await _overrides(context, scope, wanted):
         result["overrides"] = overrides
-    if scope.partition(":")[0] in (CLUSTER, GROUP):
+    if scope.kind in (CLUSTER, GROUP):
         conflicts = {rejected.reason for rejected in await _timing_conflicts(context, scope, wanted)}
         unreported = sorted(conflicts - {rejection["reason"] for rejection in result["rejected"]})
         warnings += [f"{why}; the brokers use a shorter interval until you change one of the two" for why in unreported]
@@ -203,14 +215,14 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     return result
 
 
-async def _overrides(context: ClusterContext, scope: str, changed: Collection[str]) -> list[str]:
+async def _overrides(context: ClusterContext, scope: Scope, changed: Collection[str]) -> list[str]:
     """Describe the values that win over the `changed` settings: those of narrower scopes, and those in finer units."""
     unit_of = {_broker_setting(name): _unit_ms(name) for name in changed if name in SETTINGS}
     lines = []
     async with context.coordination.client("config set") as zk:
         for other in [scope, *await _narrower_scopes(zk, scope, unit_of.keys())]:
-            config = (await read_config(zk, znode_of(other)))[0].config
-            for name, value in SETTINGS.check(other.partition(":")[0], config)[0].items():
+            config = (await read_config(zk, other.znode))[0].config
+            for name, value in SETTINGS.check(other.kind, config)[0].items():
                 unit_ms = unit_of.get(_broker_setting(name))
                 if unit_ms is not None and (other != scope or (_unit_ms(name) < unit_ms and name not in changed)):
                     unset = f"brokerdemo config unset {shlex.quote(other)} {name}"
@@ -220,10 +232,10 @@ async def _overrides(context: ClusterContext, scope: str, changed: Collection[st
     return lines
 
 
-async def _narrower_scopes(zk: coordination.Client, scope: str, broker_settings: Collection[str]) -> list[str]:
+async def _narrower_scopes(zk: coordination.Client, scope: Scope, broker_settings: Collection[str]) -> list[Scope]:
     """Return the scopes that have a znode, and in which one of these settings of `scope` can be overridden."""
     kinds = {kind for each in SETTINGS.all() if each.broker_setting in broker_settings for kind in each.scopes}
-    narrower = {CLUSTER: (BROKER, TOPIC, GROUP), BROKER: (TOPIC,)}.get(scope.partition(":")[0], ())
+    narrower = {CLUSTER: (BROKER, TOPIC, GROUP), BROKER: (TOPIC,)}.get(scope.kind, ())
     scopes = []
     for kind in (kind for kind in narrower if kind in kinds):
         parent = {BROKER: znodes.CONFIG_BROKERS, TOPIC: znodes.CONFIG_TOPICS, GROUP: znodes.CONFIG_GROUPS}[kind]
@@ -231,8 +243,7 @@ async def _narrower_scopes(zk: coordination.Client, scope: str, broker_settings:
             for child in sorted(await zk.children(parent)):
                 name = znodes.group_of_config(f"{parent}/{child}") if kind == GROUP else child
                 with suppress(ClusterError):  # a stray znode, which no broker reads
-                    znode_of(f"{kind}:{name or ''}")
-                    scopes.append(f"{kind}:{name}")
+                    scopes.append(Scope(f"{kind}:{name or ''}"))
     return scopes
 
 
@@ -245,22 +256,22 @@ def _unit_ms(name: str) -> int:
     return COARSER_UNITS[name][1] if name in COARSER_UNITS else 1
 
 
-async def _timing_conflicts(context: ClusterContext, scope: str, changed: Collection[str]) -> list[Rejected]:
+async def _timing_conflicts(context: ClusterContext, scope: Scope, changed: Collection[str]) -> list[Rejected]:
     """Return the changed settings that leave consumers with a heartbeat interval above their session timeout."""
     async with context.coordination.client("config set") as zk:
-        config = (await read_config(zk, znode_of(scope)))[0].config
+        config = (await read_config(zk, scope.znode))[0].config
         present = await _of_cluster(context, zk)
-    return check_timing(scope.partition(":")[0], config, changed, present)
+    return check_timing(scope.kind, config, changed, present)
 
 
 async def _change(
-    context: ClusterContext, scope: str, settings: dict[str, str | None], timeout: Timeout
+    context: ClusterContext, scope: Scope, settings: dict[str, str | None], timeout: Timeout
 ) -> ConfigSetReply:
     """Write settings, and wait until every live broker of this host has applied them. None removes a setting.
 
     The result's `rejected` lists the invalid settings that brokers found in the znode.
     """
-    znode = znode_of(scope)
+    znode = scope.znode
     await _check_exists(context, scope)
     since = context.log.last_seq
     async with context.coordination.client("config set") as zk:
@@ -351,29 +362,11 @@ async def _write(
         raise ClusterError(Code.CONFLICT, str(error), "", "try again later") from None
 
 
-async def config_watch(context: ClusterContext, request: Request) -> JSON:
-    """Stream a scope's current settings, and again after each change, until the client disconnects."""
-    scope = request.text("scope", CLUSTER)
-    znode = znode_of(scope)
-    async with context.coordination.client("config watch") as zk, zk.watch_data(znode) as changes:
-        async for change in changes:
-            value, stat = change or (b"", None)
-            try:
-                config = dict(znodes.Config.decode(value, znode).config) if value else {}
-                fields: dict[str, Any] = {"config": config, "version": None if stat is None else stat.version}
-            except ZnodeValueError as error:
-                fields = {"error": str(error)}
-            event = {"event": "config", "t_ns": time.monotonic_ns(), "source": "supervisor", "znode": znode}
-            request.stream({"event": event | fields})
-    return {}
-
-
-async def checked(context: ClusterContext, scope: str, settings: Mapping[str, Any]) -> dict[str, str]:
+async def checked(context: ClusterContext, scope: Scope, settings: Mapping[str, Any]) -> dict[str, str]:
     """Validate settings for a scope and return them as strings. Raise a usage error that names the invalid ones."""
-    znode_of(scope)
-    config = select(scope.partition(":")[0], settings).config
-    values, rejected = SETTINGS.check(scope.partition(":")[0], config)
-    member = next((broker for number, broker in context.brokers.by_id.items() if scope == f"broker:{number}"), None)
+    config = select(scope.kind, settings).config
+    values, rejected = SETTINGS.check(scope.kind, config)
+    member = next((broker for number, broker in context.brokers.by_id.items() if number == scope.broker), None)
     if member is not None:
         rejected += check_listeners(values, start_values(member.start_settings))
     if check_legacy(values, Settings(cluster={LEGACY_CONFIGS.name: False})):
@@ -388,7 +381,7 @@ async def checked(context: ClusterContext, scope: str, settings: Mapping[str, An
     return config
 
 
-def _usage(scope: str, rejected: Rejected) -> ClusterError:
+def _usage(scope: Scope, rejected: Rejected) -> ClusterError:
     name, value = shortened(rejected.name), shortened(rejected.value)
     what = f"{name}={value} cannot be set" if value else f"{name} is not a setting of {scope}"
     quoted = shlex.quote(scope)
@@ -396,39 +389,15 @@ def _usage(scope: str, rejected: Rejected) -> ClusterError:
     return ClusterError(Code.USAGE, what, rejected.reason, do)
 
 
-def znode_of(scope: str) -> str:
-    """Return the znode of a scope: `cluster`, `broker:3`, `topic:orders` or `group:shop`. Others are a usage error."""
-    kind, _, name = scope.partition(":")
-    if kind == CLUSTER and not name:
-        return znodes.CONFIG_CLUSTER
-    if kind == BROKER and znodes.parse_id(name) is not None:
-        return znodes.broker_config_path(int(name))
-    if kind == GROUP and name:
-        return znodes.group_config_path(name)
-    if kind == TOPIC and name:
-        try:
-            znodes.check_topic_name(name)
-        except ValueError as error:
-            raise ClusterError(Code.USAGE, str(error), "", "brokerdemo config get topic:demo") from None
-        return znodes.topic_config_path(name)
-    raise ClusterError(
-        Code.USAGE,
-        f"{scope!r} is not a scope",
-        "a scope is cluster, broker:3, topic:demo or group:shop",
-        "brokerdemo config get cluster",
-    )
-
-
-async def _check_exists(context: ClusterContext, scope: str) -> None:
+async def _check_exists(context: ClusterContext, scope: Scope) -> None:
     """Raise ClusterError (NOT_FOUND) if the scope names a broker or a topic that does not exist."""
-    kind, _, name = scope.partition(":")
-    if kind in (CLUSTER, GROUP):  # a group may get its settings before its first member
+    if scope.kind in (CLUSTER, GROUP):  # a group may get its settings before its first member
         return
     state = await context.coordination.read()
     brokers = context.brokers.by_id.keys() | state.workers.keys()
-    if kind == BROKER and int(name) not in brokers:
+    if scope.kind == BROKER and scope.broker not in brokers:
         known = ", ".join(map(str, sorted(brokers)))
-        raise ClusterError(Code.NOT_FOUND, f"no broker {name}", f"brokers: {known}", "brokerdemo status")
-    if kind == TOPIC and name not in state.topics:
+        raise ClusterError(Code.NOT_FOUND, f"no broker {scope.name}", f"brokers: {known}", "brokerdemo status")
+    if scope.kind == TOPIC and scope.name not in state.topics:
         known = some(state.topics, 20) or "none"
-        raise ClusterError(Code.NOT_FOUND, f"no topic {name}", f"topics: {known}", "brokerdemo topics list")
+        raise ClusterError(Code.NOT_FOUND, f"no topic {scope.name}", f"topics: {known}", "brokerdemo topics list")

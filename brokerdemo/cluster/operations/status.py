@@ -14,7 +14,7 @@ from brokerdemo.broker.znodes import UNTHROTTLED
 from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
@@ -47,16 +47,20 @@ RATES = [setting.name for setting in (REASSIGN_THROTTLE_RATE, *THROTTLED_RATE.va
 _IN_BETWEEN = (Process.STOPPING, Process.DEAD, Process.STARTING)
 
 
-async def ping(context: ClusterContext, request: Request) -> PingReply:
-    return {
-        "cluster": context.options.name,
-        "pid": os.getpid(),
-        "uptime_ms": context.uptime_ms(),
-        "zygote_pid": context.zygote_pid,
-    }
+class StatusRequests(Operations):
+    """Describes the supervisor and its cluster."""
+
+    async def ping(self) -> PingReply:
+        return {"pid": os.getpid(), "external": False, "aborted": None}
+
+    async def drill_lock(self, *, held: bool) -> PingReply:
+        return await self.ping()  # only an external cluster has that lock
+
+    async def status(self, *, brief: bool = False) -> Status:
+        return await _status(self.context, is_brief=brief)
 
 
-async def status(context: ClusterContext, request: Request) -> Status:
+async def _status(context: ClusterContext, *, is_brief: bool) -> Status:
     last_seq = context.log.last_seq  # from before the read, so that a client can wait for changes after this state
     read, fresh = await context.coordination.read_or_last_known()
     copying = await context.copies.measure()
@@ -64,7 +68,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
     state = as_served(context, read)
     controller, prober = known.controller, context.prober.running
     servers = {server.name: _coordination(server, known) for server in context.coordination_servers}
-    brokers, is_brief = _brokers(context, state), request.flag("brief")
+    brokers = _brokers(context, state)
     reply: Status = {
         "schema": STATUS_SCHEMA,
         "cluster": context.options.name,

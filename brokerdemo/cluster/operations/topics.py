@@ -9,6 +9,7 @@ import shlex
 import time
 import uuid
 from collections import Counter
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -23,11 +24,19 @@ from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.operations.conditions import NO_COORDINATION, SLOW_READ_S, wait_for_state
-from brokerdemo.cluster.operations.settings import checked
+from brokerdemo.cluster.control_socket.verbs import Ms
+from brokerdemo.cluster.operations.conditions import (
+    NO_COORDINATION,
+    SLOW_READ_S,
+    streaming_copies,
+    wait_for_state,
+    wait_out_timed_outage,
+)
+from brokerdemo.cluster.operations.settings import SettingRequests, checked
 from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.replies import CreatedTopic, DeletedTopic, DescribedTopic, RebalanceReply, TopicsReply
+from brokerdemo.cluster.scope import Scope
 from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
@@ -43,7 +52,7 @@ async def create(
     name: str,
     partitions: int,
     rf: int,
-    configs: dict[str, Any] | None = None,
+    configs: Mapping[str, Any] | None = None,
     grows_to: int = 0,
 ) -> None:
     """Create a topic's znode. With `--connect`, the topic may not have its partitions yet; see `wait_led`.
@@ -55,7 +64,7 @@ async def create(
         check_new_name(name, state.topics, next(iter(context.brokers.by_id.values())).data_dir)
     except ValueError as error:
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics create orders") from None
-    config = await checked(context, f"topic:{name}", configs or {})
+    config = await checked(context, Scope(f"topic:{name}"), configs or {})
     racks = state.racks
     absent = sorted(await _members(context) - racks.keys() - state.draining.brokers)
     try:
@@ -128,62 +137,76 @@ async def wait_led(context: ClusterContext, name: str, partitions: int, timeout:
     return await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context))
 
 
-async def topics_create(context: ClusterContext, request: Request) -> CreatedTopic:
-    name = request.text("name")
-    partitions = request.whole("partitions", 6, least=1)
-    rf = request.whole("rf", 3, least=1, most=200)
-    timeout = request.timeout()
-    began_ns = time.monotonic_ns()
-    await create(context, name, partitions, rf, request.mapping("configs"))
-    unmet = await wait_led(context, name, partitions, timeout)
-    state = (await context.coordination.read_or_last_known())[0]
-    ms = round((time.monotonic_ns() - began_ns) / 1e6, 3)
-    result: CreatedTopic = {"name": name, "partitions": state.partitions_json(name), "ms": ms}
-    if unmet:
-        what = f"topic {name} is created, but some partitions got no leader"
-        raise unmet.error(what, "brokerdemo status --wide", result=result)
-    return result
+class ZnodeAdmin(SettingRequests):
+    """Manages topics and settings through the znodes."""
 
+    async def topics_create(
+        self,
+        *,
+        name: str,
+        partitions: int = 6,
+        rf: int = 3,
+        configs: Mapping[str, Any] | None = None,
+        within_ms: Ms = None,
+    ) -> CreatedTopic:
+        context = self.context
+        await wait_out_timed_outage(context, self.request.timeout(within_ms))
+        timeout = self.request.timeout(within_ms)
+        began_ns = time.monotonic_ns()
+        await create(context, name, partitions, rf, configs)
+        unmet = await wait_led(context, name, partitions, timeout)
+        state = (await context.coordination.read_or_last_known())[0]
+        ms = round((time.monotonic_ns() - began_ns) / 1e6, 3)
+        result: CreatedTopic = {"name": name, "partitions": state.partitions_json(name), "ms": ms}
+        if unmet:
+            what = f"topic {name} is created, but some partitions got no leader"
+            raise unmet.error(what, "brokerdemo status --wide", result=result)
+        return result
 
-async def topics_list(context: ClusterContext, request: Request) -> TopicsReply:
-    return {"topics": as_served(context, await context.coordination.read()).topics_json()}
+    async def topics_list(self) -> TopicsReply:
+        return {"topics": as_served(self.context, await self.context.coordination.read()).topics_json()}
 
+    async def topics_describe(self, *, name: str) -> DescribedTopic:
+        context = self.context
+        state = await context.coordination.read()
+        if name not in state.topics:
+            raise no_topic(name, state.topics)
+        async with context.coordination.client("topics describe") as zk:
+            config, _version = await read_config(zk, znodes.topic_config_path(name))
+        partitions = as_served(context, state).partitions_json(name)
+        racks = {broker_id: broker.options["rack"] for broker_id, broker in context.brokers.by_id.items()}
+        racks |= {broker_id: registration.worker.rack for broker_id, registration in state.workers.items()}
+        named = {str(broker_id): rack for broker_id, rack in sorted(racks.items()) if rack}
+        return {"name": name, "partitions": partitions, "config": dict(config.config), "racks": named}
 
-async def topics_describe(context: ClusterContext, request: Request) -> DescribedTopic:
-    name = request.text("name")
-    state = await context.coordination.read()
-    if name not in state.topics:
-        raise no_topic(name, state.topics)
-    async with context.coordination.client("topics describe") as zk:
-        config, _version = await read_config(zk, znodes.topic_config_path(name))
-    partitions = as_served(context, state).partitions_json(name)
-    racks = {broker_id: broker.options["rack"] for broker_id, broker in context.brokers.by_id.items()}
-    racks |= {broker_id: registration.worker.rack for broker_id, registration in state.workers.items()}
-    named = {str(broker_id): rack for broker_id, rack in sorted(racks.items()) if rack}
-    return {"name": name, "partitions": partitions, "config": dict(config.config), "racks": named}
+    async def topics_delete(self, *, name: str, within_ms: Ms = None) -> DeletedTopic:
+        """Ask the controller to delete a topic, and wait until the topic's znode is deleted."""
+        context = self.context
+        await wait_out_timed_outage(context, self.request.timeout(within_ms))
+        timeout = self.request.timeout(within_ms)
+        state = await context.coordination.read()
+        if name not in state.topics:
+            raise no_topic(name, state.topics)
+        began_ns, created_zxid = time.monotonic_ns(), state.created_zxid[name]  # a client may create it again at once
+        async with context.coordination.client("topics delete") as zk:
+            await zk.ensure_path(znodes.DELETE_TOPICS)
+            await request_deletion(zk, name)
 
+        async def check() -> str:
+            try:
+                stat = await zk.exists(znodes.topic_path(name))
+            except coordination.CoordinationError:
+                return NO_COORDINATION
+            return "the controller to delete it" if stat is not None and stat.czxid == created_zxid else ""
 
-async def topics_delete(context: ClusterContext, request: Request) -> DeletedTopic:
-    """Ask the controller to delete a topic, and wait until the topic's znode is deleted."""
-    name, timeout = request.text("name"), request.timeout()
-    state = await context.coordination.read()
-    if name not in state.topics:
-        raise no_topic(name, state.topics)
-    began_ns, created_zxid = time.monotonic_ns(), state.created_zxid[name]  # a client may create it again at once
-    async with context.coordination.client("topics delete") as zk:
-        await zk.ensure_path(znodes.DELETE_TOPICS)
-        await request_deletion(zk, name)
+        if unmet := await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context)):
+            raise unmet.error(f"topic {name} was not deleted", "brokerdemo status", "the deletion remains pending")
+        return {"name": name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 3)}
 
-    async def check() -> str:
-        try:
-            stat = await zk.exists(znodes.topic_path(name))
-        except coordination.CoordinationError:
-            return NO_COORDINATION
-        return "the controller to delete it" if stat is not None and stat.czxid == created_zxid else ""
-
-    if unmet := await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context)):
-        raise unmet.error(f"topic {name} was not deleted", "brokerdemo status", "the deletion remains pending")
-    return {"name": name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 3)}
+    async def topics_rebalance(self, *, within_ms: Ms = None) -> RebalanceReply:
+        async with streaming_copies(self.context, self.request):
+            await wait_out_timed_outage(self.context, self.request.timeout(within_ms))
+            return await _rebalance(self.context, self.request, self.request.timeout(within_ms, REBALANCE_WITHIN_MS))
 
 
 def no_topic(name: str, known: list[str]) -> ClusterError:
@@ -191,9 +214,8 @@ def no_topic(name: str, known: list[str]) -> ClusterError:
     return ClusterError(Code.NOT_FOUND, f"no topic {name}", f"topics: {some(known, 20) or 'none'}", create)
 
 
-async def topics_rebalance(context: ClusterContext, request: Request) -> RebalanceReply:
+async def _rebalance(context: ClusterContext, request: Request, timeout: Timeout) -> RebalanceReply:
     """Ask the controller for an even spread of replicas and leaders, and wait until every move is complete."""
-    timeout = request.timeout(REBALANCE_WITHIN_MS)
     before = (await context.coordination.read()).partitions
     began_ns = time.monotonic_ns()
     await _request_rebalance(context, timeout)

@@ -1,10 +1,11 @@
 """Tests of the control socket's protocol: the supervisor replies to any input and keeps serving."""
 
 import json
+import math
 import os
 import socket
 import stat
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -20,8 +21,8 @@ from brokerdemo.cluster.control_socket.server import REQUEST_MAX_BYTES, ControlS
 from brokerdemo.common.errors import ClusterError, Code
 
 
-async def nothing(cluster: object, request: Request) -> Any:
-    return {"verb": request.verb}
+async def nothing(request: Request) -> Any:
+    return {"verb": request.call.verb}
 
 
 @asynccontextmanager
@@ -30,7 +31,7 @@ async def serving(home: Path, stopped: object = None, **own: Any) -> AsyncIterat
         patch.setenv("BROKERDEMO_HOME", str(home))
         place = state_dir.layout("control")
     place.prepare()
-    server = ControlServer(None, {**dict.fromkeys(verbs.VERBS, nothing), **own}, stopped)
+    server = ControlServer(lambda request: own.get(request.call.verb, nothing)(request), stopped)
     listener = listen(place)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, server.serve, [listener])
@@ -90,7 +91,7 @@ async def test_a_silent_client_does_not_block_others(tmp_path: Path) -> None:
 async def test_a_bug_in_a_handler_is_reported_and_the_server_continues(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async def broken(cluster: object, request: Request) -> Any:
+    async def broken(request: Request) -> Any:
         raise ZeroDivisionError("oops")
 
     async with serving(tmp_path, status=broken) as place:
@@ -101,7 +102,7 @@ async def test_a_bug_in_a_handler_is_reported_and_the_server_continues(
 
 
 async def test_a_cluster_error_in_an_exception_group_keeps_its_code(tmp_path: Path) -> None:
-    async def rejects(cluster: object, request: Request) -> Any:
+    async def rejects(request: Request) -> Any:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.sleep_forever)
             raise ClusterError(Code.CONFLICT, "no", "because", "else")
@@ -113,14 +114,14 @@ async def test_a_cluster_error_in_an_exception_group_keeps_its_code(tmp_path: Pa
 
 
 async def test_steps_come_before_the_result_and_none_is_lost(tmp_path: Path) -> None:
-    async def steps(cluster: object, request: Request) -> Any:
+    async def steps(request: Request) -> Any:
         for n in range(500):
             request.step(str(n), "x" * 1000)
         return {"n": 500}
 
     seen: list[str] = []
-    async with serving(tmp_path, kill=steps) as place:
-        result = await AsyncControlClient(place.socket_path).call("kill", lambda a: seen.append(a["step"]["name"]))
+    async with serving(tmp_path, status=steps) as place:
+        result = await AsyncControlClient(place.socket_path).call("status", lambda a: seen.append(a["step"]["name"]))
     assert result == {"n": 500}
     assert seen == [str(n) for n in range(500)]
 
@@ -128,22 +129,22 @@ async def test_steps_come_before_the_result_and_none_is_lost(tmp_path: Path) -> 
 async def test_a_disconnect_cancels_a_wait_but_not_a_down(tmp_path: Path) -> None:
     began, ended, finish, stopped = trio.Event(), trio.Event(), trio.Event(), trio.Event()
 
-    async def waits(cluster: object, request: Request) -> Any:
+    async def waits(request: Request) -> Any:
         began.set()
         try:
             await trio.sleep_forever()
         finally:
             ended.set()
 
-    async def down(cluster: object, request: Request) -> Any:
+    async def down(request: Request) -> Any:
         began.set()
         with trio.CancelScope(shield=True):
             await finish.wait()
         ended.set()
         return {}
 
-    async with serving(tmp_path, stopped, kill=waits, down=down) as place:
-        for verb in (b"kill", b"down"):
+    async with serving(tmp_path, stopped, status=waits, down=down) as place:
+        for verb in (b"status", b"down"):
             stream = await trio.open_unix_socket(os.fspath(place.socket_path))
             await stream.send_all(b'{"verb": "' + verb + b'"}\n')
             await began.wait()
@@ -163,7 +164,7 @@ async def test_a_slow_follower_blocks_nobody_and_is_dropped(tmp_path: Path) -> N
 
     log = EventLog(capacity=100)
 
-    async def events(cluster: object, request: Request) -> Any:
+    async def events(request: Request) -> Any:
         async for record in log.follow(0):
             await request.send(b'{"event":' + record.line + b"}\n")
         return {}
@@ -219,30 +220,47 @@ async def test_a_supervisor_that_exits_during_a_request_is_reported(tmp_path: Pa
 
 
 @pytest.mark.parametrize(
-    ("call", "said"),
+    ("verb", "arguments", "what"),
     [
-        (lambda a: a.flag("x"), 1),
-        (lambda a: a.text("x"), 3),
-        (lambda a: a.text("x"), None),
-        (lambda a: a.whole("x"), True),
-        (lambda a: a.whole("x"), 1.5),
-        (lambda a: a.whole("x", most=3), 4),
-        (lambda a: a.ms("x"), "1s"),
-        (lambda a: a.ms("x"), -1),
-        (lambda a: a.mapping("x"), []),
-        (lambda a: a.targets(), {}),
+        ("status", {"brief": 1}, "status: brief=1 is not true or false"),
+        ("topics_describe", {"name": 3}, "topics_describe: name=3 is not a string"),
+        ("topics_describe", {}, "topics_describe needs name"),
+        ("slow", {"targets": 1}, "slow needs delay_ms"),
+        ("add", {"brokers": True}, "add: brokers=True is not a whole number"),
+        ("add", {"brokers": 1.5}, "add: brokers=1.5 is not a whole number"),
+        ("add", {"brokers": 201}, "the number of brokers is out of bounds: 201"),
+        ("add", {"within_ms": "1s"}, "add: within_ms='1s' is not a number"),
+        ("add", {"within_ms": -0.5}, "within_ms is out of bounds: -0.5"),
+        ("add", {"within_ms": math.nan}, "within_ms is out of bounds: nan"),
+        ("pause", {"targets": 1, "for_ms": 7_200_000}, "the duration is out of bounds: 2h"),
+        ("emit", {"event": []}, "emit: event=[] is not a JSON object"),
+        ("events", {"since": -1}, "since is out of bounds: -1"),
+        ("events", {"names": "mark"}, "events: names='mark' is not a JSON array"),
+        ("kill", {"targets": {}}, "kill: targets={} is not a whole number or a string or a JSON array"),
+        ("kill", {"targets": [1, None]}, "kill: an item of targets=None is not a whole number or a string"),
+        ("heal", {"faults": []}, "the number of targets is out of bounds: 0"),
     ],
 )
-def test_arguments_of_the_wrong_kind_are_usage_errors(call: Callable[[Request], object], said: object) -> None:
-    with pytest.raises(ClusterError) as caught:
-        call(Request("verb", {"x": said, "targets": said}, None))
-    assert caught.value.code == Code.USAGE
+async def test_an_argument_that_does_not_fit_the_signature_is_a_usage_error(
+    tmp_path: Path, verb: str, arguments: dict[str, Any], what: str
+) -> None:
+    async with serving(tmp_path) as place:
+        with pytest.raises(ClusterError) as caught:
+            await AsyncControlClient(place.socket_path).call(verb, **arguments)
+    assert (caught.value.code, caught.value.what) == (Code.USAGE, what)
 
 
-def test_valid_arguments_are_parsed() -> None:
-    ask = Request("verb", {"a": True, "b": "t", "c": 3, "d": 1.5, "e": {"k": 1}, "targets": ["1", 2]}, None)
-    found = (ask.flag("a"), ask.text("b"), ask.whole("c"), ask.ms("d"), ask.mapping("e"))
-    assert found == (True, "t", 3, 1.5, {"k": 1})
-    assert ask.targets() == ["1", 2]
-    assert Request("verb", {"targets": "all"}, None).targets() == ["all"]
-    assert (ask.flag("none"), ask.whole("none", 7), ask.ms("none", 8.0), ask.mapping("none")) == (False, 7, 8.0, {})
+async def test_a_method_gets_the_given_arguments_and_the_defaults_of_its_protocol(tmp_path: Path) -> None:
+    class Echo:
+        async def pause(self, **arguments: Any) -> Any:
+            return arguments
+
+    async with serving(tmp_path, pause=lambda request: request.call.run_on(Echo())) as place:
+        (answer,) = await exchange(place, b'{"verb": "pause", "targets": ["1", 2], "wait": null, "within_ms": 1.5}\n')
+    assert answer["result"] == {"targets": ["1", 2], "for_ms": None, "wait": False, "within_ms": 1.5}
+
+
+async def test_a_time_on_the_clock_of_a_machine_that_has_run_for_a_year_is_accepted(tmp_path: Path) -> None:
+    async with serving(tmp_path) as place:
+        call = verbs.check(since_ns=365 * 86_400 * 10**9, within_ms=math.inf)
+        assert await AsyncControlClient(place.socket_path).call(call) == {"verb": "check"}

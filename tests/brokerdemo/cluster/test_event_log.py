@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.event_log import EventLog, FellBehindError, events
+from brokerdemo.cluster.event_log import EventLog, FellBehindError
+from brokerdemo.cluster.event_requests import EventRequests
 from brokerdemo.common.event_types import Mark, ScenarioEnded
 
 
@@ -140,6 +140,8 @@ async def test_a_client_gets_many_events_with_one_write(since: int, sizes: list[
         writes.append([json.loads(line)["event"]["seq"] for line in data.splitlines()])
         log.emit({"event": "after the request"})
 
-    await events(SimpleNamespace(log=log), Request("events", {"since": since}, SimpleNamespace(send_all=send_all)))
+    requests = EventRequests()
+    requests.log, requests.request = log, SimpleNamespace(send=send_all)
+    await requests.events(since=since)
     assert list(map(len, writes)) == sizes
     assert [seq for write in writes for seq in write] == list(range(since + 1, 1_201))

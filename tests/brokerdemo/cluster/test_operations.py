@@ -15,7 +15,6 @@ from kazoo.client import KazooClient
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import (
-    STAGES,
     Cluster,
     Launched,
     Up,
@@ -144,15 +143,12 @@ def test_kill_restart_and_kill_again(cluster: Cluster) -> None:
 
 
 def test_kill_the_controller_and_another_broker_at_once(cluster: Cluster) -> None:
-    steps: list[dict[str, Any]] = []
-    faults = cluster.client.call("kill", steps.append, targets=["controller", "random"])["faults"]
+    faults = cluster.call("kill", targets=["controller", "random"])["faults"]
     assert len(faults) == 2
     for fault in faults:
         check_stages(fault, 10_000)
     gone = {fault["target"] for fault in faults}
     assert not gone & set(leaders(cluster).values())
-    told = {(s["step"]["fault"], s["step"]["stage"]) for s in steps}
-    assert told == {(fault["fault"], stage) for fault in faults for stage in STAGES}
 
 
 def test_a_short_pause_causes_no_failover(cluster: Cluster) -> None:
@@ -300,7 +296,7 @@ def test_concurrent_restarts_of_one_broker_are_serialised(cluster: Cluster) -> N
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="only the zygote, which stands still, could tell of the end")
 def test_a_broker_that_is_being_restarted_cannot_be_killed(cluster: Cluster) -> None:
     """The zygote is paused, so the broker's old process has exited and the new one cannot be forked yet."""
-    zygote = cluster.call("ping")["zygote_pid"]
+    zygote = cluster.call("status")["supervisor"]["zygote_pid"]
     os.kill(zygote, signal.SIGSTOP)
     with cluster.client.request("restart", targets=2) as steps:
         try:

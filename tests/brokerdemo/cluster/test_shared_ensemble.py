@@ -42,7 +42,7 @@ def test_two_hosts_one_cluster(up: Up, service: str, capsys, monkeypatch) -> Non
     there = up(name="there", connect=service, broker_ids=(3, 4), topics=topic, session_timeout_ms=LONG_TIMEOUT_MS)
     assert there.result["topics"][0]["existed"] is True
     assert state_dir.running() == ["here", "there"]
-    assert there.call("ping")["cluster"] == "there"
+    assert there.call("status")["cluster"] == "there"
     with pytest.raises(ClusterError, match="broker 1 ended while starting") as caught:
         up(name="third", connect=service, broker_ids=(1,), topics=(), session_timeout_ms=500)  # the id is taken
     assert caught.value.code == Code.CONFLICT

@@ -319,7 +319,7 @@ class Cluster(ClusterObserver):
                 clean=clean,
                 within_ms=self._timeout_ms(within),
                 down_for_ms=None if down_for is None else parse_ms(down_for),
-                new_port=new_port or None,
+                new_port=new_port,
             )
         )
         done = tuple(Restarted.of(raw, reply) for raw in reply.get("restarted", ()))
@@ -381,10 +381,7 @@ class Cluster(ClusterObserver):
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
                 step_ms = min(within_ms / 2, HEAL_STEP_MS)
                 with suppress(NotInTime):
-                    at_once = self._is_cleaning_up if self.like_kafka else None  # only `like_kafka` delays a start
-                    # A cleanup does not start an external broker that somebody else has stopped.
-                    cleanup = self._is_cleaning_up if self.external else None
-                    await self._ask(verbs.restart(targets=gone, at_once=at_once, is_cleanup=cleanup, within_ms=step_ms))
+                    await self._ask(verbs.restart(targets=gone, is_cleanup=self._is_cleaning_up, within_ms=step_ms))
             return await self._not_settled(await self.refresh())
 
         if self.external:  # its supervisor limits this wait, and may repeat a start after our timeout would have ended

@@ -79,7 +79,7 @@ async def restore_ports(cluster: Cluster, before: Counter[int]) -> None:
         return
     within_ms = cluster._timeout_ms(LONGER)
     await cluster._do_together(
-        verbs.restart(targets=[broker], undo_new_ports=count, at_once=True, within_ms=within_ms)
+        verbs.restart(targets=[broker], undo_new_ports=count, is_cleanup=True, within_ms=within_ms)
         for broker, count in changes.items()
     )
     for broker in port_changes(cluster) - before:

@@ -9,11 +9,12 @@ import trio
 import trio.testing
 
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.control_socket.verbs import VERBS, Call
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.external import brokers, observer, witness
 from brokerdemo.cluster.external.commands import COMMANDS, ExternalOptions
 from brokerdemo.cluster.external.external_cluster import ExternalCluster, Owner
-from brokerdemo.cluster.external.handlers import HANDLERS
+from brokerdemo.cluster.external.handlers import execute
 from brokerdemo.cluster.external.journal import JournalFile
 from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.external.fake_kafka import FakeKafka
@@ -95,9 +96,10 @@ class Drill:
         self.process.cancel()
 
     async def __call__(self, verb, targets=None, **arguments):
-        return await HANDLERS[verb](
-            self.cluster, Request(verb, {"targets": [targets], "wait": False, **arguments}, None)
-        )
+        """Serve a request, and return its reply. For `down`, return the record of the run."""
+        usual = {name: value for name, value in {"targets": [targets], "wait": False}.items() if name in VERBS[verb]}
+        reply = await execute("drill", self.cluster, Request(Call(verb, usual | arguments), None))
+        return reply["journal"] if verb == "down" else reply
 
     async def fails(self, verb, targets=None, **arguments):
         with pytest.raises(ClusterError) as caught:

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from brokerdemo.cli import kafka_admin
+from brokerdemo.cluster.kafka_admin import KafkaAdmin, wait_led
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.client.connection import Connections
 from brokerdemo.kafka.client.undo import Journal, Snapshot
@@ -26,7 +26,7 @@ async def kafka(nursery, monkeypatch):
 async def test_changes_reach_the_controller_and_are_awaited(kafka, autojump_clock):
     await kafka.admin.create_topic("new", 1, 1, {})
     await kafka.admin.create_partitions("new", 3)
-    await kafka_admin.wait_led(kafka.admin, "new", 3, None)
+    await wait_led(kafka.admin, "new", 3, None)
     assert len(kafka.topics["new"]) == 3
     kafka.topics["orders"][0].leader = 2
     assert await kafka.admin.elect([("orders", 0)]) == {("orders", 0): None}
@@ -36,7 +36,7 @@ async def test_changes_reach_the_controller_and_are_awaited(kafka, autojump_cloc
 
 async def test_config_set_lists_the_brokers_that_show_the_change(kafka, autojump_clock):
     await kafka.pause(2)
-    reply = await kafka_admin._config_set(kafka.admin, {"scope": "cluster", "settings": {"retention.mss": "1"}})
+    reply = await KafkaAdmin(kafka.admin).config_set(scope="cluster", settings={"retention.mss": "1"})
     assert [change["broker"] for change in reply["applied"]] == [1, 3]
     assert min(change["delay_ms"] for change in reply["applied"]) >= 300
     assert "retention.mss: it is a secret, or no setting" in reply["warning"]
@@ -44,7 +44,7 @@ async def test_config_set_lists_the_brokers_that_show_the_change(kafka, autojump
 
 async def test_the_clusters_settings_are_not_those_of_one_broker(kafka, autojump_clock):
     kafka.settings |= {"cluster": {"retention.ms": "2"}, "broker:1": {"retention.ms": "3"}}
-    reply = await kafka_admin._config_get(kafka.admin, {"scope": "cluster", "key": "retention.ms"})
+    reply = await KafkaAdmin(kafka.admin).config_get(key="retention.ms")
     assert reply["config"] == {"retention.ms": "2"}
     assert [(row["value"], row["source"]) for row in reply["settings"]] == [("2", "the cluster")]
 
@@ -53,10 +53,10 @@ async def test_describe_shows_a_reassignment_and_an_internal_topic(kafka, autoju
     kafka.add_topic("__consumer_offsets", [1, 2])
     move = SimpleNamespace(partition_index=0, adding_replicas=[2], removing_replicas=[1])
     kafka.moves = [SimpleNamespace(name="__consumer_offsets", partitions=[move])]
-    (row,) = (await kafka_admin._describe(kafka.admin, {"name": "__consumer_offsets"}))["partitions"]
+    (row,) = (await KafkaAdmin(kafka.admin).topics_describe(name="__consumer_offsets"))["partitions"]
     assert row["adding"] == [2]
     assert row["removing"] == [1]
-    assert [topic["name"] for topic in (await kafka_admin._list(kafka.admin, {}))["topics"]] == ["orders"]
+    assert [topic["name"] for topic in (await KafkaAdmin(kafka.admin).topics_list())["topics"]] == ["orders"]
 
 
 async def test_a_snapshot_finds_the_changes_of_any_client(kafka, autojump_clock):
@@ -105,6 +105,6 @@ async def test_a_group_that_is_no_consumer_group_has_a_coordinator_and_is_named(
 
 async def test_the_reply_of_config_set_has_no_secret(kafka, autojump_clock):
     settings = {"ssl.key.password": "hunter2", "log.retention.ms": "1000"}
-    reply = await kafka_admin._config_set(kafka.admin, {"scope": "cluster", "settings": settings})
+    reply = await KafkaAdmin(kafka.admin).config_set(scope="cluster", settings=settings)
     assert "hunter2" not in str(reply)
     assert reply["settings"]["log.retention.ms"] == "1000"

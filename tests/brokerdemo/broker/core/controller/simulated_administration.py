@@ -73,8 +73,7 @@ class CheckedZooKeeper(SimulatedZooKeeper):
         return results
 
 
-def request_within(ms: float) -> SimpleNamespace:
-    return SimpleNamespace(step=lambda *_: None, timeout=lambda _default_ms: Timeout(ms))
+SILENT_REQUEST = SimpleNamespace(step=lambda *_: None)
 
 
 class Supervisor:
@@ -209,7 +208,7 @@ class AdministeredCluster(Cluster):
             await trio.sleep(self.rng.choice((0, 0, 0.005, 0.1)))
 
     async def drain(self) -> None:
-        broker, request = self.rng.choice(sorted(self.members)), request_within(DRAIN_WITHIN_S * 1000)
+        broker = self.rng.choice(sorted(self.members))
         assignments = [
             assignment for topic in self.server.topics().values() for assignment in topic.partitions.values()
         ]
@@ -218,7 +217,9 @@ class AdministeredCluster(Cluster):
         # The controller may still place these partitions on the broker, before it learns of the drain.
         unplaced = sum(topic.request.partitions for topic in self.server.topics().values() if not topic.partitions)
         try:
-            async with drain.drained(self.supervisor, frozenset([broker]), request):
+            async with drain.drained(
+                self.supervisor, frozenset([broker]), SILENT_REQUEST, Timeout(DRAIN_WITHIN_S * 1000)
+            ):
                 # A drain moves only its own replicas, and a broker that shares their partitions can take none.
                 shared = Counter(
                     other

@@ -16,13 +16,14 @@ import trio
 import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.cluster.operations import drain
+from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.internal_topics import OWN_TOPICS, PROBER_TOPIC
 from brokerdemo.kafka.errors import KafkaError
 from tests.brokerdemo.histories import seeds
 from tests.simulation.system.trio_process import run_with_seed
 
-from .simulated_administration import AdministeredCluster, CheckedZooKeeper, request_within
+from .simulated_administration import SILENT_REQUEST, AdministeredCluster, CheckedZooKeeper
 
 ACTIONS = """
 kill_a_broker kill_a_broker pause_a_broker pause_coordination add restart_one restart_all drain change_a_setting
@@ -162,6 +163,6 @@ async def test_a_drain_does_not_wait_for_a_broker_that_is_removed_meanwhile(auto
 
     monkeypatch.setattr(drain, "_mark", remove_and_mark)
     with pytest.raises(ClusterError) as raised:
-        async with drain.drained(cluster.supervisor, frozenset([3]), request_within(60_000)):
+        async with drain.drained(cluster.supervisor, frozenset([3]), SILENT_REQUEST, Timeout(60_000)):
             pass
     assert raised.value.code == Code.CONFLICT

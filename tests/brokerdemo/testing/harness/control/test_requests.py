@@ -17,7 +17,7 @@ from tests.brokerdemo.cli.conftest import FAULT
 from tests.brokerdemo.testing.harness.control.fake_supervisor import Supervisor
 
 KILL = {"verb": "kill", "targets": [2], "signal": "KILL", "wait": False}
-RESTART = {"verb": "restart", "targets": [2], "rolling": False, "clean": False, "within_ms": 20_000}
+RESTART = {"verb": "restart", "targets": [2], "rolling": False, "clean": False, "new_port": False, "within_ms": 20_000}
 CUT = {"verb": "cut", "targets": 1, "one_way": False}
 SLOW = {"verb": "slow", "targets": 1, "one_way": False, "delay_ms": 50, "jitter_ms": 0}
 CREATE = {"verb": "topics_create", "name": "t", "partitions": 6, "rf": 3, "configs": {}, "within_ms": 10_000}
