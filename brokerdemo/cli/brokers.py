@@ -11,7 +11,9 @@ from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import as_model, harmful_leaders, lines_of, orphan_lines
+from brokerdemo.cluster.health import lines_of, orphan_lines
+from brokerdemo.cluster.repairs import harmful_leaders
+from brokerdemo.cluster.status_model import as_model
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.events import JSON, describe_given_up

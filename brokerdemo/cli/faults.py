@@ -10,7 +10,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.kafka.request_faults import ACTIONS, SIGNALS_CLIENT, Action
 from brokerdemo.observe.fault_kinds import lasting_fault, processes_are, without_further_parts
-lazy from brokerdemo.cluster.health import harmful_leaders, paused_servers
+lazy from brokerdemo.cluster.repairs import harmful_leaders, paused_servers
 lazy from brokerdemo.cluster.replies import FaultsReply
 
 

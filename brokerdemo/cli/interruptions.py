@@ -9,7 +9,9 @@ from brokerdemo.cli.app import Interrupted
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError
 lazy from brokerdemo.cluster import health
+lazy from brokerdemo.cluster.repairs import next_steps
 lazy from brokerdemo.cluster.replies import Status
+lazy from brokerdemo.cluster.status_model import as_model
 lazy from brokerdemo.observe.statements.types import ProcessesAre
 
 READ_WITHIN_S = 3.0
@@ -35,6 +37,6 @@ def _described(status: Status) -> list[str]:
     live = tuple(broker["id"] for broker in status["brokers"] if broker["state"] == "live")
     lines = health.lines_of([ProcessesAre(live, "live")] if live else [])
     if not status.get("external"):
-        lines += health.problems(status) + health.lines_of(health.planned(status, health.as_model(status)))
-        lines += [f"next: {command}" for command in health.next_steps(status)]
+        lines += health.problems(status) + health.lines_of(health.planned(status, as_model(status)))
+        lines += [f"next: {command}" for command in next_steps(status)]
     return [screen.typeable(f"  {line}") for line in lines]

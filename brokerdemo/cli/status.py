@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Annotated, cast
+from typing import Annotated, cast
 
 import typer
 
@@ -12,17 +12,16 @@ from brokerdemo.cli.app import PrintedError
 from brokerdemo.cli.topics import cells_of, rack_cells
 from brokerdemo.cluster import health
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.repairs import harmful_leaders, next_steps, repairs
+from brokerdemo.cluster.status_model import as_model
 from brokerdemo.common.durations import clock
 from brokerdemo.common.errors import Code
 from brokerdemo.common.plurals import noun_for
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.statements.types import ProcessesAre
 from coordination.connect_string import host_and_port
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, ExternalStatus, MemberStatus, Status
-    from brokerdemo.common.event_types import PartitionStatus
-
+lazy from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, ExternalStatus, MemberStatus, Status
+lazy from brokerdemo.common.event_types import PartitionStatus
 
 _WARNINGS = ("suspect", "fenced", "paused", *health.CHANGING.values())
 _STATE_ROLE = {"live": "good", **dict.fromkeys(_WARNINGS, "warn"), "dead": "bad"}
@@ -188,7 +187,7 @@ def _prober_lines(reply: Status) -> list[str]:
 def _next_steps(reply: Status) -> list[str]:
     """Suggest the commands that repair this host's processes, except those that earlier lines have advice for."""
     covered = {due["broker"] for due in reply.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
-    commands, harmful = health.next_steps(reply, covered), health.harmful_leaders(reply)
+    commands, harmful = next_steps(reply, covered), harmful_leaders(reply)
     lines = [f"  next: {'     '.join(commands)}"] if commands else []
     if harmful:
         lines.append(f"  keep {processes_name(harmful)} down until another replica leads, or more records are lost")
@@ -231,7 +230,7 @@ def _role(member: MemberStatus) -> str:
 def _moves(reply: Status) -> list[str]:
     """Describe the replica moves, and suggest how to bring back a lost broker before its replicas move."""
     paint = screen.look().paint
-    lines = [paint(f"  {text}", "accent") for text in health.lines_of(health.planned(reply, health.as_model(reply)))]
+    lines = [paint(f"  {text}", "accent") for text in health.lines_of(health.planned(reply, as_model(reply)))]
     for number, due in enumerate(reply.get("replica_moves_due", ())):  # these are the first lines
         if due["reason"] == "broker_lost" and (commands := _repairs(reply, due["broker"])):
             lines[number] += screen.typeable(f": {', then '.join(commands)}")
@@ -242,7 +241,7 @@ def _repairs(reply: Status, broker: int) -> list[str]:
     """Return the commands that would bring a lost broker back. There are none for a broker of another host."""
     local = [listed for listed in reply["brokers"] if listed["id"] == broker and listed.get("local", True)]
     states: dict[int | str, str] = {listed["id"]: health.state_of(listed) for listed in local}
-    return health.repairs([broker], states, reply.get("faults", ()), health.harmful_leaders(reply))
+    return repairs([broker], states, reply.get("faults", ()), harmful_leaders(reply))
 
 
 def _broker_lines(brokers: list[BrokerStatus], controller: int | None, *, wide: bool) -> list[str]:

@@ -1,31 +1,23 @@
 """Selects the conditions that a cluster's status shows, for `status`, `restart` and the dashboard."""
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, cast
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
+from brokerdemo.cluster.status_model import as_model as as_model
+from brokerdemo.cluster.status_model import removed_brokers, topics_as_model
 from brokerdemo.common.events import JSON, in_display_order, partition_name
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_kinds import LOSE_DISK, are_cut, without_further_parts
 from brokerdemo.observe.model.entities import (
-    Broker,
     LastLeader,
-    Leadership,
-    Partition,
-    Process,
-    Server,
-    ServerRole,
     lagging_among,
 )
 from brokerdemo.observe.model.outages import Cause, cause_of
-from brokerdemo.observe.model.settings import MIN_ISR, TOPIC_CONFIGS
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import say
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import BrokerStatus, Status, TopicStatus
-    from brokerdemo.common.event_types import FaultInjected, PartitionStatus
+lazy from brokerdemo.cluster.replies import BrokerStatus, Status, TopicStatus
+lazy from brokerdemo.common.event_types import PartitionStatus
 
 REASSIGN = "brokerdemo reassign plan | brokerdemo reassign apply -"
 CHANGING = {"restart": "restarting", "remove": "leaving", "add": "starting"}
@@ -47,55 +39,6 @@ def degraded(partitions: Collection[PartitionStatus]) -> tuple[int, int]:
     """Return the number of under-replicated partitions and the number of offline partitions."""
     under = sum(1 for row in partitions if lagging_among(row["replicas"], row["isr"], row["adding"]))
     return under, sum(1 for partition in partitions if partition["leader"] < 0)
-
-
-def _topics_as_model(status: Status) -> State:
-    state = State()
-    for topic in [*status["topics"], *status.get("internal_topics", ())]:
-        min_isr = max((stored.get("min_isr", 1) for stored in topic["partitions"]), default=1)
-        state.settings.applied[TOPIC_CONFIGS + topic["name"]] = {MIN_ISR: min_isr}
-        for stored in topic["partitions"]:
-            partition = Partition(started=dict.fromkeys(stored["isr"], stored["leader_epoch"])).with_json(stored)
-            state.partitions[TopicPartition(topic["name"], stored["partition"])] = partition
-    return state
-
-
-def as_model(status: Status) -> State:
-    """Return the model's state that a status shows, so that the model's rules apply."""
-    state = _topics_as_model(status)
-    if status.get("external"):  # Kafka's protocol shows neither processes nor a coordination service
-        return state
-    service, controller = status["coordination"], status["controller"]
-    state.is_like_kafka = status.get("like_kafka", False)
-    state.is_connected = service["state"] == "connected"
-    state.controller = None if controller["id"] is None else Leadership(controller["id"], controller["epoch"] or 0)
-    processes = {"live": Process.RUNNING, "paused": Process.PAUSED, "dead": Process.DEAD}
-    for name, member in service.get("members", {}).items():
-        state.servers[name] = Server(processes[member["state"]], cast("ServerRole | None", member.get("role")))
-    if service.get("is_paused"):
-        state.servers["coordination"] = Server(Process.PAUSED)
-    for broker in status["brokers"]:
-        process = processes.get(broker["state"], _suspect_process(broker))
-        epoch = None if broker["state"] == "dead" else broker["epoch"]
-        state.brokers[broker["id"]] = Broker(process, epoch=epoch, is_fenced=broker.get("fenced", False))
-    state.faults |= {fault["fault"]: cast("FaultInjected", fault) for fault in status.get("faults", ())}
-    state.removed = _removed_brokers(status)
-    return state
-
-
-def _removed_brokers(status: Status) -> frozenset[int]:
-    """Return the brokers that have replicas, and that the status does not list."""
-    rows = (row for topic in [*status["topics"], *status.get("internal_topics", ())] for row in topic["partitions"])
-    holders = frozenset(broker for row in rows for broker in row["replicas"])
-    return holders.difference(broker["id"] for broker in status["brokers"])
-
-
-def _suspect_process(broker: BrokerStatus) -> Process:
-    if broker["pid"] is None:
-        return Process.DEAD
-    if broker.get("stopping"):
-        return Process.STOPPING
-    return Process.RUNNING if broker.get("fenced") else Process.STARTING
 
 
 def outages(status: Status) -> dict[TopicPartition, Cause]:
@@ -194,14 +137,9 @@ def _advice_for_kafkas_election(offline: t.Offline, last_leader: LastLeader) -> 
             yield f"    another live replica may have more records; to elect the next one, stop broker {first} first"
 
 
-def harmful_leaders(status: Status) -> dict[int, bool]:
-    """Return the brokers whose election would make other replicas delete records, and whether each is running."""
-    return {broker["id"]: broker["pid"] is not None for broker in status["brokers"] if broker.get("endangers_records")}
-
-
 def orphan_lines(status: Status) -> list[str]:
     """Say which partitions have replicas on removed brokers, and how to move them."""
-    if not _removed_brokers(status):
+    if not removed_brokers(status):
         return []
     state = as_model(status)
     if not (orphans := on_removed_brokers(state, state.removed)):
@@ -217,14 +155,7 @@ def problems(status: Status) -> list[str]:
 
 
 def under_replicated(status: Status) -> list[str]:
-    return lines_of(conditions.under_replicated(_topics_as_model(status)))
-
-
-def paused_servers(status: Status) -> list[str]:
-    """Return the names of the paused coordination servers. An external cluster has none."""
-    service: JSON = status.get("coordination", {})
-    members = [name for name, member in service.get("members", {}).items() if member["state"] == "paused"]
-    return ["coordination"] if service.get("is_paused") else members
+    return lines_of(conditions.under_replicated(topics_as_model(status)))
 
 
 def state_of(broker: BrokerStatus) -> str:
@@ -243,33 +174,3 @@ def returning_brokers(status: Status) -> set[int]:
         and (broker["state"] != "paused" or "resumes_in_ms" in broker)
         and not all(are_cut(lasting, broker["id"], server) for server in servers)
     }
-
-
-def next_steps(status: Status, skipped: Collection[int] = ()) -> list[str]:
-    """Return the commands that repair this host's processes, except the `skipped` and those that a timer repairs."""
-    faults = status.get("faults", ())
-    timed = {fault["target"] for fault in faults if "left_ms" in fault}
-    states: dict[int | str, str] = dict.fromkeys(paused_servers(status), "paused")
-    for broker in status["brokers"]:
-        if broker.get("local", True) and broker["id"] not in skipped and "resumes_in_ms" not in broker:
-            states[broker["id"]] = state_of(broker)
-    return repairs({fault["target"] for fault in faults} - {*skipped, *timed}, states, faults, harmful_leaders(status))
-
-
-def repairs(
-    targets: Collection[int | str], states: Mapping[int | str, str], faults: Sequence[JSON], harmful: Mapping[int, bool]
-) -> list[str]:
-    """Return the commands that bring `targets` back, given the processes' states and the active faults.
-
-    `harmful` is a result of `harmful_leaders`. Those brokers must be down while the other replicas return.
-    """
-    states = {process: state for process, state in states.items() if process not in harmful}
-    commands = []
-    if "dead" in states.values() and (running := [str(broker) for broker in harmful if harmful[broker]]):
-        commands.append(f"brokerdemo kill {','.join(running)} --no-wait")
-    if healable := [fault["fault"] for fault in faults if fault["target"] in targets]:
-        commands.append("brokerdemo heal" if len(healable) == len(faults) else f"brokerdemo heal {' '.join(healable)}")
-    for state, verb in (("paused", "resume"), ("dead", "restart")):
-        if names := [str(process) for process in states if states[process] == state]:
-            commands.append(f"brokerdemo {verb} {','.join(names)}")
-    return commands

@@ -11,6 +11,7 @@ from math import inf
 from brokerdemo.cluster import health
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
+from brokerdemo.cluster.repairs import repairs as repair_commands
 from brokerdemo.cluster.targets import Target
 from brokerdemo.cluster.waiting import Obstacle
 from brokerdemo.common.event_types import FaultInjected
@@ -151,7 +152,7 @@ def repairs(context: ClusterContext, targets: Collection[Target]) -> list[str]:
     if "dead" in states.values():  # a broker needs the coordination service in order to start
         states = {server: _state(context, server) for server in _voters(context)} | states
     is_running = {leader: context.model.state.broker(leader).is_running for leader in harmful}
-    return health.repairs(targets, states, _lasting_faults(context), is_running)
+    return repair_commands(targets, states, _lasting_faults(context), is_running)
 
 
 def _obstacle(context: ClusterContext, why: str, targets: Collection[Target]) -> Obstacle:

@@ -24,5 +24,6 @@ drill_report.py      the record of a run
 dry_run.py           the plan of a scenario, and what it would block
 external_cluster.py  the state of a run: the checks before it, its journal, and its end
 handlers.py          the requests of the control socket
-supervisor.py        the supervisor's process
+supervisor.py        starts and ends the supervisor
+supervisor_process.py  the supervisor's process
 """
