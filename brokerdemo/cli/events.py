@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import typer
 
@@ -22,15 +22,12 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe import event_line
 lazy from brokerdemo.cluster.event_requests import own_changes
 lazy from brokerdemo.dashboard.recording import Recording, page_with
+lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
 lazy from brokerdemo.observe.incident import incident_of
 lazy from brokerdemo.observe.model.cluster_model import ClusterModel
-lazy from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
+lazy from brokerdemo.observe.statements.measurements import Reports
+lazy from brokerdemo.observe.timeline import Timeline, timeline_of, verbose_timeline_of
 lazy from brokerdemo.observe.waterfall import draw
-
-if TYPE_CHECKING:
-    from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
-    from brokerdemo.observe.statements.measurements import Reports
-    from brokerdemo.observe.timeline import Timeline
 
 
 def add(app: typer.Typer) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -13,14 +13,11 @@ from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import damage_of, process_name
+lazy from brokerdemo.cluster.control_socket.client import ControlClient
+lazy from brokerdemo.cluster.replies import FaultsReply, ResumeReply
 lazy from brokerdemo.observe import waterfall
-lazy from brokerdemo.observe.timeline import summary_of
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.control_socket.client import ControlClient
-    from brokerdemo.cluster.replies import FaultsReply, ResumeReply
-    from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
-    from brokerdemo.observe.timeline import Timeline
+lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
+lazy from brokerdemo.observe.timeline import Timeline, summary_of
 
 
 def add(app: typer.Typer) -> None:
@@ -113,7 +110,7 @@ def pause(
 def _inject_and_report(call: verbs.Call[FaultsReply], as_json: bool) -> None:
     """Inject a fault and print the recovery. On timeout, print the completed stages and exit with code 5.
 
-    The supervisor does the work, in the function named like the request in `cluster/operations/faults.py`.
+    The supervisor does the work, in the method named like the request in `cluster/operations/faults.py`.
     """
     late: PrintedError | None = None
     try:
@@ -174,7 +171,7 @@ def resume(targets: opt.Targets, within: opt.Within = "", as_json: opt.Json = Fa
         screen.emit(reply, schema="brokerdemo.resume/1")
         return
     for broker in reply["resumed"]:
-        fenced = reply["fenced"].get(str(broker))
+        fenced = reply.get("fenced", {}).get(str(broker))
         after = f"; it was fenced and registered again after {fenced['registered_ms']:.1f} ms" if fenced else ""
         screen.out(f"{process_name(broker)} continues{after}")
     if not reply["resumed"]:

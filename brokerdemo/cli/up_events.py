@@ -6,7 +6,6 @@ A terminal gets one sentence for each event. A pipe or a file also gets the even
 
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli.events import clock_of, of_same_command
@@ -21,11 +20,9 @@ from brokerdemo.common.events import describe_rejection, is_internal, partition_
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
 from brokerdemo.observe.fault_kinds import kind_of
+lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport
 lazy from brokerdemo.observe.statements import types, wording
 lazy from brokerdemo.observe.timeline import role_of, summary_of
-
-if TYPE_CHECKING:
-    from brokerdemo.observe.fault_report import FaultReport, IncidentReport
 
 # These events occur once per partition, or a chart says the same.
 _HIDDEN = {

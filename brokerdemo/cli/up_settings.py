@@ -85,11 +85,6 @@ class Setting(NamedTuple):
     origin: str
 
 
-def read_options(given: Given) -> UpOptions:
-    """Return the options for a new cluster. Raises ClusterError like `parse_settings`."""
-    return parse_settings(find_settings(given))
-
-
 def parse_settings(settings: Mapping[str, Setting]) -> UpOptions:
     """Parse the result of `find_settings`. Raise ClusterError for an invalid value, naming where it was set."""
     return UpOptions(**parse_fields(settings))

@@ -13,7 +13,6 @@ import signal
 import time
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
-from types import MappingProxyType
 from typing import Any
 
 import trio
@@ -85,7 +84,7 @@ class FaultInjector:
         *,
         t0_ns: int | None = None,
         for_ms: int | None = None,
-        fields: Mapping[Target, FaultCause] = MappingProxyType({}),
+        fields: Mapping[Target, FaultCause] = frozendict(),
         as_one: bool = False,
     ) -> list[Fault]:
         """Send a signal to all targets at once, and return a new fault for each.

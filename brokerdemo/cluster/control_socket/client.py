@@ -219,11 +219,6 @@ class AsyncControlClient:
     def __init__(self, socket_path: Path | str) -> None:
         self.socket_path = Path(socket_path)
 
-    @classmethod
-    def find(cls, name: str | None = None) -> Self:
-        """Return a client for the cluster that `state_dir.select` chooses."""
-        return cls(state_dir.select(name).socket_path)
-
     @overload
     async def call[Reply](self, verb: Call[Reply], on_step: OnStep | None = None, /) -> Reply: ...
     @overload

@@ -134,3 +134,8 @@ def test_a_hint_comes_from_the_supervisor_and_names_the_selected_cluster(
     start_fake("other").answers["timeline"] = lambda request: {**FAULT, "repair": ["brokerdemo resume 2"]}
     out = cli("timeline --cluster other").out
     assert ("brokerdemo resume 2 --cluster other" in out, "restart" in out) == (True, False)
+
+
+def test_resume_prints_the_reply_of_an_external_cluster(fake: Fake, cli: Cli) -> None:
+    fake.answers["resume"] = lambda request: {"resumed": [2]}
+    assert cli("resume 2").lines == ["broker 2 continues"]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.cli.up_settings import OPTIONS, read_options
+from brokerdemo.cli.up_settings import OPTIONS, find_settings, parse_settings
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.common.errors import ClusterError
@@ -22,7 +22,7 @@ def read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Read:
 
     def read(text: str, encoding: str = "utf-8") -> UpOptions:
         Path("brokerdemo.toml").write_bytes(text.encode(encoding))
-        return read_options({name.replace("-", "_"): None for name in OPTIONS})
+        return parse_settings(find_settings({name.replace("-", "_"): None for name in OPTIONS}))
 
     return read
 
