@@ -110,12 +110,7 @@ class ScenarioFailed(Exception):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
-    """Skip a test up front if it is certain to use a feature that the external cluster does not support."""
-    if has_cluster(item, "brokers") and (external := external_options(item.config, "brokers")):
-        from brokerdemo.cluster.external.requirements import why_impossible
-
-        if error := why_impossible(getattr(item, "function", None), external, cluster="brokers"):
-            pytest.skip(error.what)
+    """Skip a test whose fixtures need a feature that the external cluster does not support."""
     return (yield from _impossible_is_skipped(item))
 
 

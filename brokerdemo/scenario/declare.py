@@ -251,7 +251,7 @@ def scenario(
         needs: What the function needs, so that an external cluster that lacks it is refused before the first fault.
             `"kill"`, `"terminate"`, `"restart"` and `"pause"` need the user's commands, and `"controller"` needs a
             controller that is a broker. No external cluster has `"network"`, `"disk"`, `"requests"`, `"watch"`,
-            `"coordination"`, `"resize"` or `"replica_moves"`. A call that the function always makes needs no entry.
+            `"coordination"`, `"resize"` or `"replica_moves"`. Without an entry, a call is refused when it is made.
         like_kafka: Use the defaults of Apache Kafka 4, also for `session_timeout`, `certificates` and `kafka_version`.
             By default, `scenario run` takes the switch from the environment or brokerdemo.toml.
         vary: Maps names to lists of values, as `--vary` does. The scenario runs with each combination, and pytest

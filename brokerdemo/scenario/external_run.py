@@ -68,8 +68,7 @@ def last_result(external: ExternalOptions, scenario: Scenario, directory: Path) 
 
 
 def _why_impossible(scenario: Scenario, options: ExternalOptions) -> ClusterError | None:
-    declared = [*scenario.needs, *(["replica_moves"] if requirements.awaits_replica_moves(scenario.story) else [])]
-    if error := requirements.why_impossible(scenario.story, options, declared):
+    if error := requirements.why_impossible(scenario.needs, options):
         return error
     further = [name for name in scenario.up_fields if name not in _POSSIBLE_ANYWHERE]
     return only_here(f"the option {', '.join(further)}") if further else None
@@ -79,7 +78,7 @@ def _needs_of(scenario: Scenario) -> Needs:
     return Needs(
         brokers=max([1 + scenario.away, *(topic.rf for topic in scenario.topics)]),
         away=scenario.away,
-        controller=requirements.CONTROLLER in (*scenario.needs, *requirements.certain_needs(scenario.story)),
+        controller=requirements.CONTROLLER in scenario.needs,
     )
 
 
@@ -90,7 +89,6 @@ def foresee(scenario: Scenario, options: ExternalOptions, runs: int | None = Non
         topics=scenario.topics,
         settings=as_texts(scenario.settings),
         load_per_s=scenario.load_per_s,
-        stops=requirements.stops_of(scenario.story),
     )
     result = trio.run(dry_run.inspect, options, _needs_of(scenario), declared)
     if error := _why_impossible(scenario, options):

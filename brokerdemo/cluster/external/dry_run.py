@@ -1,11 +1,15 @@
-"""`scenario run --dry-run`: says what one scenario would do to an external cluster, and changes nothing."""
+"""`scenario run --dry-run`: says what one scenario may do to an external cluster, and changes nothing.
+
+It knows the scenario's declaration and the user's commands, but not what the scenario's function does. So it assumes
+that the function may use each command on any broker.
+"""
 
 import random
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import combinations, groupby, islice
+from itertools import combinations, islice
 from typing import TypedDict
 
 import trio
@@ -16,14 +20,12 @@ from brokerdemo.cluster.external.commands import ExternalOptions
 from brokerdemo.cluster.external.drill_report import ClusterHealth, Setup
 from brokerdemo.cluster.external.external_cluster import ExternalCluster, unfit
 from brokerdemo.cluster.external.guards import Reading
-from brokerdemo.cluster.external.requirements import Stops
 from brokerdemo.cluster.external.supervisor import Needs
 from brokerdemo.cluster.external.topic_defaults import TopicDefaults
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.internal_topics import PROBER_TOPIC
-from brokerdemo.common.plurals import plural, some
-from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.common.plurals import listed, plural, some
 from brokerdemo.kafka.api.metadata import ALTER_CONFIGS, DELETE, NOT_ASKED, READ, WRITE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.fault_kinds import processes_name
@@ -35,17 +37,21 @@ MOST_COMBINATIONS = 500
 _SHOWN_COMBINATIONS = 10
 _NOT_APPLICABLE = "the scenario's settings cannot be applied"
 _NO_HARM = "no visible topic is blocked"
+_UNFORESEEN = (
+    "which faults the function injects into which brokers, so any stop that would be refused counts as a refusal",
+    "the needs, topics, settings and further simultaneous stops that the scenario does not declare",
+    "whether your commands work, when a killed broker returns, and what changes until the run",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Declared:
-    """What a scenario declares, and what its source shows."""
+    """What a scenario declares."""
 
     runs: int = 1
     topics: Sequence[TopicSpec] = ()
     settings: Mapping[str, str] = field(default_factory=dict)
     load_per_s: int = 0
-    stops: Stops = field(default_factory=Stops)
 
 
 class Effect(TypedDict):
@@ -86,12 +92,11 @@ class Plan(TypedDict):
 
     runs: int
     actions: list[str]
-    """Which of `kill`, `terminate`, `restart` and `pause` it may do."""
+    """Which of `kill`, `terminate`, `restart` and `pause` the user's commands allow."""
     brokers: list[int]
     """The brokers that it may stop."""
     down_at_once: int
-    certainly_down_at_once: int
-    """Less than `down_at_once` if the source does not prove that the stops overlap."""
+    """The `away` that the scenario declares."""
     topics: list[PlannedTopic]
     settings: dict[str, str]
     ignored_settings: list[str]
@@ -107,7 +112,7 @@ class DryRun(Setup):
     health: ClusterHealth
     plan: Plan
     stops: list[ForeseenStop]
-    """A row for each serving broker, whether or not the plan has it."""
+    """A row for each serving broker."""
     stops_together: list[ForeseenStops]
     unforeseen: list[str]
     """A sentence for each thing that only the run can show."""
@@ -140,15 +145,13 @@ async def _foresee(cluster: ExternalCluster, needs: Needs, declared: Declared) -
         await _failure_of(checks.fit(needs)),
         await _failure_of(checks.topics()),
         await _failure_of(checks.settings()),
-        await _failure_of(checks.targets(declared.stops)),
         await _failure_of(checks.leaders()),
     ]
-    sizes = sorted({plan["certainly_down_at_once"], plan["down_at_once"]} - {0, 1})
-    all_sets = (brokers for size in sizes for brokers in combinations(plan["brokers"], size))
+    all_sets = combinations(plan["brokers"], plan["down_at_once"]) if plan["down_at_once"] > 1 else ()
     together = list(islice(all_sets, MOST_COMBINATIONS + 1))
-    unforeseen = list(_unforeseen(declared.stops, has_all_combinations=len(together) <= MOST_COMBINATIONS))
-    unforeseen += _missing_partitions(declared.stops, reading, plan)
-    unforeseen += checks.unchecked
+    unforeseen = [*_UNFORESEEN, *checks.unchecked]
+    if len(together) > MOST_COMBINATIONS:
+        unforeseen.append(f"the harm of other sets of brokers than the first {MOST_COMBINATIONS}")
     if cluster.lock.why_only_here is not None:
         unforeseen.append("whether another drill is in progress, for which the run would wait")
     return {
@@ -165,18 +168,16 @@ async def _foresee(cluster: ExternalCluster, needs: Needs, declared: Declared) -
 
 
 def _plan(setup: Setup, reading: Reading, needs: Needs, declared: Declared, holder: str | None) -> Plan:
-    stops, serving = declared.stops, reading.serving
+    serving = reading.serving
     by_commands = {"terminate" if name == "stop" else name for name in setup["commands"]} - {"resume"}
-    brokers = sorted(serving if stops.brokers is None else stops.brokers & serving)
     topics = list(declared.topics)
     if declared.load_per_s:
         topics.append(TopicSpec(name=PROBER_TOPIC, partitions=len(serving), rf=min(3, len(serving))))
     return Plan(
         runs=declared.runs,
-        actions=sorted(by_commands if stops.needs is None else stops.needs),
-        brokers=brokers,
-        down_at_once=min(len(brokers), max(needs.away, stops.at_once)),
-        certainly_down_at_once=min(len(brokers), max(needs.away, stops.certainly_at_once)),
+        actions=sorted(by_commands),
+        brokers=sorted(serving),
+        down_at_once=min(len(serving), needs.away),
         topics=[
             PlannedTopic(name=t.name, partitions=t.partitions, rf=t.rf, exists=t.name in reading.other_topics)
             for t in topics
@@ -186,27 +187,6 @@ def _plan(setup: Setup, reading: Reading, needs: Needs, declared: Declared, hold
         load_per_s=declared.load_per_s,
         waits_for=holder,
     )
-
-
-def _unforeseen(stops: Stops, *, has_all_combinations: bool) -> Iterator[str]:
-    if stops.needs is None:
-        yield "which faults the scenario injects, because it passes the cluster to other code"
-    if stops.brokers is None:
-        yield "which brokers it chooses, so any one that the guards would not stop counts as a refusal"
-    if not has_all_combinations:
-        yield f"the harm of other sets of brokers than the first {MOST_COMBINATIONS}"
-    yield "the topics, settings and further simultaneous stops that only its function asks for"
-    yield "whether your commands work, when a killed broker returns, and what changes until the run"
-
-
-def _missing_partitions(stops: Stops, reading: Reading, plan: Plan) -> Iterator[str]:
-    """Yield a sentence for each partition that a target names, and that neither exists nor is declared."""
-    planned = {
-        TopicPartition(topic["name"], number) for topic in plan["topics"] for number in range(topic["partitions"])
-    }
-    named = {TopicPartition(part.topic, part.partition) for part in stops.certain_targets if part.topic}
-    for partition in sorted(named - planned - reading.partitions.keys()):
-        yield f"whether the function creates {partition}, which a target names; if not, the run fails"
 
 
 async def _failure_of(check: Awaitable[None]) -> str | None:
@@ -229,7 +209,7 @@ class _Checks:
 
     async def fit(self, needs: Needs) -> None:
         self._cluster.check_fit(needs.brokers, needs.away, needs.controller)
-        if self._plan["brokers"] and (refusal := guards.check_quorum(self._reading, set())):
+        if refusal := guards.check_quorum(self._reading, set()):
             raise refusal.error
 
     async def topics(self) -> None:
@@ -294,18 +274,11 @@ class _Checks:
             inheriting = reading.min_isr.keys() - await admin.topic_setting(reading.min_isr, MIN_ISR, only_own=True)
             self._reading = replace(reading, min_isr={**reading.min_isr, **dict.fromkeys(inheriting, int(min_isr))})
 
-    async def targets(self, stops: Stops) -> None:
-        for part in stops.certain_targets:
-            if part.kind == "ids" and (missing := set(part.ids) - self._reading.brokers):
-                raise unfit(f"the scenario stops broker {min(missing)}, which this cluster does not have")
-            if part.kind == "coordinator" and await self._cluster.admin.coordinator(part.name) is None:
-                await self._cluster.check_coordinators_visible(part.name)  # otherwise the scenario may create the group
-
     async def leaders(self) -> None:
         partitions, stopped = self._reading.partitions.items(), self._plan["brokers"]
         moved = {key.topic for key, p in partitions if p.leader == p.replicas[0] in stopped and len(p.replicas) > 1}
         if moved and not self._cluster.inspector.may_elect:
-            what = f"the run would end with other leaders for {some(sorted(moved))}"
+            what = f"a stop would leave the run with other leaders for {some(sorted(moved))}"
             raise unfit(what, "the client lacks Alter on the cluster")
 
     def effect(self, brokers: AbstractSet[int]) -> Effect:
@@ -325,19 +298,12 @@ class _Checks:
         )
 
 
-def _planned_stops(result: DryRun) -> list[ForeseenStop]:
-    return [stop for stop in result["stops"] if stop["broker"] in result["plan"]["brokers"]]
-
-
 def refusal_of(result: DryRun) -> str | None:
     """Return why the run would fail, or why the guards would refuse one of the stops that it may ask for."""
-    size = result["plan"]["certainly_down_at_once"]
-    together = [row for row in result["stops_together"] if len(row["brokers"]) == size]
-    return result["refused"] or _first_refusal([*_planned_stops(result), *together])
-
-
-def _first_refusal(stops: Sequence[Effect]) -> str | None:
-    return next((stop["refused"] for stop in stops if stop["refused"]), None)
+    stops: list[tuple[list[int], Effect]] = [([row["broker"]], row) for row in result["stops"]]
+    stops += [(row["brokers"], row) for row in result["stops_together"]]
+    refused = (f"if it stops {processes_name(brokers)}: {row['refused']}" for brokers, row in stops if row["refused"])
+    return result["refused"] or next(refused, None)
 
 
 def lines(result: DryRun) -> Iterator[str]:
@@ -351,14 +317,12 @@ def lines(result: DryRun) -> Iterator[str]:
     yield "PLAN"
     yield from (f"  {label:<11}{text}" for label, text in _plan_rows(result))
     actions = result["plan"]["actions"]
-    if stops := _planned_stops(result):
-        yield "IF ONE BROKER STOPS"
-        yield from (f"  broker {stop['broker']:<3} {_effect_text(stop, actions)}" for stop in stops)
-    if refused := [stop["broker"] for stop in stops if stop["refused"]]:
+    yield "IF ONE BROKER STOPS"
+    yield from (f"  broker {stop['broker']:<3} {_effect_text(stop, actions)}" for stop in result["stops"])
+    if refused := [stop["broker"] for stop in result["stops"] if stop["refused"]]:
         yield f"  the guards would not stop {processes_name(refused)}"
-    for size, rows in groupby(result["stops_together"], key=lambda row: len(row["brokers"])):
-        together = sorted(rows, key=lambda row: not (row["offline"] or row["rejecting"]))
-        yield f"IF {size} BROKERS ARE DOWN AT ONCE"
+    if together := sorted(result["stops_together"], key=lambda row: not (row["offline"] or row["rejecting"])):
+        yield f"IF {result['plan']['down_at_once']} BROKERS ARE DOWN AT ONCE"
         for row in together[:_SHOWN_COMBINATIONS]:
             yield f"  {processes_name(row['brokers'])}   {_effect_text(row, actions)}"
         if len(together) > _SHOWN_COMBINATIONS:
@@ -367,8 +331,6 @@ def lines(result: DryRun) -> Iterator[str]:
     yield from (f"  {sentence}" for sentence in result["unforeseen"])
     if first := refusal_of(result):
         yield from (f"WOULD BE REFUSED  {why}" for why in result["refusals"] or [first])
-    elif possible := _first_refusal(result["stops_together"]):
-        yield f"MAY BE REFUSED  if the stops overlap: {possible}"
 
 
 def _plan_rows(result: DryRun) -> Iterator[tuple[str, str]]:
@@ -376,16 +338,13 @@ def _plan_rows(result: DryRun) -> Iterator[tuple[str, str]]:
     if plan["waits_for"] is not None:
         yield "first", f"wait for the drill of {plan['waits_for']} to end"
     yield "repeat", plural(plan["runs"], "run")
-    if plan["brokers"]:
-        actions, at_once = ", ".join(plan["actions"]) or "stop", plan["down_at_once"]
-        yield "faults", f"{actions}: {processes_name(plan['brokers'])}, with up to {at_once} down at once"
-    else:
-        yield "faults", "no broker is stopped"
-    if plan["brokers"] and "kill" in plan["actions"]:
+    actions, brokers = listed(plan["actions"], "or") or "stop", processes_name(plan["brokers"])
+    yield "faults", f"may {actions} any of {brokers}; declares up to {plan['down_at_once']} down at once"
+    if "kill" in plan["actions"]:
         timeout_ms = result["session_timeout_ms"]
         length = "" if timeout_ms is None else f" of {timeout_ms / 1000:g} s"
         yield "warning", f"a kill stalls all partitions of its broker for the session timeout{length}"
-    if plan["brokers"] and "pause" in plan["actions"]:
+    if "pause" in plan["actions"]:
         yield "warning", "a pause can stall its broker's clients for its whole length, not only for the session timeout"
     for topic in plan["topics"]:
         size = f"{plural(topic['partitions'], 'partition')} of {plural(topic['rf'], 'replica')}"

@@ -8,7 +8,6 @@ import trio.testing
 
 from brokerdemo.cluster.external import drill_lock, drill_report, dry_run
 from brokerdemo.cluster.external.commands import ExternalOptions
-from brokerdemo.cluster.external.requirements import stops_of
 from brokerdemo.cluster.external.supervisor import Needs
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
@@ -17,176 +16,50 @@ from brokerdemo.kafka.client.connection import ON_THROTTLE, Connection
 from tests.brokerdemo.cluster.external.drill import BY_DEFAULT
 
 
-async def kills_one(cluster):
-    fault = await cluster.kill(1)
-    await cluster.restart(fault.target)
-
-
-async def kills_one_after_the_other(cluster):
-    await cluster.kill(1)
-    await cluster.restart(1)
-    await cluster.kill(2)
-
-
-async def kills_two(cluster):
-    await cluster.kill(1)
-    await trio.sleep(1)
-    await cluster.kill("leader")
-
-
-async def kills_two_in_a_row(cluster):
-    await cluster.kill(1)
-    await cluster.kill(2)
-
-
-async def kills_after_a_failover(cluster):
-    await cluster.writable(await cluster.kill(1))
-    await cluster.kill(2)
-
-
-async def may_heal_between(cluster):
-    await cluster.kill(1)
-    if cluster.external:
-        await cluster.heal()
-    await cluster.terminate("2")
-
-
-async def kills_in_a_loop(cluster):
-    for broker in (1, 2):
-        await cluster.kill(broker)
-
-
-async def bounces_in_a_loop(cluster):
-    for _ in range(3):
-        await cluster.kill(1)
-        await cluster.restart(1)
-
-
-async def kills_during_a_pause(cluster):
-    async with cluster.paused(1):
-        await cluster.kill(2)
-
-
-async def kills_after_pauses(cluster):
-    async with cluster.paused(1):
-        await trio.sleep(1)
-    await cluster.pause(3, for_="1s")
-    await cluster.kill(2)
-
-
-async def rolls(cluster):
-    await cluster.restart("all", rolling=True)
-
-
-async def restarts_two(cluster):
-    await cluster.restart("1-2")
-
-
-async def delegates(cluster):
-    await kills_two(cluster)
-
-
-async def kills_in_a_task(cluster):
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(cluster.kill, 3)
-
-
-async def stops_nothing(cluster):
-    await cluster.steady()
-
-
-async def kills_the_ninth(cluster):
-    await cluster.kill(9)
-
-
-async def kills_a_coordinator(cluster):
-    await cluster.kill("coordinator:billing")
-
-
-@pytest.mark.parametrize(
-    ("function", "needs", "brokers", "at_once"),
-    [
-        (kills_one, {"kill", "restart"}, {1}, 1),
-        (kills_one_after_the_other, {"kill", "restart"}, {1, 2}, 1),
-        (kills_two, {"kill"}, None, 2),
-        (may_heal_between, {"kill", "terminate"}, {1, 2}, 1),
-        (kills_in_a_loop, {"kill"}, None, 2),
-        (bounces_in_a_loop, {"kill", "restart"}, {1}, 1),
-        (kills_during_a_pause, {"kill", "pause"}, {1, 2}, 2),
-        (kills_after_pauses, {"kill", "pause"}, {1, 2, 3}, 1),
-        (rolls, {"restart"}, None, 1),
-        (restarts_two, {"restart"}, {1, 2}, 2),
-        (delegates, None, None, 0),
-        (kills_in_a_task, None, None, 0),
-        (stops_nothing, set(), set(), 0),
-    ],
-)
-def test_the_stops_that_a_function_shows(function, needs, brokers, at_once):
-    stops = stops_of(function)
-    assert (stops.needs, stops.brokers, stops.at_once) == (needs, brokers, at_once)
-
-
 @pytest.fixture
 def foresee(drill, autojump_clock, tmp_path, monkeypatch):
     """Return a function for a dry run beside a topic that needs two replicas."""
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
     drill.kafka.settings["topic:payments"]["min.insync.replicas"] = "2"
 
-    async def foresee(function, away=1, shared=True, **declared):
-        options = ExternalOptions(bootstrap=drill.kafka.bootstrap, shared=shared, **BY_DEFAULT)
-        return await dry_run.inspect(options, Needs(away=away), dry_run.Declared(stops=stops_of(function), **declared))
+    async def foresee(away=1, shared=True, commands=("kill", "restart"), **declared):
+        given = {name: BY_DEFAULT[name] for name in commands}
+        options = ExternalOptions(bootstrap=drill.kafka.bootstrap, shared=shared, **given)
+        return await dry_run.inspect(options, Needs(away=away), dry_run.Declared(**declared))
 
     return foresee
 
 
-@pytest.mark.parametrize(
-    ("function", "away", "refusal"),
-    [
-        (kills_one, 1, None),
-        (stops_nothing, 1, None),
-        (rolls, 1, "stopping broker 3 takes partitions of other topics offline: scratch"),
-        (kills_one_after_the_other, 1, None),
-        (kills_one_after_the_other, 2, "so they reject writes with acks=all: payments"),
-        (restarts_two, 1, "so they reject writes with acks=all: payments"),
-        (kills_two_in_a_row, 1, "so they reject writes with acks=all: payments"),
-        (kills_after_a_failover, 1, None),
-        (kills_the_ninth, 1, "broker 9, which this cluster does not have"),
-    ],
-)
-async def test_only_the_scenarios_own_stops_are_refused(drill, foresee, function, away, refusal):
+async def test_a_refusal_names_the_stop_that_it_depends_on(drill, foresee):
     drill.kafka.voters, drill.kafka.controller = (101,), 101
+    assert dry_run.refusal_of(await foresee()) is None
     drill.kafka.add_topic("scratch", [3])
-    why = dry_run.refusal_of(await foresee(function, away))
-    assert why is None if refusal is None else why.endswith(refusal)
+    result = await foresee()
+    *lines, last = dry_run.lines(result)
+    assert result["refused"] is None
+    assert last == f"WOULD BE REFUSED  {dry_run.refusal_of(result)}"
+    assert last.startswith("WOULD BE REFUSED  if it stops broker 3: ")
+    assert last.endswith("offline: scratch")
+    assert lines[lines.index("NOT FORESEEN") + 1].startswith("  which faults the function injects into which brokers")
 
 
-async def test_a_refusal_is_not_certain_if_a_killed_broker_has_time_to_return(drill, foresee):
+async def test_as_many_brokers_are_checked_together_as_the_scenario_declares(drill, foresee):
     drill.kafka.voters, drill.kafka.controller = (101,), 101
-    result = await foresee(kills_two)
-    lines = list(dry_run.lines(result))
-    assert dry_run.refusal_of(result) is None
-    assert "IF 2 BROKERS ARE DOWN AT ONCE" in lines
-    assert lines[-1].startswith("MAY BE REFUSED  if the stops overlap")
-    assert lines[-1].endswith("so they reject writes with acks=all: payments")
-
-
-async def test_each_number_of_brokers_that_are_down_has_a_heading(foresee):
-    async def kills_three(cluster):
-        await cluster.kill_together(1, 2)
-        await trio.sleep(1)
-        await cluster.kill(3)
-
-    headings = [line for line in dry_run.lines(await foresee(kills_three)) if line.endswith("AT ONCE")]
-    assert headings == ["IF 2 BROKERS ARE DOWN AT ONCE", "IF 3 BROKERS ARE DOWN AT ONCE"]
+    assert (await foresee())["stops_together"] == []
+    result = await foresee(away=2)
+    assert [row["brokers"] for row in result["stops_together"]] == [[1, 2], [1, 3], [2, 3]]
+    assert "IF 2 BROKERS ARE DOWN AT ONCE" in dry_run.lines(result)
+    assert dry_run.refusal_of(result).startswith("if it stops brokers 1,2: ")
+    assert dry_run.refusal_of(result).endswith("so they reject writes with acks=all: payments")
 
 
 async def test_the_plan_lists_what_is_declared_and_changes_nothing(drill, foresee):
     topics = [TopicSpec(name="demo", partitions=6, rf=3), TopicSpec(name="payments")]
     settings = {"log.retention.ms": "1", "reassign.delay.ms": "0"}
-    lines = list(dry_run.lines(await foresee(kills_one, runs=3, topics=topics, settings=settings, load_per_s=50)))
+    lines = list(dry_run.lines(await foresee(runs=3, topics=topics, settings=settings, load_per_s=50)))
     assert lines[lines.index("PLAN") + 1 : lines.index("NOT FORESEEN")] == [
         "  repeat     3 runs",
-        "  faults     kill, restart: broker 1, with up to 1 down at once",
+        "  faults     may kill or restart any of brokers 1-3; declares up to 1 down at once",
         "  warning    a kill stalls all partitions of its broker for the session timeout of 4 s",
         "  topic      demo is created with 6 partitions of 3 replicas, and deleted",
         "  topic      payments exists, and is used and kept",
@@ -195,18 +68,16 @@ async def test_the_plan_lists_what_is_declared_and_changes_nothing(drill, forese
         "  setting    log.retention.ms=1 only for the topics that the run creates, until the run ends",
         "  setting    reassign.delay.ms is not applied, because this cluster has no such setting",
         "IF ONE BROKER STOPS",
-        "  broker 1   stalled or offline until the failover: payments",
+        *(f"  broker {broker}   stalled or offline until the failover: payments" for broker in (1, 2, 3)),
     ]
-    assert not any("stall" in line for line in dry_run.lines(await foresee(rolls)) if not line.startswith("  shared"))
+    only_restarts = dry_run.lines(await foresee(commands=["restart"]))
+    assert not any("stall" in line for line in only_restarts if not line.startswith("  shared"))
     await trio.sleep(1)
     assert (list(drill.kafka.topics), drill.kafka.settings.get("cluster"), drill.ran) == (["payments"], None, [])
 
 
 async def test_the_plan_says_that_a_pause_can_stall_clients_until_it_ends(foresee):
-    async def pauses(cluster):
-        await cluster.pause(1)
-
-    text = "\n".join(dry_run.lines(await foresee(pauses)))
+    text = "\n".join(dry_run.lines(await foresee(commands=["pause", "resume"])))
     assert "a pause can stall its broker's clients for its whole length" in text
     assert "stalled or offline until the failover or the end of the pause: payments" in text
     assert "a kill stalls" not in text
@@ -214,13 +85,13 @@ async def test_the_plan_says_that_a_pause_can_stall_clients_until_it_ends(forese
 
 @pytest.mark.parametrize("shared", [True, False])
 async def test_a_setting_that_no_topic_has_needs_a_dedicated_cluster(foresee, shared):
-    result = await foresee(kills_one, shared=shared, settings={"a.plugin.setting": "1"})
+    result = await foresee(shared=shared, settings={"a.plugin.setting": "1"})
     assert ("a.plugin.setting of cluster would reach other people" in (result["refused"] or "")) == shared
 
 
 async def test_an_acl_that_the_cluster_does_not_report_is_not_promised(drill, foresee):
     drill.kafka.topic_operations = metadata.NOT_ASKED
-    result = await foresee(kills_one, topics=[TopicSpec(name="demo")])
+    result = await foresee(topics=[TopicSpec(name="demo")])
     assert result["refused"] is None
     assert "whether the client has Delete on demo" in result["unforeseen"]
 
@@ -229,23 +100,14 @@ async def test_an_acl_that_the_cluster_does_not_report_is_not_promised(drill, fo
 async def test_the_lock_is_promised_only_if_the_client_may_join_its_absent_group(drill, foresee, may_join):
     drill.kafka.add_topic(OFFSETS_TOPIC, [1, 2, 3])
     drill.kafka.denied = set() if may_join else {"join"}
-    assert ((await foresee(kills_one))["lock"] == drill_lock.IN_CLUSTER) == may_join
+    assert ((await foresee())["lock"] == drill_lock.IN_CLUSTER) == may_join
     assert drill.kafka.groups == {}
-
-
-async def test_a_misspelt_target_is_named(foresee):
-    async def kills_a_leader(cluster):
-        await cluster.kill("leader:paymnts/0")
-
-    assert any("creates paymnts/0" in sentence for sentence in (await foresee(kills_a_leader))["unforeseen"])
-    declared = await foresee(kills_a_leader, topics=[TopicSpec(name="paymnts")])
-    assert not any("paymnts" in sentence for sentence in declared["unforeseen"])
 
 
 async def test_a_declared_min_isr_counts_for_the_topics_that_inherit_it(drill, foresee):
     drill.kafka.add_topic("inherits", [1, 2, 3])
     for shared, rejecting in ((False, ["inherits"]), (True, [])):
-        result = await foresee(kills_one, shared=shared, settings={"min.insync.replicas": "3"})
+        result = await foresee(shared=shared, settings={"min.insync.replicas": "3"})
         assert result["stops"][0]["rejecting"] == rejecting
 
 
@@ -257,20 +119,27 @@ async def test_a_declared_min_isr_counts_for_the_topics_that_inherit_it(drill, f
         (metadata.ALTER_CONFIGS, "AlterConfigs on __prober"),
         ("settings", "DescribeConfigs on the cluster"),
         ("elect", "Alter on the cluster"),
-        (OFFSETS_TOPIC, f"Describe on {OFFSETS_TOPIC}"),
     ],
 )
 async def test_an_acl_that_the_run_would_miss_is_named(drill, foresee, lacks, says):
     drill.kafka.topic_operations &= ~lacks if isinstance(lacks, int) else -1
     drill.kafka.add_topic(OFFSETS_TOPIC, [1, 2, 3])
-    (drill.kafka.unlisted_topics if lacks == OFFSETS_TOPIC else drill.kafka.denied).add(lacks)
-    result = await foresee(kills_a_coordinator, load_per_s=1, settings={"log.retention.ms": "1"})
+    drill.kafka.denied.add(lacks)
+    result = await foresee(load_per_s=1, settings={"log.retention.ms": "1"})
     assert f"the client lacks {says}" in result["refused"]
+
+
+async def test_a_coordinator_that_an_acl_hides_is_refused_before_any_command(drill, autojump_clock):
+    drill.kafka.add_topic(OFFSETS_TOPIC, [1, 2, 3])
+    drill.kafka.unlisted_topics.add(OFFSETS_TOPIC)
+    await drill.begin()
+    assert (await drill.fails("kill", "coordinator:billing")).why == f"the client lacks Describe on {OFFSETS_TOPIC}"
+    assert drill.ran == []
 
 
 async def test_several_missing_acls_are_listed_at_once(drill, foresee):
     drill.kafka.denied |= {"alter", "elect"}
-    text = "\n".join(dry_run.lines(await foresee(rolls, shared=False, settings={"retention.ms": "1"})))
+    text = "\n".join(dry_run.lines(await foresee(shared=False, settings={"retention.ms": "1"})))
     assert [refusal.split()[-4] for refusal in text.split("WOULD BE REFUSED")[1:]] == ["AlterConfigs", "Alter"]
 
 
@@ -278,7 +147,7 @@ async def test_a_dry_run_names_the_holder_of_the_lock_and_does_not_wait(drill, f
     drill.kafka.add_topic(OFFSETS_TOPIC, [1, 2, 3])
     await drill.begin(machine=tmp_path / "other")
     drill.kafka.denied.add("join")
-    result = await foresee(kills_one)
+    result = await foresee()
     assert drill.owner.name in result["plan"]["waits_for"]
     assert result["lock"].endswith("the client lacks Read on the group brokerdemo-drill")
 

@@ -376,7 +376,7 @@ def test_unmet_requirements_are_reported_before_the_first_fault(
     for name, given, why in (
         ("random_faults", options, "this needs faults of the network"),
         ("lose_broker", options, "this needs the replicas of a dead broker to move"),
-        ("reassign_while_killing", options, "this needs the event assignment_planned"),
+        ("reassign_while_killing", options, "this needs the replicas of a dead broker to move"),
         ("kill_master", {**options, "restart": ""}, "this needs a command to restart a broker"),
         (str(tmp_path / "large.py"), options, "this needs 9 brokers, and the cluster has 3"),
     ):
