@@ -27,6 +27,7 @@ LAYERS = {
         "broker.settings",
         "broker",
         # Running and watching a cluster.
+        "faults",
         "cluster.prober observe",
         "cluster",
         "cluster.external dashboard",

@@ -39,6 +39,7 @@ SANS_IO = (
     "brokerdemo.broker.znode_value",
     "brokerdemo.broker.znodes",
     "brokerdemo.broker.core",
+    "brokerdemo.faults",
     "brokerdemo.kafka",
     "brokerdemo.kafka.client.consumer",
     "brokerdemo.kafka.client.partitions",
@@ -177,6 +178,7 @@ def test_cores_import_only_cores() -> None:
         "brokerdemo.common.event_types",
         "brokerdemo.common.listeners",
         "brokerdemo.common.plurals",
+        "brokerdemo.common.process_names",
         "brokerdemo.common.topic_partition",
     )
     cores = {package for package in LAYER_OF if package in SANS_IO}

@@ -6,7 +6,7 @@ samples.py                  what a broker reports about its logs and clients
 moments.py                  the names of the three moments of a recovery
 copy_progress.py            how far the copies of a reassignment are
 topic_partition.py, internal_topics.py, listeners.py    the names of partitions, topics and listeners
-durations.py, plurals.py    numbers as text
+durations.py, plurals.py, process_names.py    numbers and processes as text
 logs.py, visible_text.py, redaction.py    logging, and what any output may show
 syntax_trees.py             reads a user's Python source
 """

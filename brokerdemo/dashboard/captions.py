@@ -9,10 +9,10 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BaseEvent, is_a
 from brokerdemo.common.events import is_internal
 from brokerdemo.dashboard.restarts import RestartProgress
+from brokerdemo.faults.kinds import Cut, kind_of
 from brokerdemo.observe.fault_chart import roles_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.history import Entry
-from brokerdemo.observe.model.injections import ends_process
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
@@ -185,7 +185,7 @@ def _of_changes(reports: Sequence[FaultReport], changes: Sequence[Observed], sta
     selected = _without_end_of_unseen_outage(candidates)
     selected = _without_old_leaders_leaving_isr(selected)
     is_unfenced = bool(state.started and state.started.get("unsafe"))
-    cut_off = {report["target"] for report in reports if report["kind"] == "cut"}
+    cut_off = {report["target"] for report in reports if report["kind"] == Cut.kind}
     selected = _with_takeovers_of_new_leaders(selected, may_go_on_leading=cut_off if is_unfenced else set())
     return _with_own_faults_named(selected, reports)
 
@@ -267,7 +267,7 @@ def _can_be_caption(change: Observed, own_faults: set[str]) -> bool:
             return injected["fault"] not in own_faults  # they share the opening caption
         case t.WritesChanged(step=WritesStep.STOPPED) if is_a(event, ev.FaultInjected):
             # It is news that a cut stops writes, but not that a kill does.
-            return event["fault"] in own_faults and not ends_process(event)
+            return event["fault"] in own_faults and not kind_of(event).ends_process
         case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
             return not is_internal(names[0])
     return t.variant_of(statement) not in _NEVER_SHOWN

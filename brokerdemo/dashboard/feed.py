@@ -16,7 +16,7 @@ from brokerdemo.common.event_types import Ack, BaseEvent
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.page_state import Values, differences
-from brokerdemo.observe.fault_kinds import KINDS
+from brokerdemo.faults.kinds import KINDS
 
 COALESCE_S: Final = 0.03
 HEARTBEAT_S: Final = 2.0
@@ -104,7 +104,7 @@ class Feed:
 
     def _values(self) -> dict[str, Any]:
         """Return all values of the page, for its first message and after a restart of the cluster."""
-        buttons = {name: kind.button for name, kind in KINDS.items() if kind.button}
+        buttons = {name: (kind.button.text, kind.button.effect) for name, kind in KINDS.items() if kind.button}
         return {**self.view.values, **self.view.summary(time.monotonic_ns()), "fault_kinds": buttons}
 
     def _notify(self, **message: Any) -> None:

@@ -38,7 +38,7 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import FaultInjected
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC, OWN_TOPICS
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.fault_kinds import fill, kind_of
+from brokerdemo.faults.kinds import CUT_OFF, kind_of
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     Broker,
@@ -57,7 +57,6 @@ from brokerdemo.observe.statements.wording import why
 
 Values = dict[str, Any]
 
-CUT_OFF: Final = "cut off"
 LABEL_MAX: Final = 21
 """The number of characters that fit above the last column of the projector view."""
 _STATES: Final = {Process.STARTING: "starting", Process.PAUSED: "paused", Process.DEAD: "dead"}
@@ -317,10 +316,4 @@ def _state_of(broker: Broker) -> str:
 
 def fault_label(injected: FaultInjected) -> str | None:
     """Return a short label for a network or disk fault, or None for other faults."""
-    if injected["kind"] == "cut" and injected["direction"] != "both":
-        return "half cut off"
-    # A broker is cut off if it has lost its clients and more than brokers besides, such as the coordination service.
-    others = {peer for peer in injected.get("peers", ()) if isinstance(peer, str)}
-    if injected["kind"] == "cut" and others > {"clients"}:
-        return CUT_OFF
-    return textwrap.shorten(fill(kind_of(injected).label, injected), LABEL_MAX, placeholder=" …") or None
+    return textwrap.shorten(kind_of(injected).badge(), LABEL_MAX, placeholder=" …") or None

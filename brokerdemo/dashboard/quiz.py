@@ -8,7 +8,7 @@ from typing import Any, Final
 from brokerdemo.common.durations import readable_ms
 from brokerdemo.dashboard.replay import Start
 from brokerdemo.dashboard.traffic import has_writers
-from brokerdemo.observe.fault_kinds import POWER_CUT
+from brokerdemo.faults.kinds import PowerCut, kind_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import measurements
@@ -68,7 +68,7 @@ def _who_notices(report: FaultReport) -> dict[str, Any]:
     is_known = report["detected_by"] is not None or (report["healed_ms"] is not None and not report.get("lost_brokers"))
     answer = _DETECTED.get(report["detected_by"]) if report["settled"] and is_known else None
     truth = None if answer is None else answers.index(answer)
-    if report.get("damage") == POWER_CUT:
+    if isinstance(kind_of(report), PowerCut):
         was = "after a real power cut, the others would, when its session ends" if answer == _DETECTED["exit"] else ""
         return _question("Who notices first, in this simulation?", answers, truth, was)
     return _question("Who notices first?", answers, truth)

@@ -24,7 +24,6 @@ from brokerdemo.common.samples import ProducerSample
 from brokerdemo.dashboard.page_state import page_ms
 from brokerdemo.dashboard.replay import Frame, Start, frames_of, steps
 from brokerdemo.dashboard.traffic import update_delays
-from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.fault_report import MemberReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
@@ -120,7 +119,7 @@ class Record:
         and disks that nobody has detected are not waited for.
         """
         faults = self._faults
-        awaited = [fault for fault in faults if fault.detected_by or not kind_of(fault.injected).affects_link_or_disk]
+        awaited = [fault for fault in faults if fault.detected_by or not fault.kind.affects_link_or_disk]
         return all(fault.settled for fault in awaited or faults)
 
     def reports(

@@ -21,7 +21,7 @@ from brokerdemo.dashboard.record import Record
 from brokerdemo.dashboard.replay import Frame, Start
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
 from brokerdemo.dashboard.summaries import incident_summary, row_of
-from brokerdemo.observe.fault_kinds import is_znode_deletion
+from brokerdemo.faults.kinds import is_znode_deletion
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.users import IncidentFacts

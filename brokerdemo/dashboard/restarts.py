@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BaseEvent, is_a
-from brokerdemo.observe.fault_kinds import kind_of, processes_name
+from brokerdemo.common.process_names import processes_name
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.model.entities import Broker, BrokerChange, Change, PartitionChange, Process
 from brokerdemo.observe.model.state import State
 

@@ -42,7 +42,8 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard import tickets
 from brokerdemo.dashboard.feed import Feed
 from brokerdemo.dashboard.recording import PAGE, page_with
-from brokerdemo.observe.fault_kinds import KINDS, ControlRequest
+from brokerdemo.faults.base import ControlRequest
+from brokerdemo.faults.kinds import KINDS, Kill, Pause
 
 DEFAULT_PORT: Final = 18080
 OWN_ADDRESS: Final = "127.0.0.1"
@@ -51,7 +52,8 @@ BODY_MAX_BYTES: Final = 4096
 TARGET: Final = re.compile(r"\d{1,9}|coordination(:\d)?")
 COMMANDS: Final = {
     "resume": ControlRequest("resume", {"wait": False}),
-    **{name: kind.request for name, kind in KINDS.items() if kind.request},
+    **{kind.key: kind.request() for kind in (Kill, Pause)},  # each broker has buttons of its own for these
+    **{name: kind.request(**kind.button.parameters) for name, kind in KINDS.items() if kind.button},
 }
 """The faults that the page may inject, and the request on the control socket for each."""
 TRAFFIC: Final = "traffic "

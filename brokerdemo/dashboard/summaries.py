@@ -14,12 +14,14 @@ from brokerdemo.common.durations import readable_ms
 from brokerdemo.common.event_types import Lost
 from brokerdemo.common.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.common.plurals import some
+from brokerdemo.common.process_names import processes_name
 from brokerdemo.dashboard.captions import is_restart, opening, title_of
 from brokerdemo.dashboard.page_state import Values, page_ms
 from brokerdemo.dashboard.quiz import questions
 from brokerdemo.dashboard.record import Record
+from brokerdemo.faults.active import named_clients
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.broker_stops import cells
-from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import RETURNING, STAGES, FaultReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.statements import answers, measurements
@@ -120,14 +122,8 @@ def _name(reports: Reports) -> str:
         brokers = report["brokers"]
         return f"{report['action']} {processes_name(brokers)}" if brokers else headline_of_stop(report)
     targets = [fault["target"] for fault in faults_among(reports)]
-    kind, target = kind_of(report), named_clients(report) or processes_name(targets)
-    if is_znode_deletion(report):
-        return f"delete {report['znode']}"
-    if report["signal"] in GRACEFUL and report["kind"] == "kill":
-        return f"stop {target}"
-    # `cut` and `pause` are named by their commands, and variants such as `power cut` or `slow disk` by their kinds.
-    is_command = kind.name == report["kind"] or (report["signal"] is not None and "damage" not in report)
-    return f"{report['kind']} {target}" if is_command else f"{kind.name} of {target}"
+    kind = kind_of(report)
+    return kind.text(kind.caption, named_clients(report) or processes_name(targets))
 
 
 def _when(ms: float | None) -> str:

@@ -1,6 +1,5 @@
 """Derives timelines, metrics and charts from the events of a cluster.
 
-    fault_kinds.py              the catalogue of faults
     fault_report.py             the type of a fault's report
     model/                      the cluster's state, outages and faults, from which everything else here is derived
     statements/                 everything that is said about faults: changes, measurements and conditions

@@ -13,8 +13,10 @@ from brokerdemo.common.event_types import BaseEvent, Outage, is_a
 from brokerdemo.common.events import EVERY, JSON, describe_given_up, describe_rejection, partition_of
 from brokerdemo.common.moments import REPLICATED, SERVING
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.process_names import process_name, processes_name
 from brokerdemo.common.visible_text import visible_line
-from brokerdemo.observe.fault_kinds import is_znode_deletion, kind_of, lasting_fault, process_name, processes_name
+from brokerdemo.faults.active import lasting_fault
+from brokerdemo.faults.kinds import Deletion, kind_of
 lazy from brokerdemo.observe.statements import conditions, wording
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
@@ -138,13 +140,13 @@ def _plan(event: ev.AssignmentPlanned) -> str:
 
 
 def _fault(event: ev.FaultInjected) -> str:
-    # Only a request fault has `strike`.
-    if "strike" in event:
-        return f"at {process_name(event['target'])}, {event['strike']}"
-    if is_znode_deletion(event):
-        return f"{event['znode']} of {process_name(event['target'])} was deleted"
-    if kind_of(event).affects_link_or_disk:
+    kind = kind_of(event)
+    if isinstance(kind, Deletion):
+        return f"{kind.znode} of {process_name(event['target'])} was deleted"
+    if kind.affects_link_or_disk:
         return lasting_fault(event)
+    if "strike" in event:  # a request fault, which may be a kill
+        return kind.describe(event["target"])
     roles = ", ".join(str(role) for role in event.get("roles", ()))
     damage = f" --{event['damage']}" if "damage" in event else ""
     return f"{event['kind']} {process_name(event['target'])}{damage}" + (f" ({roles})" if roles else "")

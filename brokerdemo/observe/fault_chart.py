@@ -10,7 +10,9 @@ from typing import Final, NamedTuple
 from brokerdemo.common.events import in_display_order, is_internal, partition_name
 from brokerdemo.common.moments import WRITABLE
 from brokerdemo.common.plurals import plural, some
-from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of, named_clients, processes_name
+from brokerdemo.common.process_names import processes_name
+from brokerdemo.faults.active import named_clients
+from brokerdemo.faults.kinds import PowerCut, is_znode_deletion, kind_of
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.statements.measurements import awaits_failover
 from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
@@ -45,8 +47,7 @@ def headline(reports: Sequence[FaultReport]) -> str:
     fault = reports[0]
     if is_znode_deletion(fault):
         return f"deletion -> {fault['znode']} (of broker {fault['target']})"
-    # A kill with damage is named after the damage, such as `power cut`.
-    did = f"SIG{fault['signal']}" if fault.get("signal") and "damage" not in fault else kind_of(fault).name
+    did = kind_of(fault).title
     targets = processes_name([report.get("target") for report in reports])
     if clients := named_clients(fault):
         return f"{did} -> {clients} (its links to {targets})"
@@ -185,7 +186,7 @@ def _how_detected(fault: FaultReport) -> str:
     by, timeout_ms = fault.get("detected_by") or "", fault.get("session_timeout_ms")
     znode = f"{WORKERS}/{fault['target']}"
     # After a real power cut, no kernel is left to confirm the exit, and the session would have to expire.
-    if by == "certificate" and fault.get("damage") == POWER_CUT:
+    if by == "certificate" and isinstance(kind_of(fault), PowerCut):
         return f"{znode} is gone at once (simulated)"
     # No event shows why the registration has ended. That is usual on an external cluster, which shows no znodes.
     if by not in _DETECTED:

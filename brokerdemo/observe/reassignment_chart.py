@@ -6,8 +6,8 @@ from typing import Final
 from brokerdemo.common.copy_progress import readable_bytes
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.plurals import plural
+from brokerdemo.common.process_names import processes_name
 from brokerdemo.observe.fault_chart import Stage
-from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.fault_report import BrokerLoad, Reassignment
 
 CHARTS_MAX: Final = 3

@@ -5,9 +5,9 @@ from typing import Final, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS, readable_ms
 from brokerdemo.common.plurals import some
+from brokerdemo.common.process_names import processes_name
 from brokerdemo.observe import broker_stops, reassignment_chart
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
-from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.fault_report import RETURNING, FaultReport, IncidentReport, MemberReport, Row, StopReport
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t

@@ -11,8 +11,8 @@ from html import escape
 
 from brokerdemo.common.durations import readable_ms
 from brokerdemo.common.visible_text import visible_lines
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.fault_chart import Stage
-from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of
 from brokerdemo.observe.statements.types import PartitionsOut, RecordsLost, Statement
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, Timeline, role_of, stamp_of
@@ -94,8 +94,8 @@ def _chart(timeline: Timeline, stages: Sequence[Stage], width: int, paint: Paint
         return left + bar + MARGIN + paint(cut(detail, detail_w, unicode), detail_role)
 
     if stages is timeline.stages and (fault := timeline.fault):
-        # SIGTERM and SIGINT are faults of the kind `kill`, but their target is only "asked" to stop.
-        did = "asked" if fault.get("signal") in GRACEFUL else kind_of(fault).state or kind_of(fault).name
+        kind = kind_of(fault)
+        did = "asked" if kind.is_asked_to_stop else kind.state or kind.name
         process = f"pid {fault['pid']}" if fault.get("pid") else ""
         yield row(stamp_of(0), did, paint(_tick(unicode).ljust(bar_w), "bad"), process, "dim", "")
     for stage in stages:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo.observe.metrics import Kind
-from brokerdemo.scenario.fault_names import STAGES
+from brokerdemo.scenario.failover_stages import STAGES
 from brokerdemo.scenario.intervals import Estimate, ratio_of
 from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.thresholds import Threshold, ThresholdVerdict, missing_note, number

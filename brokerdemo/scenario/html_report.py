@@ -14,7 +14,7 @@ from brokerdemo.cluster.external import drill_report
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.scenario import picture, report
-from brokerdemo.scenario.fault_names import STAGES
+from brokerdemo.scenario.failover_stages import STAGES
 from brokerdemo.scenario.result import Result, worst_of
 from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.table import Row, Table, tables_of, verdict_word

@@ -18,6 +18,7 @@ from pathlib import Path
 from types import CoroutineType
 
 from brokerdemo.common.signatures import signature_of
+from brokerdemo.faults.kinds import KINDS
 from brokerdemo.testing.harness.observation.unentered import UnenteredFaultWarning
 lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
@@ -40,7 +41,7 @@ _ADVICE = {
     r"'await' outside|'async with' outside": "the function must begin with `async def`",
 }
 """What to write instead, keyed by a regular expression that matches the message of an error."""
-_FAULTS = ("kill", "terminate", "pause", "restart", "cut", "slow", "disk", "on")
+_FAULTS = tuple(dict.fromkeys(kind.method for kind in KINDS.values() if kind.method))
 
 
 def explain(error: BaseException, file: Path) -> str:

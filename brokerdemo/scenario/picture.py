@@ -4,6 +4,7 @@ import importlib.util
 import io
 import warnings
 from collections.abc import Sequence
+from itertools import cycle
 from typing import Any, Final
 
 lazy import matplotlib
@@ -11,8 +12,9 @@ lazy from matplotlib.axes import Axes
 lazy from matplotlib.figure import Figure
 
 from brokerdemo.common.visible_text import visible_line
+from brokerdemo.faults.kinds import GROUPS
 from brokerdemo.scenario import comparison
-from brokerdemo.scenario.fault_names import FAULT_KINDS, STAGES
+from brokerdemo.scenario.failover_stages import STAGES
 from brokerdemo.scenario.intervals import CONFIDENCE_MIN
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.table import MISSING, Column, Row, Table, tables_of
@@ -127,7 +129,7 @@ def _draw_soaks(figure: Figure, results: Sequence[Result]) -> None:
         axes.set_title(visible_line(result.name), fontweight="bold")
         axes.set_xlabel("seconds since the start")
         axes.set_ylabel("wait of a write, ms")
-        for kind, colour in zip(FAULT_KINDS, _COLOURS, strict=True):
+        for kind, colour in zip(GROUPS, cycle(_COLOURS)):
             if spans := [(it.began_s, it.ended_s - it.began_s) for it in soak.periods if it.kind == kind]:
                 full_height = axes.get_xaxis_transform()
                 axes.broken_barh(spans, (0, 1), transform=full_height, color=colour, alpha=0.35, lw=0.6, label=kind)

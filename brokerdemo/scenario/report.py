@@ -9,9 +9,9 @@ from typing import Any, Final
 from brokerdemo.cluster.external import drill_report
 from brokerdemo.common.durations import clock
 from brokerdemo.common.plurals import plural
+from brokerdemo.common.process_names import process_name
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.fault_chart import roles_of
-from brokerdemo.observe.fault_kinds import process_name
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, OF_AWAITED_FAULTS
 from brokerdemo.observe.statements import answers

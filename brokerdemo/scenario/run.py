@@ -8,11 +8,12 @@ from typing import Any, Final, Literal, Self
 
 from brokerdemo.cluster.external.drill_report import DrillReport
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import Value
 from brokerdemo.scenario import mistakes
 from brokerdemo.scenario.assertions import Operands
-from brokerdemo.scenario.fault_names import Stages, kind_name, stages_of
+from brokerdemo.scenario.failover_stages import Stages, stages_of
 from brokerdemo.scenario.hidden_outages import RunOutage
 from brokerdemo.scenario.thresholds import NoValue, Sample
 from coordination import exception_groups
@@ -102,7 +103,7 @@ class Run:
 
     def add_fault(self, fault: FaultReport) -> None:
         self.faults.append(fault)
-        self.fault_kinds[fault["fault"]] = kind_name(fault)
+        self.fault_kinds[fault["fault"]] = kind_of(fault).group
         if stages := stages_of(fault):
             self.stages[fault["fault"]] = stages
 

@@ -4,7 +4,8 @@ import math
 from collections.abc import Container, Iterator, Mapping, Sequence
 
 from brokerdemo.common.events import JSON
-from brokerdemo.observe.fault_kinds import process_name
+from brokerdemo.common.process_names import process_name
+from brokerdemo.faults.kinds import Kill, kind_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
 from brokerdemo.scenario.declare import Scenario
@@ -36,10 +37,11 @@ def of_faults(faults: Sequence[FaultReport], awaited: Container[str], thresholds
     """
     is_measuring = not thresholds or any(threshold.metric in OF_AWAITED_FAULTS for threshold in thresholds)
     for fault in faults:
-        if fault["kind"] not in ("kill", "pause", "cut") or "strike" in fault:
+        kind = kind_of(fault)
+        if not kind.expects_failover or "strike" in fault:
             continue
         is_awaited = any(name in awaited for name in fault.get("injected_with", [fault["fault"]]))
-        is_pending = fault["kind"] != "cut" and not fault["settled"] and fault["healed_ms"] is None
+        is_pending = not kind.affects_link_or_disk and not fault["settled"] and fault["healed_ms"] is None
         has_measurable_failover = is_measuring and fault["detected_by"] is not None
         if not is_awaited and (is_pending or has_measurable_failover):
             yield f"{_name(fault)} is never passed to `await cluster.recovered(fault)`, so its recovery is not measured"
@@ -64,7 +66,7 @@ def why_not_triggered(faults: Sequence[FaultReport], healed: Sequence[FaultRepor
 
 
 def _has_had_effect(fault: FaultReport, events: Sequence[JSON]) -> bool:
-    if fault["kind"] not in ("pause", "cut", "slow", "disk") or fault["detected_by"] is not None:
+    if not kind_of(fault).is_lasting or fault["detected_by"] is not None:
         return True
     lasted_ms = fault["healed_ms"] or 0
     end_ns = fault["t_ns"] + lasted_ms * 1e6
@@ -104,7 +106,8 @@ def of_moves(
     for fault in faults:
         timed_ns = replicated_calls_ns.get(fault["fault"], math.inf if "replicated_ms" in judged else 0)
         heal_ns = min((healed_ns for healed_ns in heals_ns if fault["t_ns"] < healed_ns < timed_ns), default=None)
-        if fault["kind"] == "kill" and heal_ns and not any(fault["t_ns"] < t_ns < heal_ns for t_ns in moved_ns):
+        is_kill = isinstance(kind_of(fault), Kill)
+        if is_kill and heal_ns and not any(fault["t_ns"] < t_ns < heal_ns for t_ns in moved_ns):
             yield (
                 f"`heal` ended {_name(fault)} before its replicas had moved, so replicated_ms times the broker's "
                 "return; call `replicated` first, or write `restart(fault.target)` if you mean the return"

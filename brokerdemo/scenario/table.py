@@ -9,9 +9,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo.common.visible_text import visible_line
+from brokerdemo.faults.kinds import GROUPS
 from brokerdemo.observe.metrics import Kind
 from brokerdemo.scenario import comparison
-from brokerdemo.scenario.fault_names import FAULT_KINDS, STAGES, Stages
+from brokerdemo.scenario.failover_stages import STAGES, Stages
 from brokerdemo.scenario.intervals import CONFIDENCE, CONFIDENCE_MIN, Estimate, median_of
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.run import INTERRUPTED
@@ -128,7 +129,7 @@ def tables_of(results: Sequence[Result]) -> list[Table]:
 
 def table_by_fault_kind(result: Result) -> Table:
     kinds = {kind for run in result.measured_runs for kind in run.fault_kinds.values()}
-    sources = [_Source(result, kind) for kind in FAULT_KINDS if kind in kinds]
+    sources = [_Source(result, kind) for kind in GROUPS if kind in kinds]
     return _table(_main_metric([result]), sources or [_Source(result)])
 
 

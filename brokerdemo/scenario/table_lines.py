@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from brokerdemo.scenario.fault_names import STAGES, Stages
+from brokerdemo.scenario.failover_stages import STAGES, Stages
 from brokerdemo.scenario.table import Column, Table
 
 Paint = Callable[[str, str], str]

@@ -15,8 +15,8 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import Final
 
+from brokerdemo.faults.kinds import GROUPS
 from brokerdemo.observe.metrics import BUILT_IN, Kind
-from brokerdemo.scenario.fault_names import FAULT_KINDS
 from brokerdemo.scenario.intervals import Estimate
 
 RATIO: Final = "ratio"
@@ -161,8 +161,8 @@ def parse_threshold(name: str, expr: str) -> Threshold:
         raise ThresholdError(f"{name}: {parts['number'] + unit!r} in {expr!r} is not a number: write one such as 1500")
     if rank is not None and not 0 < float(rank) <= 100:
         raise ThresholdError(f"{name}: p({rank}) does not exist: write p(0.1) to p(100)")
-    if named["fault_kind"] not in (None, *FAULT_KINDS):
-        raise ThresholdError(f"{name}: there is no such kind of fault; there are {', '.join(FAULT_KINDS)}")
+    if named["fault_kind"] not in (None, *GROUPS):
+        raise ThresholdError(f"{name}: there is no such kind of fault; there are {', '.join(GROUPS)}")
     return Threshold(
         metric=named["metric"],
         expr=expr.strip(),

@@ -9,6 +9,7 @@ from typing import Final
 
 from brokerdemo.cluster.external.commands import ExternalOptions, only_here
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.faults.kinds import KINDS
 
 _UNREPORTED_EVENTS: Final = (
     "assignment_planned",
@@ -55,12 +56,7 @@ ONLY_HERE: Final = {
 APPLIED_OPTIONS: Final = ("n", "topics", "settings", "isolate", "seed", "load", "like_kafka")
 IGNORED_OPTIONS: Final = ("session_timeout", "certificates", "tls", "sasl", "host", "advertise", "kafka_version")
 """The arguments of the `brokers` marker that only cause a warning. One that is in neither tuple skips its test."""
-_COMMANDS: Final = {
-    "kill": ("kill", "restart"),
-    "terminate": ("stop", "restart"),
-    "restart": ("restart",),
-    "pause": ("pause", "resume"),
-}
+_COMMANDS: Final = {kind.need: kind.commands for kind in KINDS.values() if kind.commands}
 """The needs that the user's shell commands meet."""
 CONTROLLER: Final = "controller"
 """The need for a controller that is also a broker, because a fault hits it."""

@@ -8,7 +8,7 @@
     history.py             the changes and outages in their order, which `timeline` lists
     remedies.py            the repairs and the announced replica moves that concern an outage
     incident.py            faults and stops that overlap, and what these members have in common
-    fault.py               one fault; `injections.py` says what each kind can do
+    fault.py               one fault; `injections.py` says what it can do
     failover.py            collects a fault's milestones, with `target_partitions.py`
     stages.py              derives the stages from the milestones
     recovery.py            dates the moment at which clients could write again

@@ -19,7 +19,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, Outage, TargetRoles, is_a, is_evidence, is_prober_exit
 from brokerdemo.common.events import JSON
 from brokerdemo.common.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.fault_kinds import is_znode_deletion
+from brokerdemo.faults.kinds import is_znode_deletion
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model import recovery
 from brokerdemo.observe.model.entities import Change, PartitionChange

@@ -7,7 +7,8 @@ from typing import Final
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.moments import STALL_NS
-from brokerdemo.observe.fault_kinds import are_cut
+from brokerdemo.faults.active import are_cut
+from brokerdemo.faults.kinds import Cut
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.injections import may_stall_writes
@@ -54,7 +55,8 @@ class Disruptions:
         running = [broker for broker, known in state.brokers.items() if known.is_running]
         is_cut = bool(running) and all(any(are_cut(faults, broker, end) for end in ends) for broker in running)
         # The cut of a client also applies to the brokers that were started after it.
-        is_cut |= any("part_of" in fault and fault["kind"] == "cut" for fault in state.faults.of(f"client:{client_id}"))
+        of_client = state.faults.of(f"client:{client_id}")
+        is_cut |= any("part_of" in fault and fault["kind"] == Cut.kind for fault in of_client)
         return is_cut and self.now_ns < self.over_ns
 
     def _between(self, client_id: str, partition: str, from_ns: int, to_ns: int) -> list[range]:

@@ -12,10 +12,9 @@ from brokerdemo.broker import znodes
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BaseEvent, is_a
-from brokerdemo.observe.fault_kinds import is_znode_deletion
+from brokerdemo.faults.kinds import Cut, is_znode_deletion, kind_of
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change, PartitionChange, Process
-from brokerdemo.observe.model.injections import concerns_heartbeats, ends_process, is_signal, shuts_down
 from brokerdemo.observe.model.stages import Milestones, Stages
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import TargetPartitions
@@ -60,6 +59,7 @@ class Failover:
 
     def __init__(self, injected: ev.FaultInjected, state: State) -> None:
         self.t0_ns = injected["t_ns"]
+        self.kind = kind_of(injected)
         self.phase = Phase.PENDING
         self.seen = Milestones()
         self.partitions = TargetPartitions(injected)
@@ -75,7 +75,7 @@ class Failover:
         self._registered: set[int] = set()
         """The brokers that have registered since the fault."""
         self._is_master_deletion = injected.get("znode") == znodes.MASTER
-        self._is_fatal = ends_process(injected)
+        self._is_fatal = self.kind.ends_process
         """True if this fault ends the target's session or process for certain, provided that it lasts."""
         if isinstance(target, int):
             self._note_initial_state(target)
@@ -84,14 +84,14 @@ class Failover:
         """Note what follows from the state in which the fault has found its broker."""
         injected, broker = self._injected, self._state.broker(target)
         was_lost = injected.get("registered") is False
-        if is_signal(injected):
+        if not self.kind.affects_link_or_disk:
             self._is_fatal = True
             # Example: `pause 1,3`, when the session of broker 3 has already ended. Only broker 1 can still fail over.
             # A kill of such a broker still awaits the exit of its process: see `_note_event_of_target`.
-            if was_lost and injected.get("signal") == "STOP":
+            if was_lost and self.kind.pauses:
                 self.seen.dismissed, self.phase = self.t0_ns, Phase.DONE
             return
-        isolates = injected["kind"] == "cut" and self._state.is_isolated(target)
+        isolates = isinstance(self.kind, Cut) and self._state.is_isolated(target)
         self._is_fatal |= isolates
         # A link or a disk cannot cause the loss of a broker that is leaving anyway. Example: `slow 1 coordination`
         # begins 5 ms after broker 1 has begun a controlled shutdown.
@@ -102,14 +102,14 @@ class Failover:
     @property
     def is_own(self) -> bool:
         """True if a loss of the target can be due to this fault, and to nothing else."""
-        return self.seen.rival is None and concerns_heartbeats(self._injected)
+        return self.seen.rival is None and self.kind.concerns_heartbeats(self._target)
 
     @property
     def stages(self) -> Stages:
         """The stages that this fault claims. A signal shares with its rival the moment when new leaders serve."""
         if self.is_own:
             return self.reached
-        if is_signal(self._injected):
+        if not self.kind.affects_link_or_disk:
             return Stages(serving=self.reached.serving, first_ack=self.reached.first_ack)
         return Stages()
 
@@ -186,7 +186,7 @@ class Failover:
             return not self._is_fatal
         if is_a(event, ev.BrokerStopping) and event["t_ns"] < self.t0_ns:
             # `_note_initial_state` would have seen this shutdown, if its event had not arrived late.
-            return event["broker"] == self._target and not is_signal(self._injected)
+            return event["broker"] == self._target and self.kind.affects_link_or_disk
         # Example: `restart` shuts a paused broker down before its session has expired.
         return stops_target and not self._explains_stop()
 
@@ -204,9 +204,9 @@ class Failover:
 
         A signal that ends a process always is. A full or failing disk is only once the broker has reported the failure.
         """
-        if not ends_process(self._injected):
+        if not self.kind.ends_process:
             return False
-        return is_signal(self._injected) or self.seen.disk_failed is not None
+        return not self.kind.affects_link_or_disk or self.seen.disk_failed is not None
 
     # --- milestones
 
@@ -216,7 +216,7 @@ class Failover:
         Example: after `kill 1,2`, a `leader_started` of broker 2 arrives. It does not show that the partition is
         served.
         """
-        if is_a(event, ev.AssignmentWritten) and shuts_down(self._injected):
+        if is_a(event, ev.AssignmentWritten) and self.kind.shuts_down:
             return False  # a controller that was asked to stop chooses the new leaders itself
         # A victim that is running is believed: it is only cut off or shutting down, or it is back already.
         victims = {self._target, *self._injected.get("together", ())}
@@ -235,7 +235,7 @@ class Failover:
             self._note_controller(event)
         elif is_a(event, ev.CoordinationLeading):
             self._note_ensemble_leader(event)
-        elif is_a(event, ev.CoordinationResumed) and self._injected["kind"] != "pause":
+        elif is_a(event, ev.CoordinationResumed) and not self.kind.pauses:
             # After a pause, brokers may still wait for the paused server. `coordination_taken_over` ends that.
             self.seen.reconnected = self.seen.reconnected or event["t_ns"]
         if self.seen.unregistered is not None:
@@ -328,7 +328,7 @@ class Failover:
         if self.seen.healed is None:
             return
         has_begun = self.reached.detected is not None or self.seen.gave_up is not None
-        claims_stages = self.is_own or is_signal(self._injected)
+        claims_stages = self.is_own or not self.kind.affects_link_or_disk
         if has_begun and claims_stages:
             return
         self.seen.dismissed = self.seen.healed

@@ -13,13 +13,12 @@ from brokerdemo.common import event_types as ev
 from brokerdemo.common.event_types import BaseEvent, GivenUp
 from brokerdemo.common.events import JSON
 from brokerdemo.common.moments import STALL_NS
-from brokerdemo.observe.fault_kinds import is_znode_deletion
+from brokerdemo.faults.kinds import Exit, is_znode_deletion, kind_of
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change
 from brokerdemo.observe.model.failover import Failover, Phase
 from brokerdemo.observe.model.incident import Member
-from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import ReplicaMoves
 
@@ -55,6 +54,7 @@ class Fault(Member):
     def __init__(self, injected: ev.FaultInjected, state: State) -> None:
         super().__init__(injected["fault"], injected["t_ns"], state)
         self.injected = injected
+        self.kind = kind_of(injected)
         self.target = injected["target"]
         self.has_moments = bool(injected.get("checks_partitions"))
         """False if the partitions are not checked after this fault, as after a request fault."""
@@ -62,7 +62,7 @@ class Fault(Member):
         """The faults of the next command. Their own `next_faults` continue the chain."""
         if is_znode_deletion(injected):  # it becomes a fault only after it has ended the target's registration
             self.absent = tuple(broker for broker in self.absent if broker != self.target)
-        self.hides_waits = injected["kind"] == "exit" and stops_at_once(injected)
+        self.hides_waits = isinstance(self.kind, Exit) and self.kind.stops_at_once
         self.groups = state.groups_by_partition()
         """The consumer groups when the fault began."""
         self.failover = Failover(injected, state)

@@ -19,7 +19,7 @@ from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.event_types import BaseEvent, OutageEffect, WritesResumed, WritesStalled, is_a, is_prober_exit
 from brokerdemo.common.moments import STALL_NS
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.fault_kinds import are_cut
+from brokerdemo.faults.active import are_cut
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,

@@ -6,7 +6,7 @@ from brokerdemo.common.moments import STALL_NS
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model.failover import Phase
 from brokerdemo.observe.model.fault import Fault, Moments
-from brokerdemo.observe.model.injections import is_signal, may_end_sessions, may_stall_writes, slows_records
+from brokerdemo.observe.model.injections import may_end_sessions, may_stall_writes, slows_records
 from brokerdemo.observe.model.outages import Outages, Span
 from brokerdemo.observe.model.state import State
 
@@ -50,7 +50,7 @@ def when_writable(fault: Fault, state: State, outages: Outages, *, is_probed: bo
 def later_outages(fault: Fault, outages: Outages, now_ns: int) -> list[Span]:
     """Return the outages of a second or more between `writable_ns` and the end of a network or disk fault."""
     # A broken link or disk can stall writes again and again while it lasts. A kill or a pause has one failover.
-    if fault.moments.writable_ns is None or is_signal(fault.injected):
+    if fault.moments.writable_ns is None or not fault.kind.affects_link_or_disk:
         return []
     until_ns = min([fault.failover.seen.healed or now_ns, *(later.t0_ns for later in fault.next_faults)])
     spans = (span for span in outages.since(fault.moments.writable_ns) if span.began_ns < until_ns)

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.fault_kinds import LOSE_DISK
+from brokerdemo.faults.kinds import LoseDisk
 from brokerdemo.observe.model.entities import NO_LEADER, Partition, Process, ScheduledMoves
 from brokerdemo.observe.model.outages import Cause, can_copy
 from brokerdemo.observe.model.state import State
@@ -80,7 +80,7 @@ def _loss_since(state: State, broker: int, broker_epoch: int) -> int:
     damage = state.damages.get(broker)
     if damage is None or damage.broker_epoch < broker_epoch:
         return 0
-    return 2 if damage.kind == LOSE_DISK else 1
+    return 2 if damage.kind == LoseDisk.key else 1
 
 
 def _spare_brokers(state: State, partition: Partition) -> int:

@@ -7,7 +7,6 @@ from typing import Final
 from brokerdemo.common.durations import NS_PER_MS, ms_since
 from brokerdemo.common.event_types import Controller, CoordinationLeader, Outage, RecordsChecked
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.fault_kinds import details_of
 from brokerdemo.observe.fault_report import (
     ClientReport,
     FaultReport,
@@ -20,7 +19,7 @@ from brokerdemo.observe.fault_report import (
 from brokerdemo.observe.model import remedies
 from brokerdemo.observe.model.failover import Failover
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.injections import shuts_down
+from brokerdemo.observe.model.injections import details_of
 from brokerdemo.observe.model.outages import Cause, Outages
 from brokerdemo.observe.model.recovery import later_outages
 from brokerdemo.observe.model.stages import has_handed_over
@@ -75,7 +74,7 @@ def report_of(
     seen, partitions, is_own = failover.seen, failover.partitions, failover.is_own
     # A controlled shutdown moves its leaders before any stage is reached. Otherwise, leaders that move without a stage
     # are the work of a later fault. Example: broker 1 is cut from its clients, and then killed.
-    has_failover = any(failover.stages) or (is_own and shuts_down(injected))
+    has_failover = any(failover.stages) or (is_own and fault.kind.shuts_down)
     report: FaultReport = {
         "schema": SCHEMA,
         "fault": fault.id,

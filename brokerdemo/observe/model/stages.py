@@ -10,8 +10,7 @@ from typing import NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import FaultInjected, LostBy
-from brokerdemo.observe.fault_kinds import is_znode_deletion
-from brokerdemo.observe.model.injections import shuts_down
+from brokerdemo.faults.kinds import is_znode_deletion, kind_of
 
 
 class Stages(NamedTuple):
@@ -134,7 +133,7 @@ def has_handed_over(injected: FaultInjected, seen: Milestones, progress: StepTim
     Example: after SIGTERM, the controller writes the new leaders at 5 ms. Its successor is elected at 330 ms.
     """
     # If the target led nothing, `written` dates only its removal from the ISRs, and no leader was handed over.
-    if not (_hits_controller(injected) and shuts_down(injected) and injected.get("led")):
+    if not (_hits_controller(injected) and kind_of(injected).shuts_down and injected.get("led")):
         return False
     if not progress.written or seen.elected is None:
         return False
@@ -170,7 +169,7 @@ def _replaced(injected: FaultInjected, seen: Milestones, progress: StepTimes) ->
         return None, None  # an election alone does not show that the target is gone
 
     # In a controlled shutdown, the new leaders are written before the registration ends.
-    handed_over = progress.written if shuts_down(injected) else None
+    handed_over = progress.written if kind_of(injected).shuts_down else None
     hits_controller = _hits_controller(injected)
 
     # Case 2, the usual one: the controller has survived, and has reported the loss.

@@ -9,7 +9,7 @@ from brokerdemo.common import event_types as ev
 from brokerdemo.common.event_types import is_a
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC, OWN_TOPICS, partition_of
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.fault_kinds import are_cut
+from brokerdemo.faults.active import are_cut
 from brokerdemo.observe.model.deleted_topics import DeletedTopics
 from brokerdemo.observe.model.entities import (
     Broker,

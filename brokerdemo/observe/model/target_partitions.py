@@ -9,8 +9,8 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
-from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.stages import StepTimes
 
 
@@ -36,7 +36,7 @@ class TargetPartitions:
         """The partitions of `unacked` whose new leader refuses the prober's writes."""
         self.takeovers: dict[TopicPartition, Takeover] = {}
         # After a controlled shutdown or a fault of a link or disk, a wait counts only once the partition is offline.
-        self.waiting_since_ns = dict.fromkeys(self.led if stops_at_once(injected) else (), injected["t_ns"])
+        self.waiting_since_ns = dict.fromkeys(self.led if kind_of(injected).stops_at_once else (), injected["t_ns"])
         """Since when the clients of each partition have been waiting for a leader."""
         self.longest_wait_ns = 0
         self._injected = injected

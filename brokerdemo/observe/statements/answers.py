@@ -12,6 +12,7 @@ from typing import Final
 from brokerdemo.common.event_types import Lost
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.samples import Gap, Silence, as_ended, is_final, longest_with_others
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, UsersReport
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
@@ -198,10 +199,7 @@ def _has_spared_users(reports: Reports) -> bool:
 
 def _has_slow_fault(reports: Reports) -> bool:
     """Return True if one of these faults is a slow link or a slow disk."""
-    # A full or failing disk has a `delay_ms` of 0.
-    return any(
-        fault.get("delay_ms") or ("disk" in fault and fault["disk"]["delay_ms"]) for fault in faults_among(reports)
-    )
+    return any(kind_of(fault).round_trip_ms for fault in faults_among(reports))
 
 
 def gaps(reports: Reports) -> list[t.ProducerGap]:

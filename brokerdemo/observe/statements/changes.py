@@ -12,6 +12,7 @@ from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.event_types import BaseEvent, is_a
 from brokerdemo.common.events import JSON, is_internal, partition_of
 from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.model import entities
 from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns
@@ -216,10 +217,10 @@ def _of_event(event: BaseEvent, state: State) -> Listed | None:
         return t.FaultBegan((event["target"],), event)
     if is_a(event, ev.StopBegan):
         return t.StopBegan(tuple(event["brokers"]), event["stop"], event["action"])
-    if is_a(event, ev.FaultHealed) and event.get("kind", "pause") == "pause":
+    if is_a(event, ev.FaultHealed) and kind_of(event).pauses:
         return t.ProcessChanged((event["target"],), ProcessStep.RESUMED)
     # A request fault is healed at the instant at which it is triggered, so its end gets no row.
-    if is_a(event, ev.FaultHealed) and event["kind"] != "request":
+    if is_a(event, ev.FaultHealed) and not kind_of(event).is_instant:
         return t.FaultHealed((event["fault"],), part_of=event.get("part_of", ""))
     # The exit of the prober gets no row: it is no part of the cluster that clients use.
     if is_a(event, ev.ProcessExited) and ("broker" in event or event["process"].startswith("coordination")):

@@ -9,7 +9,7 @@ from typing import Final
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import Outage
-from brokerdemo.observe.fault_kinds import POWER_CUT, is_znode_deletion, kind_of
+from brokerdemo.faults.kinds import Exit, PowerCut, is_znode_deletion, kind_of
 from brokerdemo.observe.fault_report import FaultReport, MemberReport, MomentsReport
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import of_outages
@@ -81,7 +81,7 @@ def is_lasting(report: MemberReport) -> bool:
     if "stop" in report:
         return not report["is_over"]
     # A kill acts only once, so it does not count, even while the process is still down.
-    return report["healed_ms"] is None and (kind_of(report).affects_link_or_disk or report["kind"] == "pause")
+    return report["healed_ms"] is None and kind_of(report).is_lasting
 
 
 def _verdict_from_stages(reports: Sequence[FaultReport]) -> tuple[RecoveryVerdict, float | None]:
@@ -204,7 +204,7 @@ def pending(reports: Reports) -> Iterator[t.Statement]:
 def detection(report: FaultReport) -> Method | None:
     """Return how the target's session ended, if that was by a death certificate or by its timeout."""
     if report.get("detected_by") == "certificate":
-        return Method.SIMULATED_POWER_CUT if report.get("damage") == POWER_CUT else Method.CERTIFICATE
+        return Method.SIMULATED_POWER_CUT if isinstance(kind_of(report), PowerCut) else Method.CERTIFICATE
     return Method.TIMEOUT if report.get("detected_by") == "session_timeout" else None
 
 
@@ -212,7 +212,7 @@ def circumstances(report: FaultReport) -> Iterator[t.Statement]:
     """Yield what a reader must know in order to compare a fault's times with others."""
     if is_znode_deletion(report):
         yield Method.DELETION_SEEN
-    elif report.get("kind") == "exit":
+    elif isinstance(kind_of(report), Exit):
         yield Method.EXIT_SEEN
     if method := detection(report):
         yield method

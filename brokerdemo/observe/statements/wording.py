@@ -9,7 +9,9 @@ from brokerdemo.common.durations import readable_ms
 from brokerdemo.common.events import describe_given_up, describe_rejection, in_display_order, is_internal
 from brokerdemo.common.moments import REPLICATED
 from brokerdemo.common.plurals import listed, noun_for, plural, some
-from brokerdemo.observe.fault_kinds import GRACEFUL, is_znode_deletion, kind_of, lasting_fault, processes_name
+from brokerdemo.common.process_names import processes_name
+from brokerdemo.faults.active import lasting_fault
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.statements import types as t
@@ -182,7 +184,7 @@ def explain(statement: t.Statement) -> str:
         case t.RoleChanged(role=role):
             return _TERMS.get(role, "")
         # A target that is a string is a coordination server. Brokers are numbers.
-        case t.FaultBegan((str(), *_), injected) if injected["kind"] == "pause":
+        case t.FaultBegan((str(), *_), injected) if kind_of(injected).pauses:
             return "A paused server keeps its connections, and answers nobody."
         case t.FaultBegan(_, injected):
             return kind_of(injected).explanation
@@ -303,8 +305,7 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
 def _healing(healed: t.FaultHealed) -> str:
     faults, reports, whole = healed
     if reports:
-        # The name of this kind is only "slow", which is no noun.
-        broken = "slow link" if reports[0]["kind"] == "slow" else kind_of(reports[0]).name
+        broken = kind_of(reports[0]).name
         return f"the {broken} of {processes_name([report['target'] for report in reports])} is healed"
     if whole:
         return f"{whole} is healed"
@@ -348,20 +349,12 @@ def _new_leaders(reassigned: t.Reassigned, most: int) -> str:
 def _fault(began: t.FaultBegan) -> str:
     """Word the beginning of a fault, as in `broker 2 is killed`."""
     targets, injected = began
-    kind, who = kind_of(injected), processes_name(targets)
-    if "strike" in injected:  # a request fault
-        return f"at {who}, {injected['strike']}"
-    if is_znode_deletion(injected):
-        return f"a client deletes {injected['znode']}"
-    # `lasting_fault` names only the one target in `injected`, so several targets get the general sentence below.
-    if kind.affects_link_or_disk and len(targets) == 1:  # as in `broker 2 is cut from clients`
-        return lasting_fault(injected)
-    if injected.get("signal") in GRACEFUL:
-        happens = "[is|are] asked to stop"
-    else:
-        happens = kind.happens or f"get[s|] {kind.name}"  # a kind that is not in the catalogue has only a name
-    reason = f": {injected['exit']['reason']}" if "exit" in injected else ""
-    return f"{who} {_inflect(happens, targets)}{reason}"
+    kind = kind_of(injected)
+    # A sentence names only the one target in `injected`, so several targets get the general one below.
+    if len(targets) == 1 and kind.describe(targets[0]):  # as in `broker 2 is cut from clients`
+        return lasting_fault(injected) if kind.affects_link_or_disk else kind.describe(targets[0])
+    happens = "[is|are] asked to stop" if kind.is_asked_to_stop else kind.happens
+    return f"{processes_name(targets)} {_inflect(happens, targets)}"
 
 
 def _measurement(measurement: t.Measurement, most: int) -> str:

@@ -22,7 +22,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
-from brokerdemo.observe.fault_kinds import KINDS
+from brokerdemo.faults.kinds import KINDS
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.timeline import summary_of, timeline_of
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
@@ -36,7 +36,8 @@ PAUSES_S = (0, 0.5, 3.5, 3.5, 5.5)
 """The times between a step and its snapshot."""
 HEALTHY_WITHIN_S = 60
 FAULTS = {
-    "kill": ["kill {a}", "kill {a}", "kill {a},{b}", "kill {a} -s TERM", "kill all", "kill {server}"],
+    "kill": ["kill {a}", "kill {a}", "kill {a},{b}", "kill all", "kill {server}"],
+    "terminate": ["kill {a} -s TERM"],
     "lose-disk": ["kill {a} --lose-disk"],
     "power-cut": ["kill {a} --power-cut"],
     "pause": ["pause {a}", "pause {a} --for 300ms", "pause {a} --for 3s", "pause all", "pause {server}"],

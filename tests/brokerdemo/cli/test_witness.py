@@ -14,7 +14,7 @@ from typing import get_args
 
 import pytest
 
-from brokerdemo.observe.fault_kinds import KINDS
+from brokerdemo.faults.kinds import KINDS
 from brokerdemo.observe.statements.types import PartitionsAre, PartitionState, Statement
 from tests.brokerdemo.cli.conftest import Cli
 from tests.brokerdemo.cli.lecture import FAULTS, PAUSES_S, SESSION_TIMEOUT_S, Lecture

@@ -4,15 +4,10 @@ from typing import Any, get_args, is_typeddict
 
 import pytest
 
-from brokerdemo.cluster.control_socket.verbs import VERBS
-from brokerdemo.cluster.processes.zygote import FAULTS
 from brokerdemo.common import event_types
 from brokerdemo.common.event_types import BaseEvent, BrokerFenced, BrokerLost, is_a
 from brokerdemo.common.events import matches
 from brokerdemo.observe import event_line
-from brokerdemo.observe.fault_kinds import DETAILS, KINDS, fill, kind_of, lasting_fault
-from brokerdemo.observe.statements.types import FaultBegan
-from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.observe.catalogue import CATALOGUE, problems
 
 REJECTED = {"event": "config_rejected", "broker": 1, "znode": "/config/cluster", "reason": "why"}
@@ -30,7 +25,6 @@ def test_every_event_type_is_in_the_catalogue() -> None:
     classes = [value for value in vars(event_types).values() if is_typeddict(value) and value is not BaseEvent]
     assert {event_types.name_of(cls) for cls in classes if "event" in cls.__annotations__} == CATALOGUE.keys()
     assert set(get_args(event_types.EventName)) == CATALOGUE.keys()
-    assert set(DETAILS) == event_types.FaultDetails.__annotations__.keys()
 
 
 def test_is_a_accepts_a_type_or_a_union() -> None:
@@ -82,20 +76,3 @@ def test_a_short_line_names_an_event_only_if_it_has_no_sentence() -> None:
         event_line.short_line(LOST | {"by": "unknown"}, "12:00") == "  12:00  the controller sees: /workers/3 is gone"
     )
     assert event_line.short_line({"event": "of_tomorrow", "x": 1}, "12:00") == "  12:00  of_tomorrow x=1"
-
-
-@pytest.mark.parametrize("name", KINDS)
-def test_a_kind_of_fault_is_complete(name: str) -> None:
-    kind, _, variant = name.partition(" ")
-    fault: dict[str, Any] = {"kind": kind, "target": 2, "peers": [1, 3], "delay_ms": 50, "jitter_ms": 20}
-    fault |= {kind: {"kind": variant, "delay_ms": 50, "reason": "EIO"}} if variant else {}
-    known = kind_of(fault)
-    assert known is KINDS[name]
-    assert set("{[").isdisjoint(say(FaultBegan((2,), fault)) + say(FaultBegan((2, 3), fault)))
-    if known.request:
-        assert set(known.request.arguments) <= set(VERBS[known.request.verb])
-    if known.part:
-        assert known.part in FAULTS
-        for direction in known.sentences:
-            assert "broker 2" in lasting_fault({**fault, "direction": direction})
-        assert fill(known.label, fault)

@@ -154,7 +154,7 @@ def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
     names = ("fault_healed", "broker_fenced", "session_expired", "broker_registered")
     seen = []
     for number, name in enumerate(names):
-        fields = {"fault": "f5", "target": 5} if name == "fault_healed" else {"broker": 5, "zxid": 9}
+        fields = {"fault": "f5", "kind": "pause", "target": 5} if name == "fault_healed" else {"broker": 5, "zxid": 9}
         recorded.apply({"event": name, "t_ns": events[0]["t_ns"] + 3_000_000_000 + number, **fields})
         seen.append(recorded.values["broker 5"]["state"])
     assert seen == ["stale", "fenced", "fenced", "live"]

@@ -12,7 +12,7 @@ import pytest
 
 from brokerdemo.cluster.health import lines_of
 from brokerdemo.dashboard.recording import Recording
-from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.remedies import timers

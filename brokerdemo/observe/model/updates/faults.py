@@ -4,11 +4,12 @@ from typing import Final
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
-from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.faults.base import Effect
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.model.entities import Damage, Process, Server, Silence
 from brokerdemo.observe.model.updates.transition import Transition
 
-_SIGNALLED: Final = {"KILL": Process.DEAD, "STOP": Process.PAUSED, "TERM": Process.STOPPING, "INT": Process.STOPPING}
+_PROCESS_AFTER: Final = {Effect.DIES: Process.DEAD, Effect.PAUSES: Process.PAUSED, Effect.SHUTS_DOWN: Process.STOPPING}
 
 FaultEvent = ev.FaultInjected | ev.FaultHealed | ev.StopBegan | ev.BrokerContinued
 
@@ -32,9 +33,11 @@ def apply(step: Transition, event: FaultEvent) -> None:
 
 def _on_fault_injected(step: Transition, event: ev.FaultInjected) -> None:
     state = step.state
-    target, process = event["target"], _process_after(event)
+    target, kind = event["target"], kind_of(event)
+    # A full disk ends the process only at its next write.
+    process = None if kind.affects_link_or_disk else _PROCESS_AFTER.get(kind.effect)
     state.losses.are_counted = event.get("counts_acks", False)
-    if kind_of(event).affects_link_or_disk or process is Process.PAUSED:
+    if kind.is_lasting:
         state.faults[event["fault"]] = event
     if process is not None and isinstance(target, str):
         step.put_server(target, state.servers.get(target, Server())._replace(process=process))
@@ -43,16 +46,6 @@ def _on_fault_injected(step: Transition, event: ev.FaultInjected) -> None:
         if (damage := event.get("damage")) and (registration := state.own_registrations.get(target)):
             state.damages[target] = Damage(damage, registration.epoch)
     _update_silences(step, event)
-
-
-def _process_after(fault: ev.FaultInjected) -> Process | None:
-    """Return the state in which a fault leaves the process of its target, or None if it does not change it."""
-    if (signalled := _SIGNALLED.get(fault.get("signal") or "")) is not None:
-        return signalled
-    if fault["kind"] != "exit":
-        return None
-    # No command has caused this exit. A broker that has reported a cause, such as a failed disk, is still stopping.
-    return Process.STOPPING if "exit" in fault else Process.DEAD
 
 
 def _on_stop_began(step: Transition, event: ev.StopBegan) -> None:
@@ -76,11 +69,9 @@ def _on_broker_signalled(step: Transition, broker: int, process: Process) -> Non
 
 
 def _on_fault_healed(step: Transition, event: ev.FaultHealed) -> None:
-    healed = step.state.faults.heal(event["fault"])
+    step.state.faults.heal(event["fault"])
     # Only the end of a pause resumes a process. Example: healing a cut of a paused broker leaves it paused.
-    was_signal = event.get("kind", "pause") in ("pause", "kill")
-    was_on_link_or_disk = healed is not None and kind_of(healed).affects_link_or_disk
-    if was_signal and not was_on_link_or_disk:
+    if kind_of(event).pauses:
         _on_resumed(step, event["target"])
     _update_silences(step, event)
 

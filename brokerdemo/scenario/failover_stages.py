@@ -1,24 +1,15 @@
-"""The words by which thresholds and tables group faults, and the stages into which they divide a failover."""
+"""The stages into which tables and pictures divide a failover."""
 
 from typing import Final
 
-from brokerdemo.observe.fault_kinds import GRACEFUL, LOSE_DISK, POWER_CUT
 from brokerdemo.observe.fault_report import LABELS, FaultReport
 from brokerdemo.observe.statements import measurements
 
-FAULT_KINDS: Final = ("kill", "terminate", "pause", "cut", "slow", "disk", "request", POWER_CUT, LOSE_DISK)
 _REPORTED: Final = ("detected", "controller", "reassigned", "serving")
 STAGES: Final = (*(LABELS.get(stage, stage) for stage in _REPORTED), "writable")
 """Each stage is named after the moment that ends it."""
 Stages = dict[str, float]
 """How many milliseconds each of `STAGES` has taken."""
-
-
-def kind_name(fault: FaultReport) -> str:
-    """Return the kind of a fault, as a threshold such as `writable_ms{kill}` names it."""
-    if fault["kind"] == "kill" and fault.get("signal") in GRACEFUL:
-        return "terminate"
-    return fault.get("damage") or fault["kind"]
 
 
 def stages_of(fault: FaultReport) -> Stages | None:

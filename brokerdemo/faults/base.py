@@ -1,0 +1,251 @@
+"""`FaultKind`, which has all that can be asked of a kind of fault, and its three families.
+
+An instance is a kind with its parameters, such as a link that is slower by 50 ms. It has no target.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields
+from enum import Enum, auto
+from typing import Any, ClassVar, Final, NamedTuple, Self
+
+from brokerdemo.common.process_names import process_name
+
+BOTH, OUT, IN = "both", "out", "in"
+"""The directions of a network fault, seen from its target."""
+
+
+class Effect(Enum):
+    """What a fault does to the process of its target."""
+
+    NONE = auto()
+    PAUSES = auto()
+    DIES = auto()
+    SHUTS_DOWN = auto()
+    """It performs a controlled shutdown, handing over its leaderships before it exits."""
+
+
+SIGNALS: Final = {"KILL": Effect.DIES, "TERM": Effect.SHUTS_DOWN, "INT": Effect.SHUTS_DOWN, "STOP": Effect.PAUSES}
+
+
+class ControlRequest(NamedTuple):
+    """A request on the control socket, without its target."""
+
+    verb: str
+    arguments: Mapping[str, Any]
+
+
+class Button(NamedTuple):
+    """A button in the dashboard's menu of faults."""
+
+    text: str
+    effect: str
+    parameters: Mapping[str, Any] = frozendict()
+
+
+KINDS: Final[dict[str, type[FaultKind]]] = {}
+"""Each class that has a `key`, in the order of `kinds.py`. Import it from that module, which fills it."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class FaultKind:
+    """A kind of fault. Its texts may contain `{who}` for the target, and its parameters, such as `{delay_ms}`."""
+
+    # --- names
+    key: ClassVar[str] = ""
+    """Its name in the registry: its `kind`, its `damage`, or its `kind` followed by a variant, as in `disk full`."""
+    kind: ClassVar[str] = ""
+    """The field `kind` of its events."""
+    group: ClassVar[str] = ""
+    """Its name in thresholds, such as `writable_ms{kill}`, in tables and in `soak`. Kinds may share one."""
+    method: ClassVar[str] = ""
+    """The method of `Cluster` that injects it. It is empty if the fault is only observed."""
+
+    # --- what it needs of a cluster
+    need: ClassVar[str] = ""
+    """Its name in `@scenario(needs=...)`."""
+    commands: ClassVar[tuple[str, ...]] = ()
+    """The user's shell commands that inject and undo it on an external cluster. Without any, it is impossible there."""
+
+    # --- texts
+    name: ClassVar[str] = ""
+    """A noun for it."""
+    state: ClassVar[str] = ""
+    """One word for the target's state after the fault. If it is empty, `name` is used."""
+    happens: ClassVar[str] = ""
+    """What happens to the targets. `[is|are]` stands for the singular and the plural."""
+    sentence: ClassVar[str] = ""
+    """A sentence about one target, if the parameters say more than `happens` does."""
+    caption: ClassVar[str] = "{kind} {who}"
+    """Its name in the dashboard's list of faults."""
+    explanation: ClassVar[str] = ""
+    """A fixed sentence about this kind of fault, for the first caption of a replay."""
+    label: ClassVar[str] = ""
+    """Two or three words that the dashboard shows on an affected broker."""
+    button: ClassVar[Button | None] = None
+
+    # --- traits
+    usual_effect: ClassVar[Effect] = Effect.NONE
+    """Its effect on the process, unless a signal decides that."""
+    affects_link_or_disk: ClassVar[bool] = False
+    """True if it models a fault of the machine, which outlives the process, and need not cause a failover."""
+    part: ClassVar[str] = ""
+    """The part of the fault table that carries it to the processes, if any."""
+    is_lasting: ClassVar[bool] = False
+    """True if it is in effect until it is healed. A kill acts only once, even though the process stays down."""
+    is_instant: ClassVar[bool] = False
+    """True if it is recorded as healed at the instant at which it is injected, because it leaves nothing to undo."""
+    is_silent: ClassVar[bool] = False
+    """True if its target stops responding, but leaves its connections open."""
+    expects_failover: ClassVar[bool] = False
+    """True if a scenario injects it in order to measure a failover."""
+    destroys_records: ClassVar[bool] = False
+    is_soaked: ClassVar[bool] = False
+    """True if `soak` can choose it: the cluster takes writes again while one leader has this fault."""
+
+    def __init_subclass__(cls) -> None:
+        if "key" in vars(cls):
+            KINDS[cls.key] = cls
+
+    @classmethod
+    def from_json(cls, fault: Mapping[str, Any]) -> Self:
+        """Take the parameters from an event, a report or an entry of `status`. They are not checked."""
+        # The details of `disk` and `exit` are in a field of that name.
+        details = {**fault, **fault.get(cls.kind, {})}
+        return cls(**{it.name: details[it.name] for it in fields(cls) if details.get(it.name) is not None})
+
+    @classmethod
+    def request(cls, **arguments: Any) -> ControlRequest:
+        """Return the request that injects it, and replies without waiting for a failover."""
+        return ControlRequest(cls.kind, arguments)
+
+    def text(self, template: str, target: object) -> str:
+        """Fill in one of its texts."""
+        return template.format(who=process_name(target), kind=self.kind, name=self.name, **self._words())
+
+    def _words(self) -> dict[str, object]:
+        return vars(self)
+
+    def describe(self, target: object) -> str:
+        """Return its `sentence` about a target, such as `broker 2 is cut from 1, 3`, or "" if it has none."""
+        return self.text(self.sentence, target)
+
+    def badge(self) -> str:
+        """Return its `label` with the parameters filled in."""
+        return self.text(self.label, "")
+
+    @property
+    def title(self) -> str:
+        """Its name in the headline of a timeline."""
+        return self.name
+
+    @property
+    def effect(self) -> Effect:
+        return self.usual_effect
+
+    @property
+    def pauses(self) -> bool:
+        return self.effect is Effect.PAUSES
+
+    @property
+    def shuts_down(self) -> bool:
+        return self.effect is Effect.SHUTS_DOWN
+
+    @property
+    def ends_process(self) -> bool:
+        """True if the target's process ends: it is killed, has died, or shuts down."""
+        return self.effect in (Effect.DIES, Effect.SHUTS_DOWN)
+
+    @property
+    def stops_at_once(self) -> bool:
+        """True if the target stops serving at the time of the fault, without a controlled shutdown."""
+        return self.effect in (Effect.DIES, Effect.PAUSES)
+
+    @property
+    def is_asked_to_stop(self) -> bool:
+        """True if a signal causes a controlled shutdown."""
+        return False
+
+    @property
+    def round_trip_ms(self) -> int:
+        """How much longer a slow link or disk can make a round trip: twice its delay with full jitter."""
+        return 0
+
+    @property
+    def slows_records(self) -> bool:
+        """True if it lies on the path of a broker's records, where only the prober can show its effect."""
+        return False
+
+    def concerns_heartbeats(self, target: int | str) -> bool:
+        """Return False if the fault spares the heartbeats of a broker, and so cannot end its session."""
+        return True
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProcessFault(FaultKind):
+    """Any fault that is not one of a link or a disk: a signal, an exit, a request fault or a deleted znode."""
+
+    signal: str = ""
+    strike: str = ""
+    """What a request fault does, if one has caused this fault."""
+
+    arguments: ClassVar[Mapping[str, Any]] = frozendict()
+    """The arguments with which the request that is named by `kind` injects it."""
+
+    @classmethod
+    def request(cls, **arguments: Any) -> ControlRequest:
+        return ControlRequest(cls.kind, {**cls.arguments, **arguments})
+
+    def describe(self, target: object) -> str:
+        return f"at {process_name(target)}, {self.strike}" if self.strike else super().describe(target)
+
+    @property
+    def title(self) -> str:
+        return f"SIG{self.signal}" if self.signal else self.name
+
+    @property
+    def effect(self) -> Effect:
+        return SIGNALS.get(self.signal, self.usual_effect)
+
+    @property
+    def is_asked_to_stop(self) -> bool:
+        return self.shuts_down and bool(self.signal)
+
+
+@dataclass(frozen=True, kw_only=True)
+class LinkFault(FaultKind):
+    """A fault of the links between the target and its `peers`."""
+
+    peers: Sequence[int | str] = ()
+    """The other ends. In a request, these are target expressions, and none stands for all processes and clients."""
+    direction: str = BOTH
+
+    need = part = "network"
+    affects_link_or_disk = is_lasting = True
+    sentences: ClassVar[Mapping[str, str]]
+    """The `sentence` for each direction."""
+
+    def _words(self) -> dict[str, object]:
+        return vars(self) | {"peers": ", ".join(map(str, self.peers))}
+
+    def describe(self, target: object) -> str:
+        return self.text(self.sentences[self.direction], target)
+
+    def concerns_heartbeats(self, target: int | str) -> bool:
+        # A target with a name is a coordination server, which is where the heartbeats go.
+        return isinstance(target, str) or any(str(peer).startswith("coordination") for peer in self.peers)
+
+
+class DiskFault(FaultKind):
+    """A fault of the target's disk. It concerns heartbeats: a broker that a slow disk blocks gives up its session."""
+
+    kind = group = method = need = part = "disk"
+    affects_link_or_disk = is_lasting = True
+    caption = "{name} of {who}"
+
+    @classmethod
+    def request(cls, **arguments: Any) -> ControlRequest:
+        return ControlRequest(cls.kind, {"kind": cls.key.removeprefix("disk "), **arguments})
+
+    @property
+    def slows_records(self) -> bool:
+        return True

@@ -1,0 +1,271 @@
+"""One frozen class for each kind of fault. `base.py` explains their attributes.
+
+A class that has a `key` is in the registry `KINDS`. Tables and menus list the kinds in the order of this file. Only a
+class with parameters of its own needs `@dataclass`, which takes time at the start of a command.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, ClassVar, Final
+
+from brokerdemo.faults.base import (
+    BOTH,
+    IN,
+    OUT,
+    SIGNALS,
+    Button,
+    DiskFault,
+    Effect,
+    FaultKind,
+    LinkFault,
+    ProcessFault,
+)
+from brokerdemo.faults.base import KINDS as KINDS
+
+CUT_OFF: Final = "cut off"
+
+# --- signals
+
+
+class Kill(ProcessFault):
+    """SIGKILL."""
+
+    key = kind = group = method = need = "kill"
+    commands: ClassVar[tuple[str, ...]] = ("kill", "restart")
+    name, state, happens = "SIGKILL", "killed", "[is|are] killed"
+    arguments: ClassVar[Mapping[str, Any]] = frozendict(wait=False)
+    usual_effect = Effect.DIES
+    expects_failover = is_soaked = True
+
+
+class Terminate(Kill):
+    """SIGTERM or SIGINT. Its events are those of a kill with that signal."""
+
+    key = group = method = need = "terminate"
+    commands = ("stop", "restart")
+    arguments = frozendict(wait=False, signal="TERM")
+    caption = "stop {who}"
+    usual_effect = Effect.SHUTS_DOWN
+
+
+class Pause(ProcessFault):
+    """SIGSTOP, until SIGCONT."""
+
+    key = kind = group = method = need = "pause"
+    commands = ("pause", "resume")
+    arguments = frozendict(wait=False)
+    name, state, happens = "SIGSTOP", "paused", "[is|are] paused"
+    explanation = "A paused process sends no heartbeats."
+    usual_effect = Effect.PAUSES
+    is_lasting = is_silent = expects_failover = is_soaked = True
+
+
+class Restart(ProcessFault):
+    """The restart of a coordination server. That of a broker is a stop, and no fault."""
+
+    key = kind = method = need = name = "restart"
+    commands = ("restart",)
+    happens = "[is|are] restarted"
+    button = Button("Restart", "it stops, and comes back")
+
+
+# --- links
+
+
+class Cut(LinkFault):
+    """Links that drop every packet."""
+
+    key = kind = group = method = name = "cut"
+    happens, label = "lose[s|] network links", "cut from {peers}"
+    explanation = "A cut link drops packets, and reports no error."
+    sentences = frozendict(
+        {BOTH: "{who} is cut from {peers}", OUT: "{who} cannot send to {peers}", IN: "{who} cannot hear {peers}"}
+    )
+    button = Button("Cut off", "it runs, and nobody hears it")
+    is_silent = expects_failover = is_soaked = True
+
+    def badge(self) -> str:
+        if self.direction != BOTH:
+            return "half cut off"
+        # A broker is cut off if it has lost its clients and more than brokers, such as the coordination service.
+        others = {peer for peer in self.peers if isinstance(peer, str)}
+        return CUT_OFF if others > {"clients"} else super().badge()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Slow(LinkFault):
+    """Links that delay every message."""
+
+    delay_ms: int = 0
+    jitter_ms: int = 0
+
+    key = kind = group = method = state = "slow"
+    name = label = "slow link"
+    happens = "get[s|] slow links"
+    sentences = frozendict(
+        {
+            BOTH: "messages between {who} and {peers} take {delay_ms}{jitter} ms longer",
+            OUT: "messages from {who} to {peers} take {delay_ms}{jitter} ms longer",
+            IN: "messages from {peers} to {who} take {delay_ms}{jitter} ms longer",
+        }
+    )
+    button = Button("Slow network", "every message comes 200 ms late", {"delay_ms": 200})
+
+    def _words(self) -> dict[str, object]:
+        return super()._words() | {"jitter": f" ± {self.jitter_ms}" if self.jitter_ms else ""}
+
+    @property
+    def title(self) -> str:
+        return self.kind
+
+    @property
+    def round_trip_ms(self) -> int:
+        return 2 * (self.delay_ms + self.jitter_ms)
+
+    @property
+    def slows_records(self) -> bool:
+        return any(isinstance(peer, int) or peer == "clients" for peer in self.peers)
+
+
+# --- disks
+
+
+@dataclass(frozen=True, kw_only=True)
+class SlowDisk(DiskFault):
+    """A disk that delays every write."""
+
+    delay_ms: int = 0
+
+    key = label = "disk slow"
+    name, state, happens = "slow disk", "slow", "get[s|] slow disks"
+    sentence = "the disk of {who} is slow by {delay_ms} ms"
+    button = Button("Slow disk", "every write takes 200 ms longer", {"delay_ms": 200})
+
+    @property
+    def round_trip_ms(self) -> int:
+        return 2 * self.delay_ms
+
+
+class FullDisk(DiskFault):
+    """A disk on which every write fails with ENOSPC."""
+
+    key = label = "disk full"
+    name, state, happens = "full disk", "full", "get[s|] full disks"
+    sentence = "the disk of {who} is full"
+    button = Button("Full disk", "it can store nothing more")
+    usual_effect = Effect.SHUTS_DOWN
+
+
+class FailingDisk(DiskFault):
+    """A disk on which every write fails with EIO."""
+
+    key, label = "disk failing", "disk fails"
+    name, state, happens = "failing disk", "failing", "get[s|] failing disks"
+    sentence = "the disk of {who} is failing"
+    button = Button("Failing disk", "writes end with an error")
+    usual_effect = Effect.SHUTS_DOWN
+
+
+# --- requests
+
+
+class RequestFault(ProcessFault):
+    """A request fault that was triggered. One that kills its broker is recorded as a `Kill`."""
+
+    key = kind = group = "request"
+    method, need = "on", "requests"
+    name, state, caption = "request fault", "triggered", "{name} of {who}"
+    is_instant = True
+
+
+# --- kills that damage a broker's data
+
+
+class Damage(Kill):
+    """A kill after which the supervisor deletes some of the broker's data. Its `key` is the event's `damage`."""
+
+    need, commands = "disk", ()
+    caption = "{name} of {who}"
+    destroys_records = True
+
+    @property
+    def title(self) -> str:
+        return self.name
+
+
+class PowerCut(Damage):
+    """Deletes what the broker has not synced."""
+
+    key = group = "power-cut"
+    arguments = frozendict(wait=False, damage=key)
+    name, happens = "power cut", "lose[s|] power"
+    explanation = "A power cut discards the records that were not synced."
+    button = Button("Power cut", "it dies, and loses unsynced records")
+
+
+class LoseDisk(Damage):
+    """Deletes all files of the broker."""
+
+    key = group = "lose-disk"
+    arguments = frozendict(wait=False, damage=key)
+    name, happens = "lost disk", "[is killed, and loses its disk|are killed, and lose their disks]"
+    button = Button("Lose disk", "it dies, and its records are gone")
+
+
+# --- faults that no command has injected
+
+
+class Exit(ProcessFault):
+    """A broker dies, or shuts down after another program's signal."""
+
+    key = kind = name = "exit"
+    happens = "die[s|]"
+    usual_effect = Effect.DIES
+
+
+@dataclass(frozen=True, kw_only=True)
+class DiskFailure(Exit):
+    """A broker shuts down because its disk has really failed."""
+
+    reason: str = ""
+
+    key, name, state, caption = "exit disk", "disk failure", "failed", "{name} of {who}"
+    sentence = "{who} stops after a disk failure: {reason}"
+    happens = "stop[s|] after a disk failure"
+    usual_effect = Effect.SHUTS_DOWN
+
+
+@dataclass(frozen=True, kw_only=True)
+class Deletion(ProcessFault):
+    """A client deletes `/master` or `/workers/<id>`."""
+
+    znode: str = ""
+
+    key = kind = "delete"
+    name, state, caption = "deletion", "deleted", "delete {znode}"
+    sentence = "a client deletes {znode}"
+
+
+GROUPS: Final = tuple(dict.fromkeys(kind.group for kind in KINDS.values() if kind.group))
+"""The names by which thresholds and tables group faults."""
+
+
+def kind_of(fault: Mapping[str, Any]) -> FaultKind:
+    """Return the kind of a fault, given its `fault_injected` event, its report, or its entry in `status`."""
+    key = fault.get("damage") or fault.get("kind", Kill.key)
+    if key in fault:  # the details of `disk` and `exit` are in a field of that name, and have their own kind
+        key = f"{key} {fault[key]['kind']}"
+    elif key == Kill.key and SIGNALS.get(fault.get("signal", "")) is Effect.SHUTS_DOWN:
+        key = Terminate.key
+    return (KINDS.get(key) or _unknown(fault["kind"])).from_json(fault)
+
+
+def is_znode_deletion(fault: Mapping[str, Any]) -> bool:
+    return fault.get("kind") == Deletion.kind
+
+
+@cache
+def _unknown(name: str) -> type[FaultKind]:
+    """Return a class for a kind of which only a name is known, as `disk` is in `fault_healed`."""
+    return type("Unknown", (ProcessFault,), {"kind": name, "name": name, "happens": f"get[s|] {name}"})
